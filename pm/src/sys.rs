@@ -5,6 +5,7 @@
 
 pub mod clone;
 pub mod deputy;
+pub mod doorstep;
 pub mod kin;
 pub mod ledger;
 pub mod memory;

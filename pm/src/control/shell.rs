@@ -160,8 +160,8 @@ impl Pm {
         shared.take(Event::Groups(shared.foreign_groups()));
         shared.carry_out(first);
         shared.drive(Event::View(view.borrow().clone()));
-        if let Some(listener) = config.listener {
-            let serving = notify::serve(listener, config.ledger, shared.clone());
+        if let Some((listener, ledger)) = config.listener.zip(config.ledger) {
+            let serving = notify::serve(listener, ledger, shared.clone());
             serving.map_err(machine("the listener for trapped calls"))?;
         }
         shared.spawn(follow_view(shared.clone(), view));

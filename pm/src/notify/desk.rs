@@ -11,6 +11,7 @@ use crate::control::caller::Caller;
 use crate::control::limits::KILLS_MAX;
 use crate::control::routes::Route;
 use crate::control::{Shared, UNKNOWN};
+use crate::sys::doorstep::Doorstep;
 use crate::sys::ledger::{Entry, Ledger};
 use crate::sys::notify::{Listener, Notification, Response};
 use crate::wire::Signal;
@@ -51,7 +52,7 @@ fn failure(errno: u32) -> Response {
 
 pub(super) struct Desk {
     listener: Listener,
-    ledger: Mutex<Option<Ledger>>,
+    ledger: Mutex<Ledger>,
     pub(super) shared: Arc<Shared>,
 }
 
@@ -59,9 +60,11 @@ pub(super) struct Desk {
 ///
 /// # Errors
 /// The ledger cannot be read, or no thread can be made.
-pub(crate) fn serve(listener: OwnedFd, ledger: Option<OwnedFd>, shared: Arc<Shared>) -> io::Result<()> {
-    let ledger = ledger.map(Ledger::open).transpose()?;
-    let pending = ledger.as_ref().map_or(Ok(Vec::new()), Ledger::pending)?;
+pub(crate) fn serve(listener: OwnedFd, ledger: OwnedFd, shared: Arc<Shared>) -> io::Result<()> {
+    let doorstep = Doorstep::open(&ledger)?;
+    let ledger = Ledger::open(ledger)?;
+    let pending = ledger.pending()?;
+    let unrecorded = doorstep.last().filter(|last| pending.iter().all(|entry| entry.id != last.id));
     let listener = Listener::from(listener);
     listener.wake_up_synchronously();
     let desk = Arc::new(Desk { listener, ledger: Mutex::new(ledger), shared });
@@ -69,7 +72,10 @@ pub(crate) fn serve(listener: OwnedFd, ledger: Option<OwnedFd>, shared: Arc<Shar
         for entry in pending {
             desk.take_over(&entry);
         }
-        desk.serve();
+        if let Some(taken) = unrecorded.filter(|taken| desk.still_waits(taken.id)) {
+            desk.take(&taken);
+        }
+        desk.serve(doorstep);
     };
     std::thread::Builder::new().name("ssi-notify".into()).spawn(work)?;
     Ok(())
@@ -77,21 +83,21 @@ pub(crate) fn serve(listener: OwnedFd, ledger: Option<OwnedFd>, shared: Arc<Shar
 
 impl Desk {
     /// Until the last process of the view is gone.
-    fn serve(self: &Arc<Self>) {
+    fn serve(self: &Arc<Self>, mut doorstep: Doorstep) {
         loop {
-            let mut listening = [PollFd::new(&self.listener, PollFlags::IN)];
-            match poll(&mut listening, None) {
-                Err(Errno::INTR) => continue,
-                Err(error) => return tracing::error!("trapped calls cannot be waited for: {error}"),
-                Ok(_) if !listening[0].revents().contains(PollFlags::IN) => return,
-                Ok(_) => {}
-            }
-            match self.listener.receive() {
+            match doorstep.receive(&self.listener) {
                 Ok(Some(taken)) => self.take(&taken),
+                Ok(None) if self.is_deserted() => return,
                 Ok(None) => {}
                 Err(error) => return tracing::error!("trapped calls cannot be taken: {error}"),
             }
         }
+    }
+
+    /// Waits for a call; true if nobody is left to make one.
+    fn is_deserted(&self) -> bool {
+        let mut listening = [PollFd::new(&self.listener, PollFlags::IN)];
+        poll(&mut listening, None).is_ok() && listening[0].revents().contains(PollFlags::HUP)
     }
 
     fn take_over(self: &Arc<Self>, entry: &Entry) {
@@ -104,7 +110,7 @@ impl Desk {
     fn take(self: &Arc<Self>, taken: &Notification) {
         let Notification { id, nr, pid, args, .. } = *taken;
         let mut entry = Entry { id, nr, pid, args, ..Entry::default() };
-        let recorded = self.ledger.lock().as_mut().map_or(Ok(()), |ledger| ledger.record(&mut entry));
+        let recorded = self.ledger.lock().record(&mut entry);
         match recorded {
             Ok(()) => self.decide(&entry),
             Err(error) => {
@@ -358,7 +364,7 @@ impl Desk {
 
     /// The call is answered, or its caller is gone.
     fn strike(&self, id: u64) {
-        let struck = self.ledger.lock().as_mut().map_or(Ok(()), |ledger| ledger.clear(id));
+        let struck = self.ledger.lock().clear(id);
         if let Err(error) = struck {
             tracing::error!("the ledger of trapped calls cannot be written: {error}");
         }

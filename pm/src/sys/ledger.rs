@@ -17,6 +17,7 @@ use std::os::fd::{AsFd, OwnedFd};
 /// How many trapped calls may be in flight at once.
 pub const SLOTS: usize = 4_096;
 const SLOT_BYTES: usize = 64;
+pub(super) const TABLE_BYTES: usize = SLOTS * SLOT_BYTES;
 
 /// One trapped call that was taken and not answered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,7 +72,7 @@ impl Ledger {
     /// memfd_create(2) or ftruncate(2) failed.
     pub fn create() -> io::Result<OwnedFd> {
         let memory = rustix::fs::memfd_create("ssi-ledger", rustix::fs::MemfdFlags::CLOEXEC)?;
-        rustix::fs::ftruncate(&memory, (SLOTS * SLOT_BYTES) as u64)?;
+        rustix::fs::ftruncate(&memory, TABLE_BYTES as u64)?;
         Ok(memory)
     }
 
@@ -88,7 +89,7 @@ impl Ledger {
     }
 
     fn scan(&self) -> io::Result<Vec<Entry>> {
-        let mut table = vec![0; SLOTS * SLOT_BYTES];
+        let mut table = vec![0; TABLE_BYTES];
         let mut filled = 0;
         while filled < table.len() {
             let n = rustix::io::pread(self.memory.as_fd(), &mut table[filled..], filled as u64)?;

@@ -10,8 +10,6 @@ const SEND: libc::c_ulong = 0xc018_2101;
 const ID_VALID: libc::c_ulong = 0x4008_2102;
 const SET_FLAGS: libc::c_ulong = 0x4008_2104;
 const ADDFD: libc::c_ulong = 0x4018_2103;
-/// Linux 5.14: answers the call as well.
-const ADDFD_FLAG_SEND: u32 = 1 << 1;
 const SYNC_WAKE_UP: libc::c_ulong = 1;
 const RESPONSE_CONTINUE: u32 = 1;
 
@@ -28,6 +26,18 @@ pub struct Notification {
     pub arch: u32,
     /// Its arguments.
     pub args: [u64; 6],
+}
+
+/// A `struct seccomp_notif`.
+pub(super) type Received = [u8; size_of::<libc::seccomp_notif>()];
+
+impl Notification {
+    pub(super) fn decode(received: &Received) -> Notification {
+        // SAFETY: as many bytes as the struct has, which is plain numbers.
+        let raw: libc::seccomp_notif = unsafe { std::mem::transmute(*received) };
+        let libc::seccomp_notif { id, pid, data, .. } = raw;
+        Notification { id, pid, nr: data.nr as u32, arch: data.arch, args: data.args }
+    }
 }
 
 /// What the caller gets.
@@ -68,24 +78,15 @@ impl Listener {
     /// # Errors
     /// The ioctl failed for another reason: no process with this filter is left, or the descriptor is wrong.
     pub fn receive(&self) -> io::Result<Option<Notification>> {
+        self.receive_into(&mut [0; size_of::<Received>()])
+    }
+
+    pub(super) fn receive_into(&self, place: &mut Received) -> io::Result<Option<Notification>> {
         // The kernel refuses a buffer that is not all zero.
-        let mut raw = libc::seccomp_notif {
-            id: 0,
-            pid: 0,
-            flags: 0,
-            data: libc::seccomp_data { nr: 0, arch: 0, instruction_pointer: 0, args: [0; 6] },
-        };
-        // SAFETY: `raw` is a live struct seccomp_notif, the size that the request number carries.
-        let result = unsafe { libc::ioctl(self.fd.as_raw_fd(), RECV as _, &raw mut raw) };
-        if result < 0 {
-            let error = io::Error::last_os_error();
-            return match error.raw_os_error() {
-                Some(libc::ENOENT | libc::EINTR) => Ok(None),
-                _ => Err(error),
-            };
-        }
-        let libc::seccomp_notif { id, pid, data, .. } = raw;
-        Ok(Some(Notification { id, pid, nr: data.nr as u32, arch: data.arch, args: data.args }))
+        place.fill(0);
+        // SAFETY: `place` is live, and of the size that the request number carries.
+        let taken = of_caller(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), RECV as _, place.as_mut_ptr()) })?;
+        Ok(taken.then(|| Notification::decode(place)))
     }
 
     /// Answers the call `id`. False if its caller is gone.
@@ -101,25 +102,22 @@ impl Listener {
         };
         let raw = libc::seccomp_notif_resp { id, val, error, flags };
         // SAFETY: `raw` is a live struct seccomp_notif_resp, the size that the request number carries.
-        let result = unsafe { libc::ioctl(self.fd.as_raw_fd(), SEND as _, &raw const raw) };
-        gone_or(result)
+        of_caller(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), SEND as _, &raw const raw) })
     }
 
     /// Gives the caller of `id` a copy of `fd`, whose number its call returns.
+    ///
+    /// In two steps. With SECCOMP_ADDFD_FLAG_SEND the call counts as answered before the caller has the descriptor, and if we are killed or stopped in
+    /// between it returns 0, its standard input. This way the worst is a descriptor too many.
     fn add(&self, id: u64, fd: &OwnedFd) -> io::Result<bool> {
-        let raw = libc::seccomp_notif_addfd {
-            id,
-            flags: ADDFD_FLAG_SEND,
-            srcfd: fd.as_raw_fd() as u32,
-            newfd: 0,
-            newfd_flags: libc::O_CLOEXEC as u32,
-        };
+        let (srcfd, newfd_flags) = (fd.as_raw_fd() as u32, libc::O_CLOEXEC as u32);
+        let raw = libc::seccomp_notif_addfd { id, flags: 0, srcfd, newfd: 0, newfd_flags };
         // SAFETY: `raw` is a live struct seccomp_notif_addfd, the size that the request number carries.
-        let result = unsafe { libc::ioctl(self.fd.as_raw_fd(), ADDFD as _, &raw const raw) };
-        if result < 0 && io::Error::last_os_error().raw_os_error() == Some(libc::EMFILE) {
-            return self.respond(id, Response::Errno(libc::EMFILE));
+        let added = uninterrupted(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), ADDFD as _, &raw const raw) });
+        match added {
+            Ok(number) => self.respond(id, Response::Value(number.into())),
+            Err(error) => self.respond(id, Response::Errno(error.raw_os_error().unwrap_or(libc::EIO))),
         }
-        gone_or(result)
     }
 
     /// True while the caller of `id` still waits: what was read of its memory or of /proc was its own.
@@ -128,8 +126,7 @@ impl Listener {
     /// The ioctl failed for another reason.
     pub fn is_valid(&self, id: u64) -> io::Result<bool> {
         // SAFETY: the request reads one u64, which `id` is.
-        let result = unsafe { libc::ioctl(self.fd.as_raw_fd(), ID_VALID as _, &raw const id) };
-        gone_or(result)
+        of_caller(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), ID_VALID as _, &raw const id) })
     }
 
     /// Asks the kernel to hand the processor straight over between caller and listener (Linux 6.6). False: this
@@ -140,10 +137,21 @@ impl Listener {
     }
 }
 
-fn gone_or(result: libc::c_int) -> io::Result<bool> {
-    if result >= 0 {
-        return Ok(true);
+/// Each of the requests may be interrupted while it waits for the filter's lock; given up, it would leave its caller waiting for ever.
+fn uninterrupted(mut ioctl: impl FnMut() -> libc::c_int) -> io::Result<libc::c_int> {
+    loop {
+        match (ioctl(), io::Error::last_os_error()) {
+            (result @ 0.., _) => return Ok(result),
+            (_, error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+            _ => {}
+        }
     }
-    let error = io::Error::last_os_error();
-    if error.raw_os_error() == Some(libc::ENOENT) { Ok(false) } else { Err(error) }
+}
+
+/// A request about a call; false if its caller is gone.
+fn of_caller(ioctl: impl FnMut() -> libc::c_int) -> io::Result<bool> {
+    match uninterrupted(ioctl) {
+        Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
+        other => other.map(|_| true),
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::node::{Node, Wish, shell, spec};
 use crate::node_or_skip;
+use pm::sys::doorstep::Doorstep;
 use pm::sys::notify::{Listener, Response};
 use pm::wire::call::CallId;
 use pm::wire::{STDOUT, Signal};
@@ -73,5 +74,20 @@ fn a_trapped_call_outlives_the_daemon_that_took_it() {
     for entry in ledger.pending().unwrap() {
         listener.respond(entry.id, Response::Value(0)).unwrap();
     }
+    assert_eq!(second.output(1, STDOUT, 0), b"0\n");
+}
+
+#[test]
+fn a_trapped_call_outlives_a_daemon_that_could_not_write_it_down() {
+    let node = node_or_skip!(Wish::default());
+    let mut first = node.daemon();
+    first.spawn(1, shell("kill -TERM 50000; echo $?")).unwrap();
+    let mut doorstep = Doorstep::open(&first.descriptors[3]).unwrap();
+    assert_eq!(doorstep.last(), None);
+    let taken = doorstep.receive(&Listener::from(first.descriptors.remove(0))).unwrap().unwrap();
+    drop((first, doorstep));
+    let mut second = node.daemon();
+    assert_eq!(Doorstep::open(&second.descriptors[3]).unwrap().last(), Some(taken));
+    Listener::from(second.descriptors.remove(0)).respond(taken.id, Response::Value(0)).unwrap();
     assert_eq!(second.output(1, STDOUT, 0), b"0\n");
 }
