@@ -213,3 +213,5 @@ pub mod open_flags {
 pub const NOTIFY_RESEND: i32 = 7;
 /// `InHeader.unique` of a request that is delivered again. The answer must bear it too.
 pub const UNIQUE_RESEND: u64 = 1 << 63;
+/// Set in the `unique` of a request, it names the INTERRUPT of that request.
+pub const UNIQUE_INTERRUPT: u64 = 1;

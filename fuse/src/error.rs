@@ -27,6 +27,9 @@ pub enum Error {
         #[source]
         errno: Errno,
     },
+    /// There is no memory to read requests into.
+    #[error("the journal of FUSE requests cannot be used: {0}")]
+    Journal(#[source] std::io::Error),
     /// A thread could not be started.
     #[error("a FUSE thread cannot be started: {0}")]
     Thread(#[source] std::io::Error),

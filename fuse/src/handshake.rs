@@ -2,6 +2,7 @@
 
 use crate::abi::{self, init_flags as flag};
 use crate::error::Error;
+use rustix::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +33,9 @@ pub struct Config {
     /// Called once, when INIT is agreed and *before* the kernel hears it: what is stored here is what
     /// [`crate::Session::adopt`] takes in the next life of the daemon.
     pub on_agreed: Option<OnAgreed>,
+    /// From [`crate::new_journal`], the same in every life of the daemon, and in use by no other process or session. Without one, only Linux 6.9 and later
+    /// can say what a dead daemon had taken.
+    pub journal: Option<Arc<OwnedFd>>,
 }
 
 impl Default for Config {
@@ -45,6 +49,7 @@ impl Default for Config {
             flags: Config::FLAGS,
             linger: Duration::ZERO,
             on_agreed: None,
+            journal: None,
         }
     }
 }

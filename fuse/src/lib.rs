@@ -11,7 +11,7 @@
 //!
 //! Invariants: every request that the kernel waits for is answered exactly once, by whom it is given to or, when it is
 //! dropped, with EIO. A mount outlives the daemon that serves it: the next daemon adopts the descriptor, and what the
-//! dead one had taken and not answered is delivered again (`FUSE_NOTIFY_RESEND`, kernel 6.9).
+//! dead one had taken and not answered it finds in the journal ([`Config::journal`]).
 //! Bytes of the kernel that do not decode become EIO, never a panic.
 
 pub mod abi;
@@ -19,9 +19,9 @@ mod decode;
 mod directory;
 mod error;
 mod handshake;
+mod journal;
 mod mounting;
 mod operation;
-mod pool;
 mod reply;
 mod session;
 
@@ -29,6 +29,7 @@ pub use abi::{init_flags, open_flags};
 pub use directory::{DirBuffer, FileType};
 pub use error::Error;
 pub use handshake::{Agreed, Config};
+pub use journal::new_journal;
 pub use mounting::{MountOptions, mount};
 pub use operation::{Forgotten, Header, Lock, Operation, SetAttr, SetTime, Timestamp};
 pub use reply::{Attr, EntryOut, Reply, StatFs};

@@ -3,6 +3,7 @@
 use crate::abi;
 use crate::directory::DirBuffer;
 use crate::operation::{Lock, Timestamp};
+use bytes::Bytes;
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::io::Errno;
 use std::io::IoSlice;
@@ -113,17 +114,24 @@ pub struct StatFs {
 }
 
 /// The right, and the duty, to answer one request. Dropped unused it answers EIO.
-#[derive(Debug)]
 pub struct Reply {
     device: Arc<OwnedFd>,
     unique: u64,
     /// True while the kernel still waits for an answer.
     owed: bool,
+    /// Keeps the request in the journal.
+    _request: Bytes,
+}
+
+impl std::fmt::Debug for Reply {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Reply to {}", self.unique)
+    }
 }
 
 impl Reply {
-    pub(crate) fn new(device: Arc<OwnedFd>, unique: u64, owed: bool) -> Reply {
-        Reply { device, unique, owed }
+    pub(crate) fn new(device: Arc<OwnedFd>, unique: u64, owed: bool, request: Bytes) -> Reply {
+        Reply { device, unique, owed, _request: request }
     }
 
     /// It failed.

@@ -1,19 +1,20 @@
 //! The threads that read a FUSE device and hand requests to a [`Filesystem`].
 //!
 //! ```text
-//!   thread:  epoll (device exclusively, stop) ──> read(2) into a leased buffer ──> decode ──> Filesystem::handle
+//!   thread:  epoll (device exclusively, stop) ──> read(2) into the journal ──> decode ──> Filesystem::handle
 //! ```
 //!
 //! The device is read without blocking so that [`Stopper::stop`] reaches every thread; `EPOLLEXCLUSIVE` keeps one
 //! request from waking all of them.
 
-use crate::abi::{self, NOTIFY_RESEND};
+use crate::abi::{self, NOTIFY_RESEND, UNIQUE_INTERRUPT};
 use crate::decode::{self, Decoded, Malformed};
 use crate::error::Error;
 use crate::handshake::{Agreed, Config};
+use crate::journal::{Journal, Lease, new_journal};
 use crate::operation::{Header, Operation};
-use crate::pool::{Lease, Pool};
 use crate::reply::Reply;
+use parking_lot::Mutex;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -48,7 +49,9 @@ pub struct Session {
     stop: Arc<OwnedFd>,
     filesystem: Arc<dyn Filesystem>,
     config: Config,
-    pool: Arc<Pool>,
+    journal: Arc<Journal>,
+    /// What the last session has taken and not answered, the oldest last.
+    inherited: Mutex<Vec<(abi::InHeader, Lease)>>,
 }
 
 /// Ends [`Session::run`] from another thread.
@@ -71,11 +74,10 @@ const STOP: u64 = 1;
 
 impl Session {
     /// Prepares to serve the mount behind `device`. `agreed` is what an earlier session's `on_agreed` was given, `None` if
-    /// INIT was never answered. In both cases the kernel is asked to deliver again what an earlier session had read and
-    /// not answered (its INIT too); kernels before 6.9 cannot, there such requests wait until their askers are killed.
+    /// INIT was never answered. What an earlier session had read and not answered (its INIT too) is served first.
     ///
     /// # Errors
-    /// [`Error::Call`] if the device cannot be set up.
+    /// [`Error::Call`] if the device cannot be set up, [`Error::Journal`].
     pub fn adopt(
         device: OwnedFd,
         agreed: Option<Agreed>,
@@ -85,15 +87,18 @@ impl Session {
         let flags = rustix::fs::fcntl_getfl(&device).map_err(call("fcntl"))?;
         rustix::fs::fcntl_setfl(&device, flags | OFlags::NONBLOCK).map_err(call("fcntl"))?;
         let stop = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(call("eventfd"))?;
-        let pool = Pool::new(config.buffer_bytes(agreed.as_ref()), KEPT_BUFFERS_MAX);
-        match resend(&device) {
-            Ok(()) => {}
-            Err(errno) if agreed.is_some() => {
-                tracing::warn!("the kernel does not resend FUSE requests: {errno}")
-            }
-            Err(errno) => tracing::debug!("the kernel does not resend FUSE requests: {errno}"),
+        let memory = config.journal.clone().map_or_else(|| new_journal().map(Arc::new), Ok);
+        let (journal, left) =
+            Journal::open(memory.map_err(Error::Journal)?, config.buffer_bytes(agreed.as_ref()))?;
+        let inherited = awaited(&device, left);
+        // The last session may have had no journal.
+        if inherited.is_empty()
+            && let Err(errno) = tell(&device, 0, NOTIFY_RESEND)
+        {
+            tracing::debug!("the kernel does not resend FUSE requests: {errno}");
         }
-        Ok(Session { device: Arc::new(device), stop: Arc::new(stop), filesystem, config, pool })
+        let (device, stop) = (Arc::new(device), Arc::new(stop));
+        Ok(Session { device, stop, filesystem, config, journal, inherited: Mutex::new(inherited) })
     }
 
     /// The means to end [`Session::run`].
@@ -127,7 +132,10 @@ impl Session {
         epoll::add(&poll, &*self.device, EventData::new_u64(DEVICE), exclusive).map_err(call("epoll_ctl"))?;
         epoll::add(&poll, &*self.stop, EventData::new_u64(STOP), EventFlags::IN)
             .map_err(call("epoll_ctl"))?;
-        let mut lease = self.pool.lease();
+        for (header, lease) in std::iter::from_fn(|| self.inherited.lock().pop()) {
+            self.take(lease, header.len as usize)?;
+        }
+        let mut lease = self.journal.lease()?;
         loop {
             if must_stop(poll.as_fd())? {
                 return Ok(());
@@ -136,9 +144,10 @@ impl Session {
             // stop would go unheard.
             let (mut last, mut reads) = (Instant::now(), 0);
             while reads < READS_PER_WAIT {
-                match rustix::io::read(&*self.device, &mut lease.buffer[..]) {
+                match rustix::io::read(&*self.device, lease.as_mut()) {
                     Ok(length) => {
-                        lease = self.take(lease, length)?;
+                        self.take(lease, length)?;
+                        lease = self.journal.lease()?;
                         (last, reads) = (Instant::now(), reads + 1);
                     }
                     // Who reads a directory of small files asks again in a moment: to be woken for that takes longer than the answer.
@@ -155,14 +164,14 @@ impl Session {
         }
     }
 
-    /// One message of the kernel, in the first `length` bytes of `lease`; returns a lease to read on with.
-    fn take(&self, lease: Lease, length: usize) -> Result<Lease, Error> {
-        let Some(raw) = decode::decode_header(&lease.buffer[..length]) else {
+    /// One message of the kernel, in the first `length` bytes of `lease`.
+    fn take(&self, lease: Lease, length: usize) -> Result<(), Error> {
+        let Some(raw) = decode::decode_header(&lease.as_ref()[..length]) else {
             tracing::error!(length, "the kernel sent a FUSE request shorter than its header");
-            return Ok(lease);
+            return Ok(());
         };
-        let (body, lease) = lease.hand_on(size_of::<abi::InHeader>(), length);
-        let reply = Reply::new(self.device.clone(), raw.unique, !decode::is_silent(raw.opcode));
+        let (body, request) = lease.hand_on(size_of::<abi::InHeader>(), length);
+        let reply = Reply::new(self.device.clone(), raw.unique, !decode::is_silent(raw.opcode), request);
         match decode::decode(&raw, body) {
             Ok(Decoded::Operation(operation)) => {
                 self.filesystem.handle(Request { header: raw.into(), operation, reply });
@@ -174,7 +183,7 @@ impl Session {
                 reply.error(Errno::IO);
             }
         }
-        Ok(lease.unwrap_or_else(|| self.pool.lease()))
+        Ok(())
     }
 
     fn initialise(&self, init: &abi::InitIn, flags2: u32, reply: Reply) -> Result<(), Error> {
@@ -194,8 +203,6 @@ impl Session {
     }
 }
 
-/// Buffers kept for the next write when nobody uses them.
-const KEPT_BUFFERS_MAX: usize = 16;
 /// Requests read in a row before the thread looks whether it shall stop.
 const READS_PER_WAIT: usize = 32;
 
@@ -210,8 +217,24 @@ fn must_stop(poll: BorrowedFd<'_>) -> Result<bool, Error> {
     Ok(events[..count].iter().any(|event| event.data.u64() == STOP))
 }
 
-fn resend(device: &OwnedFd) -> Result<(), Errno> {
-    let header = abi::OutHeader { len: size_of::<abi::OutHeader>() as u32, error: NOTIFY_RESEND, unique: 0 };
+/// Those of the requests that the kernel still waits for, the oldest last. To answer the INTERRUPT of such a one changes nothing; of any other it is ENOENT.
+fn awaited(device: &OwnedFd, requests: Vec<Lease>) -> Vec<(abi::InHeader, Lease)> {
+    let is_awaited = |(header, lease): &(abi::InHeader, Lease)| {
+        header.len as usize <= lease.as_ref().len()
+            && !decode::is_silent(header.opcode)
+            && tell(device, header.unique | UNIQUE_INTERRUPT, 0).is_ok()
+    };
+    let headed =
+        requests.into_iter().filter_map(|lease| Some((decode::decode_header(lease.as_ref())?, lease)));
+    let mut awaited: Vec<_> = headed.filter(is_awaited).collect();
+    awaited.sort_by_key(|(header, _)| std::cmp::Reverse(header.unique));
+    awaited.dedup_by_key(|(header, _)| header.unique);
+    awaited
+}
+
+/// Writes a message that is a header alone.
+fn tell(device: &OwnedFd, unique: u64, error: i32) -> Result<(), Errno> {
+    let header = abi::OutHeader { len: size_of::<abi::OutHeader>() as u32, error, unique };
     rustix::io::write(device, header.as_bytes()).map(|_| ())
 }
 

@@ -117,6 +117,9 @@ impl Tree {
 impl Filesystem for Tree {
     fn handle(&self, request: Request) {
         let nodeid = request.header.nodeid;
+        if request.header.unique & fuse::abi::UNIQUE_RESEND != 0 {
+            fs::write("/run/resent", "").unwrap();
+        }
         match &request.operation {
             Operation::Lookup { name } => match self.lookup(nodeid, name) {
                 Some(entry) => request.reply.entry(&entry),
@@ -169,13 +172,16 @@ impl Filesystem for Tree {
 }
 
 /// Serves the device on standard input until the mount is gone or somebody reads `stop`.
-/// `$FUSE_TEST_AGREED` names the file that stands for ssi-init's memory.
+/// `$FUSE_TEST_AGREED` names the file that stands for ssi-init's memory; beside it may be a journal.
 fn serve(role: &str) {
     let device = std::io::stdin().as_fd().try_clone_to_owned().unwrap();
     let store = std::env::var_os("FUSE_TEST_AGREED").unwrap();
     let agreed = fs::read(&store).ok().map(|bytes| Agreed::from_bytes(&bytes).unwrap());
+    let journal =
+        fs::File::options().read(true).write(true).open(Path::new(&store).with_file_name("journal"));
+    let journal = journal.ok().map(|file| Arc::new(file.into()));
     let on_agreed = Arc::new(move |agreed: &Agreed| fs::write(&store, agreed.to_bytes()).unwrap());
-    let config = Config { on_agreed: Some(on_agreed), ..Default::default() };
+    let config = Config { on_agreed: Some(on_agreed), journal, ..Default::default() };
     let tree = Arc::new(Tree { swallows: role == "hole", ..Default::default() });
     let session = Session::adopt(device, agreed, tree.clone(), config).unwrap();
     tree.stopper.set(session.stopper()).unwrap();
@@ -315,8 +321,19 @@ fn a_tree_is_read_and_written_through_the_kernel() {
 
 #[test]
 fn a_successor_answers_what_a_killed_server_had_taken() {
-    let test = "a_successor_answers_what_a_killed_server_had_taken";
+    succeed("a_successor_answers_what_a_killed_server_had_taken", true);
+}
+
+#[test]
+fn without_a_journal_the_kernel_is_asked_for_it() {
+    succeed("without_a_journal_the_kernel_is_asked_for_it", false);
+}
+
+fn succeed(test: &str, has_journal: bool) {
     in_namespaces(test, |target, device, dir| {
+        if has_journal {
+            fs::write(dir.join("journal"), "").unwrap();
+        }
         let first = server(test, "hole", &device, dir);
         assert_eq!(output(&mut cat(&target.join("hello"))), "hello world\n");
         let mut blocked = cat(&target.join("hole"));
@@ -325,13 +342,14 @@ fn a_successor_answers_what_a_killed_server_had_taken() {
         let mut late = cat(&target.join("hello"));
         let second = server(test, "serve", &device, dir);
         let agreed = Agreed::from_bytes(&fs::read(dir.join("agreed")).unwrap()).unwrap();
-        if agreed.flags & fuse::init_flags::HAS_RESEND == 0 {
+        if !has_journal && agreed.flags & fuse::init_flags::HAS_RESEND == 0 {
             eprintln!("skipped: this kernel cannot resend");
         } else {
             assert_eq!(output(&mut blocked), "hello world\n");
         }
         assert_eq!(output(&mut late), "hello world\n");
         drop(second);
+        assert!(!(has_journal && dir.join("resent").exists()), "the kernel was not needed for it");
     });
 }
 

@@ -119,13 +119,20 @@ pub fn init_config(
     }
 }
 
+/// A mount as ssi-init hands it over.
+struct Mount {
+    device: OwnedFd,
+    /// An older ssi-init has none.
+    journal: Option<OwnedFd>,
+}
+
 /// Serves a mount whose descriptor ssi-init holds, on threads of its own, until the mount is gone. What is agreed
 /// with the kernel goes to `store`, for this daemon's next life.
 ///
 /// # Errors
 /// The descriptor cannot be served.
 fn serve_fuse(
-    device: OwnedFd,
+    Mount { device, journal }: Mount,
     agreed: &[u8],
     filesystem: Arc<dyn fuse::Filesystem>,
     (config, threads): (fuse::Config, usize),
@@ -137,7 +144,7 @@ fn serve_fuse(
     };
     let on_agreed: Arc<dyn Fn(&fuse::Agreed) + Send + Sync> =
         Arc::new(move |agreed: &fuse::Agreed| store(agreed.to_bytes()));
-    let config = fuse::Config { on_agreed: Some(on_agreed), ..config };
+    let config = fuse::Config { on_agreed: Some(on_agreed), journal: journal.map(Arc::new), ..config };
     let session = fuse::Session::adopt(device, agreed, filesystem, config).map_err(Error::said)?;
     // Without its mount the daemon is for nothing: the keeper, if one is there, decides how to go on.
     let serve = move || {

@@ -150,7 +150,9 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let ledger = Ledger::create().map_err(starting("make the in-flight ledger"))?;
     let program = crate::filter::program(config.regions, config.node);
     let listener = crate::sys::seccomp::install(&program).map_err(Error::Filter)?;
-    let heirlooms = Heirlooms { listener, ledger, proc_fuse, fs_fuse, fuse_states: Default::default() };
+    let journal = || fuse::new_journal().map_err(starting("make the journal of a mount"));
+    let (fuse_states, fuse_journals) = (Default::default(), [journal()?, journal()?]);
+    let heirlooms = Heirlooms { listener, ledger, proc_fuse, fs_fuse, fuse_states, fuse_journals };
     let server = Server::new(config, Rc::new(Procfs::new(procfs)), heirlooms, socket, signals, limits)?;
     server.listen(DAEMONS_WAITING_MAX)?;
     Ok(server)

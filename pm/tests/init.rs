@@ -364,7 +364,7 @@ fn look_at_mounts(wish: Wish) {
     let node = node_or_skip!(wish);
     let mut daemon = node.daemon();
     let data = Daemon::connect(&node.config.init_socket, true);
-    assert_eq!((daemon.descriptors.len(), data.descriptors.len()), (4, 1));
+    assert_eq!((daemon.descriptors.len(), data.descriptors.len()), (5, 2));
     let (_, mounts) = daemon.run(1, spec(&["cat", "/run/ssi/localproc/1/mountinfo"]));
     assert!(mounts.contains(" /proc ") && mounts.contains(" - fuse ssi-proc "), "{mounts}");
     assert!(mounts.contains(" /ssi ") && mounts.contains(" - fuse ssi "), "{mounts}");

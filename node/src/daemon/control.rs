@@ -1,5 +1,6 @@
 //! `ssid`: membership, processes, load and the admin socket of one node.
 
+use super::Mount;
 use super::desk::ControlDesk;
 use super::keyholder::Keyholder;
 use super::membership::row;
@@ -28,7 +29,7 @@ const PROC_THREADS: usize = 1;
 /// What ssi-init hands to the control daemon, in the order of `pm::wire::init`.
 struct Held {
     listener: OwnedFd,
-    fuse: OwnedFd,
+    fuse: Mount,
     procfs: OwnedFd,
     ledger: OwnedFd,
 }
@@ -114,19 +115,22 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
 }
 
 /// Sorts what ssi-init handed over.
-fn hold(fds: Vec<OwnedFd>) -> Result<Held, Error> {
+fn hold(mut fds: Vec<OwnedFd>) -> Result<Held, Error> {
+    let journal = if fds.len() > 4 { fds.pop() } else { None };
     match <[OwnedFd; 4]>::try_from(fds) {
-        Ok([listener, fuse, procfs, ledger]) => Ok(Held { listener, fuse, procfs, ledger }),
+        Ok([listener, device, procfs, ledger]) => {
+            Ok(Held { listener, fuse: Mount { device, journal }, procfs, ledger })
+        }
         Err(fds) => Err(Error::Said(format!("ssi-init handed over {} descriptors, not 4", fds.len()))),
     }
 }
 
 /// Serves the view's /proc, from the kernel's first request or from where this daemon's last life left it.
-fn serve_proc(device: OwnedFd, procfs: OwnedFd, agreed: &[u8], pm: &pm::Handle) -> Result<(), Error> {
+fn serve_proc(mount: Mount, procfs: OwnedFd, agreed: &[u8], pm: &pm::Handle) -> Result<(), Error> {
     let filesystem = ProcFs::new(procfs, pm.process_table(), tokio::runtime::Handle::current());
     let keep = pm.clone();
     let store = move |state| keep.keep_fuse_state(state);
-    super::serve_fuse(device, agreed, filesystem, (pm::procfs::session_config(), PROC_THREADS), store)
+    super::serve_fuse(mount, agreed, filesystem, (pm::procfs::session_config(), PROC_THREADS), store)
 }
 
 /// Has the supervisor heartbeat to those who hear this node, as the views say who and where they are.

@@ -1,5 +1,6 @@
 //! `ssid --data`: the filesystem's servers and client of one node.
 
+use super::Mount;
 use super::desk::DataDesk;
 use super::keyholder::Keyholder;
 use crate::admin::server;
@@ -9,7 +10,6 @@ use base::{Incarnation, NodeId};
 use fabric::{Peer, Role};
 use membership::View;
 use pm::wire::init::Request;
-use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -49,8 +49,9 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     tokio::spawn(super::lease::follow(state.admin_socket(), lessor));
     let client = lustre_like_fs::Client::new(endpoint, Incarnation(welcome.incarnation), views.clone());
     let client = client.under(lease);
-    if let Some(device) = fds.into_iter().next() {
-        serve_mount(device, &welcome.fuse_state, &client, link)?;
+    let mut fds = fds.into_iter();
+    if let Some(device) = fds.next() {
+        serve_mount(Mount { device, journal: fds.next() }, &welcome.fuse_state, &client, link)?;
     }
     let listener = server::listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
     server::run(listener, Arc::new(DataDesk { client, views, keyholder, began })).await;
@@ -68,7 +69,7 @@ fn server_config(state: &StateDir, config: &NodeConfig, view: &View) -> lustre_l
 
 /// Takes the mount at /ssi over, from the kernel or from this daemon's last life.
 fn serve_mount(
-    device: OwnedFd,
+    mount: Mount,
     agreed: &[u8],
     client: &lustre_like_fs::Client,
     link: pm::link::Link,
@@ -81,7 +82,7 @@ fn serve_mount(
         }
     };
     super::serve_fuse(
-        device,
+        mount,
         agreed,
         client.filesystem(),
         (lustre_like_fs::fuse_config(), FUSE_THREADS),

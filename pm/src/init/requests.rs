@@ -7,7 +7,9 @@ use super::poller::Key;
 use super::server::{Server, Speaker};
 use super::stream::Input;
 use crate::wire::call::Called;
-use crate::wire::init::{FromInit, Hello, Report, Request, Shadow, ToInit, VERSION, Welcome};
+use crate::wire::init::{
+    FromInit, Hello, JOURNAL_VERSION, Report, Request, Shadow, ToInit, VERSION, Welcome,
+};
 use crate::wire::{Mark, Piece, REFUSED, SIGNALS, Signal, Started, TaskId, WindowSize};
 use rustix::mount::UnmountFlags;
 use std::io;
@@ -79,7 +81,7 @@ impl Server {
         if let Some(older) = older {
             self.hang_up(older, &Broken::Closed);
         }
-        let descriptors = match self.descriptors(speaker) {
+        let descriptors = match self.descriptors(hello) {
             Ok(descriptors) => descriptors,
             Err(error) => return self.hang_up(key, &Broken::Io(error)),
         };
@@ -102,18 +104,24 @@ impl Server {
         }
     }
 
-    fn descriptors(&self, speaker: Speaker) -> io::Result<Vec<OwnedFd>> {
+    fn descriptors(&self, hello: &Hello) -> io::Result<Vec<OwnedFd>> {
         let kept = &self.heirlooms;
-        if speaker == Speaker::Data {
-            return kept.fs_fuse.iter().map(OwnedFd::try_clone).collect();
-        }
-        let proc_fuse = match &kept.proc_fuse {
-            Some(device) => device.try_clone()?,
-            // Keeps the places of the others: /proc is the node's own, nobody will ask on this one.
-            None => std::fs::File::open("/dev/null")?.into(),
+        // Keeps the places of the others: where /proc is the node's own, nobody will ask on this one.
+        let null = std::fs::File::open("/dev/null")?.into();
+        let mut given = match (hello.data, &kept.fs_fuse) {
+            (true, None) => return Ok(Vec::new()),
+            (true, Some(device)) => vec![device],
+            (false, _) => vec![
+                &kept.listener,
+                kept.proc_fuse.as_ref().unwrap_or(&null),
+                self.procfs.root(),
+                &kept.ledger,
+            ],
         };
-        let procfs = self.procfs.root().try_clone()?;
-        Ok(vec![kept.listener.try_clone()?, proc_fuse, procfs, kept.ledger.try_clone()?])
+        if hello.version >= JOURNAL_VERSION {
+            given.push(&kept.fuse_journals[usize::from(hello.data)]);
+        }
+        given.into_iter().map(OwnedFd::try_clone).collect()
     }
 
     fn tell_everything(&mut self) {

@@ -77,6 +77,8 @@ pub(super) struct Heirlooms {
     pub(super) fs_fuse: Option<OwnedFd>,
     /// What each of the two daemons agreed with the kernel on its FUSE descriptor: control, data.
     pub(super) fuse_states: [Vec<u8>; 2],
+    /// What each of them has taken from it.
+    pub(super) fuse_journals: [OwnedFd; 2],
 }
 
 /// The supervisor.

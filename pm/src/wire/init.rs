@@ -4,7 +4,8 @@
 //! attached (SCM_RIGHTS, on the first byte of that frame), in this order:
 //!
 //! - control: user-notification listener, /dev/fuse of /proc, procfs root directory (O_PATH), in-flight ledger (memfd);
-//! - data: /dev/fuse of /ssi.
+//! - data: /dev/fuse of /ssi;
+//! - behind these, where both ends speak [`JOURNAL_VERSION`]: the journal of that mount (memfd).
 //!
 //! To a control daemon it then tells every task it still has ([`TaskState`]) and sends all unacknowledged output again.
 //! A new control connection replaces the old one. `ssi-init` believes its daemons; the socket is mode 0600.
@@ -15,11 +16,13 @@ use super::{Change, Failed, Mark, Piece, Signal, Started, TaskId, TaskSpec, Wind
 
 /// The version of this conversation; a filter and its listener may outlive an upgrade, so both ends say theirs. Since 3 `ssi-init` leaves
 /// out what it does not know, and understands [`Request::Lease`].
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 /// The oldest `ssi-init` that a daemon can work with. A newer one than itself it can always.
 pub const VERSION_OLDEST: u32 = 2;
 /// From this version on `ssi-init` understands [`Request::Lease`].
 pub const LEASE_VERSION: u32 = 3;
+/// From this version on a mount comes with its journal ([`fuse::Config::journal`]).
+pub const JOURNAL_VERSION: u32 = 4;
 
 /// Which daemon speaks.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -5,7 +5,7 @@
 use super::source::{Source, has_word};
 
 /// Files and folders in which `unsafe` may stand.
-const UNSAFE_PLACES: [&str; 17] = [
+const UNSAFE_PLACES: [&str; 18] = [
     // bytes::BufMut is an unsafe trait.
     "base/src/rope.rs",
     "fabric/src/region/memory.rs",
@@ -13,6 +13,7 @@ const UNSAFE_PLACES: [&str; 17] = [
     "fabric/src/tcp/sys.rs",
     "fabric/src/tcp/sys/",
     "fabric/src/verbs/",
+    "fuse/src/journal.rs",
     // A C interface is nothing else.
     "libdlm/src/",
     "libdlm_lt/src/",

@@ -1,0 +1,184 @@
+//! The memory that requests are read into. It outlives the daemon, so the next one finds there what was taken and not answered.
+//!
+//! ```text
+//!  memfd:  | slot 0: header, arguments ... hole | slot 1 ... |      as many as were in use at once
+//!          0                              SLOT_BYTES
+//! ```
+//!
+//! Nothing is copied, and nothing is struck out: which of the requests are still waited for the kernel knows.
+//!
+//! Invariant: a slot is read into again only when its request is answered and nobody has its bytes any more.
+#![allow(unsafe_code)]
+
+use crate::error::Error;
+use bytes::Bytes;
+use memmap2::{MmapMut, MmapOptions};
+use parking_lot::{Condvar, Mutex};
+use rustix::fd::OwnedFd;
+use rustix::fs::{FallocateFlags, MemfdFlags};
+use std::io;
+use std::sync::Arc;
+
+/// From one slot to the next, in all builds. Only what a request has filled takes memory.
+const SLOT_BYTES: u64 = 32 << 20;
+/// Requests that are taken and not answered; more wait in the kernel. Each is a mapping, of which a process may have 65,530.
+const SLOTS_MAX: u64 = 16_384;
+/// Unused slots that keep their memory.
+const WARM_MAX: usize = 16;
+/// Payloads up to this many bytes are copied, so that a name that is kept does not hold a slot.
+const COPIED_BYTES_MAX: usize = 16 << 10;
+
+/// An empty journal, for whoever holds a mount to keep beside it: see [`Config::journal`](crate::Config::journal).
+///
+/// # Errors
+/// memfd_create(2) failed.
+pub fn new_journal() -> io::Result<OwnedFd> {
+    Ok(rustix::fs::memfd_create("fuse-journal", MemfdFlags::CLOEXEC)?)
+}
+
+/// The slots, as one session has them.
+#[derive(Debug)]
+pub(crate) struct Journal {
+    memory: Arc<OwnedFd>,
+    buffer_bytes: usize,
+    stock: Mutex<Stock>,
+    returned: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Stock {
+    /// Unused and mapped, the last used at the end.
+    warm: Vec<(u64, MmapMut)>,
+    /// Unused, and holes.
+    cold: Vec<u64>,
+    /// All that there are.
+    count: u64,
+}
+
+impl Journal {
+    /// Takes `memory` over, for requests of `buffer_bytes` at most; gives back every slot that is there, too, as the last session has left it.
+    pub(crate) fn open(
+        memory: Arc<OwnedFd>,
+        buffer_bytes: usize,
+    ) -> Result<(Arc<Journal>, Vec<Lease>), Error> {
+        assert!(buffer_bytes as u64 <= SLOT_BYTES, "a request fits into a slot");
+        let count = rustix::fs::fstat(&memory).map_err(failed)?.st_size.cast_unsigned() / SLOT_BYTES;
+        let stock = Mutex::new(Stock { count, ..Stock::default() });
+        let journal = Arc::new(Journal { memory, buffer_bytes, stock, returned: Condvar::new() });
+        let left = (0..count).map(|slot| journal.map(slot)).collect::<Result<_, _>>()?;
+        Ok((journal, left))
+    }
+
+    /// A slot to read into; waits while all are in use.
+    pub(crate) fn lease(self: &Arc<Self>) -> Result<Lease, Error> {
+        let mut stock = self.stock.lock();
+        loop {
+            if let Some((slot, buffer)) = stock.warm.pop() {
+                return Ok(Lease { slot, buffer: Some(buffer), journal: self.clone() });
+            }
+            if let Some(slot) = stock.cold.pop() {
+                return self.map(slot);
+            }
+            if stock.count < SLOTS_MAX {
+                rustix::fs::ftruncate(&self.memory, (stock.count + 1) * SLOT_BYTES).map_err(failed)?;
+                stock.count += 1;
+                return self.map(stock.count - 1);
+            }
+            self.returned.wait(&mut stock);
+        }
+    }
+
+    fn map(self: &Arc<Self>, slot: u64) -> Result<Lease, Error> {
+        let mut place = MmapOptions::new();
+        // SAFETY: these bytes are the lease's alone. A slot is in the stock or has one lease, the file never shrinks, and whoever holds the mount gives
+        // its journal to one session at a time.
+        let mapped = unsafe { place.offset(slot * SLOT_BYTES).len(self.buffer_bytes).map_mut(&*self.memory) };
+        Ok(Lease { slot, buffer: Some(mapped.map_err(failed)?), journal: self.clone() })
+    }
+}
+
+fn failed(error: impl Into<io::Error>) -> Error {
+    Error::Journal(error.into())
+}
+
+/// A slot, which goes back to the journal when nobody needs it any more.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    slot: u64,
+    /// There until it is dropped.
+    buffer: Option<MmapMut>,
+    journal: Arc<Journal>,
+}
+
+impl Lease {
+    /// The bytes `start..end`, and what keeps the slot as it is.
+    pub(crate) fn hand_on(self, start: usize, end: usize) -> (Bytes, Bytes) {
+        let whole = Bytes::from_owner(self);
+        let is_short = end - start <= COPIED_BYTES_MAX;
+        (if is_short { Bytes::copy_from_slice(&whole[start..end]) } else { whole.slice(start..end) }, whole)
+    }
+}
+
+impl AsRef<[u8]> for Lease {
+    fn as_ref(&self) -> &[u8] {
+        self.buffer.as_deref().unwrap_or_default()
+    }
+}
+
+impl AsMut<[u8]> for Lease {
+    fn as_mut(&mut self) -> &mut [u8] {
+        self.buffer.as_deref_mut().unwrap_or_default()
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let Journal { memory, stock, returned, .. } = &*self.journal;
+        let mut stock = stock.lock();
+        if let Some(buffer) = self.buffer.take().filter(|_| stock.warm.len() < WARM_MAX) {
+            stock.warm.push((self.slot, buffer));
+        } else {
+            let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            // Otherwise it only keeps its memory.
+            let _ = rustix::fs::fallocate(memory, hole, self.slot * SLOT_BYTES, SLOT_BYTES);
+            stock.cold.push(self.slot);
+        }
+        returned.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES: usize = 128 << 10;
+
+    fn journal() -> Arc<Journal> {
+        Journal::open(Arc::new(new_journal().unwrap()), BYTES).unwrap().0
+    }
+
+    #[test]
+    fn a_slot_is_kept_until_its_request_is_answered_and_a_long_payload_is_dropped() {
+        for (length, holds) in [(10, false), (50 << 10, true)] {
+            let journal = journal();
+            let (payload, request) = journal.lease().unwrap().hand_on(0, length);
+            assert_eq!((payload.len(), payload.as_ptr() == request.as_ptr()), (length, holds));
+            assert_ne!(journal.lease().unwrap().slot, 0);
+            drop(request);
+            assert_eq!(journal.lease().unwrap().slot != 0, holds);
+            drop(payload);
+            assert_eq!(journal.lease().unwrap().slot, 0);
+        }
+    }
+
+    #[test]
+    fn the_memory_of_a_burst_is_given_back() {
+        let journal = journal();
+        let mut leases: Vec<Lease> = (0..100).map(|_| journal.lease().unwrap()).collect();
+        leases.iter_mut().for_each(|lease| lease.as_mut().fill(7));
+        let used = || rustix::fs::fstat(&journal.memory).unwrap().st_blocks as usize;
+        let each = used() / leases.len();
+        drop(leases);
+        assert_eq!(used(), WARM_MAX * each);
+    }
+}
