@@ -44,12 +44,14 @@ fn every_shell_controls_its_jobs_on_other_nodes() {
         assert_eq!(shell.run("onnode 2 sh -c 'exit 9' & wait $!").1, 9, "{name}");
         shell.run("onnode 2 sleep 1025 &");
         wait_state(&cluster, "sleep 1025", "S");
-        shell.run("kill -STOP %1");
+        // No prompt is waited for: busybox loses what it writes to its terminal just when SIGCHLD comes, on one machine too.
+        shell.line("kill -STOP %1");
         wait_state(&cluster, "sleep 1025", "T");
-        assert!(shell.run("jobs").0.contains("onnode 2 sleep 1025"), "{name}");
-        shell.run("bg");
+        shell.line("jobs > /dev/shm/jobs; cat /dev/shm/jobs; /bin/echo $((6 * 7)) listed");
+        assert!(shell.shows("42 listed").contains("onnode 2 sleep 1025"), "{name}");
+        shell.line("bg");
         wait_state(&cluster, "sleep 1025", "S");
-        shell.run("kill %1");
+        shell.line("kill %1");
         wait_count(&cluster, "sleep 102.*", 0);
         shell.hang_up();
     }
