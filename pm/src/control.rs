@@ -346,7 +346,10 @@ impl Core {
                 Due::Session(number) => self.session_due(number),
                 Due::Spawn(task) => self.spawn_due(task),
                 Due::Unclaimed(task) => self.unclaimed_due(task),
-                Due::Homes => self.drop_dead_homes(),
+                Due::Homes => {
+                    self.drop_dead_homes();
+                    self.lose_found(|core, runner| !core.routes.nodes.is_alive(runner));
+                }
                 Due::Rolls => self.open_with_what_is_known(),
             }
             self.settle_local();

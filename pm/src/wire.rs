@@ -85,6 +85,10 @@ pub struct Change {
     /// Set at the end: the last signal that a key of its terminal was for it; 0: none.
     #[prost(uint32, tag = "10")]
     pub key: u32,
+    /// Which of the task's changes it is, from 1; 0 from a node of an earlier version. New daemons are told the last one again, and may have
+    /// missed those before it: this tells a second stop from the first.
+    #[prost(uint64, tag = "11")]
+    pub sequence: u64,
 }
 
 impl Change {

@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 use ssi_tests::faults::{Unkept, signal};
 use ssi_tests::{Cluster, cluster, wait_until};
+use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -113,6 +114,44 @@ fn a_stopped_job_is_not_lost() {
     wait_until("it goes on", PATIENCE, || state(2) == Some('S'));
     cluster.ok(1, &format!("kill {pid}"));
     wait_until("it has ended", PATIENCE, || state(2).is_none());
+}
+
+/// Has a child on node 2 that stops itself twice, and says its pid and each stop and end that waitpid(2) tells.
+const PARENT: &str = r#"$| = 1; $child = fork or exec qw(onnode 2 sh -c), 'kill -STOP $$; sleep 0.2; kill -TSTP $$; exit 7';
+    print "$child\n"; printf "%x\n", ${^CHILD_ERROR_NATIVE} while waitpid($child, 2) > 0"#;
+
+/// What stands for a stopped job is stopped too, and so cannot tell the next daemon of itself.
+#[test]
+fn a_parent_hears_all_of_a_job_that_was_stopped_under_the_last_daemon_and_nothing_twice() {
+    let cluster = cluster!(3);
+    let send = |k: u32, signal: &str, pid: &str| drop(cluster.ok(k, &format!("kill -{signal} {pid}")));
+    for fate in ["goes on here", "goes on there", "is killed there", "loses its node"] {
+        let mut parent = cluster.command(1, &["timeout", "30", "perl", "-e", PARENT]);
+        let mut parent = parent.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut told = BufReader::new(parent.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let pid = told.next().unwrap();
+        assert_eq!(told.next().unwrap(), "137f", "stopped by SIGSTOP");
+        drop(without_daemon(&cluster, 1));
+        cluster.wait_state(1, 1, "UP", PATIENCE);
+        let end = match fate {
+            "is killed there" => {
+                send(2, "KILL", &pid);
+                "9"
+            }
+            "loses its node" => {
+                cluster.kill_node(2);
+                "ff00"
+            }
+            _ => {
+                send(if fate == "goes on here" { 1 } else { 2 }, "CONT", &pid);
+                assert_eq!(told.next().as_deref(), Some("147f"), "it {fate}, until SIGTSTP");
+                send(1, "CONT", &pid);
+                "700"
+            }
+        };
+        assert_eq!(told.collect::<Vec<_>>(), [end], "it {fate}");
+        parent.wait().unwrap();
+    }
 }
 
 /// ^Z of `ssi shell` stops its command and then itself: it cannot say that it is still there.

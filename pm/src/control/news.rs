@@ -37,6 +37,12 @@ impl Core {
     /// This daemon was restarted, or the client forgot the task while the news travelled: the client gets the grace
     /// time to claim it.
     fn hear_of_unknown(&mut self, from: NodeId, id: TaskId, news: &News) {
+        // A stop waits for the client, which has a terminal to give back first.
+        if let News::Changed(change) = news
+            && change.stopped_by().is_none()
+        {
+            self.mirror(id, change.clone());
+        }
         if !matches!(news, News::Started(_) | News::Changed(_)) || self.unclaimed.contains_key(&id) {
             return;
         }
@@ -157,6 +163,7 @@ impl Core {
             let what = || failed(Errno::HOSTUNREACH, format!("node {node} was restarted"), node);
             self.lose(id, refusal.unwrap_or_else(what));
         }
+        self.lose_found(|_, runner| runner == node);
         self.unclaimed.retain(|_, unclaimed| unclaimed.node != node);
     }
 

@@ -66,6 +66,15 @@ impl Core {
         self.routes_version += 1;
     }
 
+    /// The tasks of those shadows have ended with their nodes, where these `have_ended`. Clients that were stopped come to hear of it.
+    pub(super) fn lose_found(&mut self, have_ended: impl Fn(&Core, NodeId) -> bool) {
+        for (id, pid) in self.found_shadows.clone() {
+            if self.routes.seized.get(&pid).is_some_and(|node| have_ended(self, *node)) {
+                self.mirror(id, Change { ended: true, ..Change::default() });
+            }
+        }
+    }
+
     /// What was begun before this daemon is not begun again: its shadow is an ordinary process.
     pub(super) fn release_found(&mut self, id: TaskId) {
         if self.drop_found(id) {
@@ -95,9 +104,10 @@ impl Core {
         }
     }
 
-    /// The shadow does what the task did.
+    /// The shadow does what the task did, also one whose client has not claimed the task: while it is stopped it cannot.
     pub(super) fn mirror(&mut self, id: TaskId, change: Change) {
-        let Some(pid) = self.task(id).and_then(|task| task.shadow) else { return };
+        let found = self.found_shadows.get(&id).copied();
+        let Some(pid) = self.task(id).map_or(found, |task| task.shadow) else { return };
         self.order_init(
             id,
             init::Request::Shadow(init::Shadow { pid, change: Some(change), ..init::Shadow::default() }),

@@ -127,7 +127,8 @@ impl Server {
     fn tell_everything(&mut self) {
         self.tell_relatives();
         let running = self.tasks.iter_mut().filter(|(_, task)| task.launching.is_none());
-        let mut states = Vec::new();
+        // Shadows first: they have to hear what their tasks here have done meanwhile.
+        let mut states = self.tracer.states();
         for (id, task) in running {
             task.endpoints
                 .iter_mut()
@@ -137,9 +138,6 @@ impl Server {
             states.push((*id, task.state()));
         }
         for (id, state) in states {
-            self.tell(id, state);
-        }
-        for (id, state) in self.tracer.states() {
             self.tell(id, state);
         }
         self.tell_pids();

@@ -147,7 +147,8 @@ impl Task {
     pub fn changed(&mut self, waited: &Waited, lingers: bool, poller: &Poller) {
         let ended = waited.has_ended();
         let asked = std::mem::take(&mut self.asked_to_stop);
-        let mut change = Change { wait_status: waited.status, ended, asked, ..Change::default() };
+        let sequence = self.change.as_ref().map_or(0, |last| last.sequence) + 1;
+        let mut change = Change { wait_status: waited.status, ended, asked, sequence, ..Change::default() };
         if ended {
             change.key = self.key;
             change.user_us = waited.user_us;

@@ -41,6 +41,8 @@ struct Seized {
     signals: Outlet,
     /// See [`Change::asked`], of its task's last stop.
     asked: bool,
+    /// The [`Change::sequence`] that it has followed last.
+    mirrored: u64,
     /// When its task has ended.
     ended: Option<Instant>,
     /// It is about to receive a signal that does not fit into [`Seized::signals`], and waits.
@@ -101,7 +103,17 @@ impl Tracer {
                 let (shadow, signals) = (Shadow::new(pid, is_interrupted), Outlet::default());
                 self.shadows.insert(
                     pid,
-                    Seized { task, node, shadow, parent, signals, asked: false, ended: None, held: None },
+                    Seized {
+                        task,
+                        node,
+                        shadow,
+                        parent,
+                        signals,
+                        asked: false,
+                        mirrored: 0,
+                        ended: None,
+                        held: None,
+                    },
                 );
                 Vec::new()
             }
@@ -125,10 +137,15 @@ impl Tracer {
         self.go_on(pid)
     }
 
-    /// Lets the shadow of `task` mirror what the task did.
+    /// Lets the shadow of `task` mirror what the task did, unless it has already.
     pub fn mirror(&mut self, task: TaskId, change: &Change) -> Vec<Report> {
         let status = change.wait_status;
         if let Some((_, seized)) = self.find(task) {
+            if change.sequence != 0
+                && std::mem::replace(&mut seized.mirrored, change.sequence) == change.sequence
+            {
+                return Vec::new();
+            }
             seized.asked = change.asked;
             seized.ended = change.ended.then(Instant::now);
         }
