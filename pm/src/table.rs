@@ -21,7 +21,7 @@ use crate::sys::memory;
 use crate::wire::peer::{Answer, Body, FileOf, ProcessRow, TableFrom};
 use base::NodeId;
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use parking_lot::Mutex;
 use rustix::fs::{Access, AtFlags, accessat};
 use rustix::io::Errno;
@@ -150,13 +150,13 @@ impl Inner {
         routes.whereabouts(pid).filter(|node| *node != self.shared.node())
     }
 
-    async fn row(&self, pid: u32, uid: u32, gid: u32) -> Option<ProcessRow> {
+    async fn row(&self, pid: u32, uid: u32, gid: u32) -> Result<ProcessRow, Errno> {
         let bytes = PART_BYTES_MAX as u32;
         let (until, booted_ms) = (pid + 1, booted_ms());
         let part = TableFrom { from: pid, until, uid, gid, bytes, booted_ms, ..TableFrom::default() };
-        let mut row = self.ask_for(pid, Body::TableFrom(part)).await.ok()?.rows.pop()?;
+        let mut row = self.ask_for(pid, Body::TableFrom(part)).await?.rows.pop().ok_or(Errno::SRCH)?;
         self.at_home(pid, &mut row.stat);
-        Some(row)
+        Ok(row)
     }
 
     /// Asks about one process.
@@ -221,6 +221,11 @@ async fn forget(inner: Arc<Inner>) {
 }
 
 impl ProcessTable for ForeignProcesses {
+    fn pending(&self) -> Option<BoxFuture<'_, ()>> {
+        let shared = &self.inner.shared;
+        (!shared.knows_processes()).then(|| shared.until_known().boxed())
+    }
+
     fn scan(&self, uid: u32, gid: u32) -> BoxFuture<'static, Vec<NodeRows>> {
         Box::pin(self.inner.clone().scan(uid, gid))
     }
@@ -230,7 +235,7 @@ impl ProcessTable for ForeignProcesses {
         Box::pin(async move { inner.part(node, part).await })
     }
 
-    fn row(&self, pid: u32, uid: u32, gid: u32) -> BoxFuture<'static, Option<ProcessRow>> {
+    fn row(&self, pid: u32, uid: u32, gid: u32) -> BoxFuture<'static, Result<ProcessRow, Errno>> {
         let inner = self.inner.clone();
         Box::pin(async move { inner.row(pid, uid, gid).await })
     }
@@ -324,7 +329,7 @@ pub(crate) async fn local_file(shared: &Arc<Shared>, file: FileOf) -> Answer {
 /// process.
 pub(crate) fn quick_file(shared: &Shared, file: &FileOf) -> Option<Answer> {
     let quick = ["stat", "statm", "status", "comm"].contains(&file.name.as_str());
-    if !quick || file.pid == 0 || elsewhere(shared, file.pid).is_some() {
+    if !quick || !shared.knows_processes() || file.pid == 0 || elsewhere(shared, file.pid).is_some() {
         return None;
     }
     let procfs = readable(shared, file)?;

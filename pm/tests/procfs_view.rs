@@ -90,8 +90,8 @@ impl ProcessTable for OtherNode {
         hurried(Ok(files.collect()))
     }
 
-    fn row(&self, pid: u32, _uid: u32, _gid: u32) -> BoxFuture<'static, Option<ProcessRow>> {
-        unless_silent(self.rows.iter().find(|row| row.pid == pid).cloned())
+    fn row(&self, pid: u32, _uid: u32, _gid: u32) -> BoxFuture<'static, Result<ProcessRow, Errno>> {
+        unless_silent(self.rows.iter().find(|row| row.pid == pid).cloned().ok_or(Errno::SRCH))
     }
 
     fn file(&self, pid: u32, name: String, _uid: u32, _gid: u32) -> BoxFuture<'static, Result<Bytes, Errno>> {

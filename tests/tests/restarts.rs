@@ -79,6 +79,8 @@ fn a_process_of_a_node_that_is_stalled_does_not_seem_to_be_gone() {
         let asked = cluster.sh(1, &format!("timeout -s KILL 4 sh -c '{ask}; :'"));
         assert_eq!(asked.code, 137, "{ask}: {asked:?}");
     }
+    let read = cluster.sh(1, &format!("LC_ALL=C cat /proc/{pid}/comm"));
+    assert!(read.err.contains("Input/output error"), "{read:?}");
     // What stands for it here is there all the time.
     let seen = "test -d /proc/$! && test $(ps -o pid= -p $!) = $! && echo there; kill $!";
     drop(away);

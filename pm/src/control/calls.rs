@@ -170,6 +170,8 @@ impl Shared {
     }
 
     async fn answer_question(self: Arc<Self>, body: Option<Body>) -> Answer {
+        // A daemon that has just begun would take shadows for processes: show them, or signal them a second time.
+        self.until_known().await;
         match body {
             Some(Body::Call(call)) => {
                 Answer { called: Some(self.call_from_peer(call).await), ..Answer::default() }
@@ -179,7 +181,6 @@ impl Shared {
                 Answer { errno: self.kill_from_peer(signal).await, ..Answer::default() }
             }
             Some(Body::Group(group)) => {
-                self.until_known().await;
                 Answer { members: Some(self.members_here(&group)), ..Answer::default() }
             }
             Some(Body::Usage(wanted)) => self.usage_from_peer(wanted),

@@ -147,11 +147,8 @@ impl Shared {
         self.carry_on(target, Errand::Call(call)).await
     }
 
-    /// An errand of another node's process. Repeated to a daemon that has just begun, it must not reach the shadow of a process that has had it already.
+    /// An errand of another node's process.
     async fn carry_on(&self, target: i32, errand: Errand) -> Called {
-        if !self.knows_processes() {
-            self.until_known().await;
-        }
         let route = match target {
             0 => Route::Errno(Errno::INVAL),
             1.. => self.routes().from_peer(target),

@@ -41,6 +41,14 @@ impl Foreign {
         Foreign { table, scans: Mutex::default() }
     }
 
+    /// Waits until it is known which processes are foreign.
+    pub(crate) async fn until_known(&self) {
+        if let Some(pending) = self.table.pending() {
+            // After that, what is known has to do.
+            let _ = self.in_time(pending).await;
+        }
+    }
+
     /// See [`ProcessTable::is_shadow`].
     pub(crate) fn is_shadow(&self, pid: u32) -> bool {
         self.table.is_shadow(pid)
@@ -65,7 +73,7 @@ impl Foreign {
                     Some(known) => Some(known),
                     None => {
                         let row = self.in_time(self.table.row(pid, header.uid, header.gid)).await;
-                        row.ok().flatten().map(|row| row.start_time)
+                        row.ok().and_then(Result::ok).map(|row| row.start_time)
                     }
                 };
                 start_time.into_iter().for_each(|began| self.table.opened(header.pid, pid, began));
@@ -134,7 +142,7 @@ impl Foreign {
         if let Some(known) = scan.as_ref().and_then(|scan| scan.find(pid)) {
             return Ok((known.uid, known.gid));
         }
-        let row = self.in_time(self.table.row(pid, header.uid, header.gid)).await?.ok_or(Errno::SRCH)?;
+        let row = self.in_time(self.table.row(pid, header.uid, header.gid)).await??;
         let owner = (row.uid, row.gid);
         if scan.is_none_or(|scan| !scan.is_wide()) {
             // Its node is not asked for: only a wide scan fetches more.
@@ -268,9 +276,9 @@ mod tests {
             Box::pin(async move { Ok(Counting::rows(node.0, part.from)) })
         }
 
-        fn row(&self, _: u32, _: u32, _: u32) -> BoxFuture<'static, Option<ProcessRow>> {
+        fn row(&self, _: u32, _: u32, _: u32) -> BoxFuture<'static, Result<ProcessRow, Errno>> {
             self.asked(1);
-            Box::pin(async { None })
+            Box::pin(async { Err(Errno::SRCH) })
         }
 
         fn file(&self, _: u32, _: String, _: u32, _: u32) -> BoxFuture<'static, Result<Bytes, Errno>> {

@@ -19,6 +19,11 @@ pub struct NodeRows {
 /// The processes of the other nodes, as the daemon of this node can find them out. Each question costs one message to each
 /// node that it is about. Futures that take longer than [`super::REQUEST_DEADLINE`] are dropped.
 pub trait ProcessTable: Send + Sync {
+    /// What to wait for before anything is asked, if a daemon that has just begun cannot tell shadows from processes yet.
+    fn pending(&self) -> Option<BoxFuture<'_, ()>> {
+        None
+    }
+
     /// All foreign processes as they are now, for a reader with this uid and gid. A node that does not answer is shown as it
     /// was last.
     fn scan(&self, uid: u32, gid: u32) -> BoxFuture<'static, Vec<NodeRows>>;
@@ -26,8 +31,8 @@ pub trait ProcessTable: Send + Sync {
     /// A part of what [`ProcessTable::scan`] left out.
     fn part(&self, node: NodeId, part: TableFrom) -> BoxFuture<'static, Result<Vec<ProcessRow>, Errno>>;
 
-    /// One foreign process, wherever it runs; `None` if there is none with that pid.
-    fn row(&self, pid: u32, uid: u32, gid: u32) -> BoxFuture<'static, Option<ProcessRow>>;
+    /// One foreign process, wherever it runs; ESRCH if there is none with that pid, EIO if its node does not say.
+    fn row(&self, pid: u32, uid: u32, gid: u32) -> BoxFuture<'static, Result<ProcessRow, Errno>>;
 
     /// A file, link or list of a foreign process: what [`super::read_file`] says on the node where it runs, for a reader with
     /// this uid and gid.

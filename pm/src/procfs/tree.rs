@@ -29,6 +29,9 @@ const CLUSTER: &str = ".cluster";
 
 impl Tree {
     pub(super) async fn answer(&self, node: Node, Request { header, operation, reply }: Request) {
+        if concerns_processes(node, &operation) {
+            self.foreign.until_known().await;
+        }
         match operation {
             Operation::Lookup { name } => match self.look_up(node, &name, &header).await.map_err(absent) {
                 // The kernel need not ask again for what no process has.
@@ -337,6 +340,15 @@ impl Tree {
             }
             _ => return Err(Errno::NOTDIR),
         })
+    }
+}
+
+/// False for the way to /proc/sys, which is bound before the view has its first task.
+fn concerns_processes(node: Node, operation: &Operation) -> bool {
+    match (node, operation) {
+        (Node::Root, Operation::Lookup { name }) => parse_pid(name.as_bytes()).is_some(),
+        (Node::Root, Operation::GetAttr { .. }) | (Node::Bound, _) => false,
+        _ => true,
     }
 }
 
