@@ -303,8 +303,13 @@ async fn follow_view(shared: Arc<Shared>, mut view: watch::Receiver<Arc<View>>) 
 
 async fn wait_for_deadlines(shared: Arc<Shared>) {
     loop {
-        let deadline = shared.core.lock().deadline().map_or(u64::MAX, |at| at.0);
-        shared.armed.store(deadline, Ordering::Release);
+        let deadline = {
+            let core = shared.core.lock();
+            let deadline = core.deadline().map_or(u64::MAX, |at| at.0);
+            // Under the lock: whoever makes an earlier one compares it with this one, not with one that is over.
+            shared.armed.store(deadline, Ordering::Release);
+            deadline
+        };
         let wait = Duration::from_nanos(deadline).saturating_sub(shared.started.elapsed());
         tokio::select! {
             () = tokio::time::sleep(wait), if deadline != u64::MAX => { shared.drive(Event::Tick); }
