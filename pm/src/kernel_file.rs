@@ -7,15 +7,20 @@ use std::path::Path;
 /// Longer than nearly all of them.
 const USUAL_BYTES: usize = 8 << 10;
 
-/// The text of such a file. It does not say how long it is, so that `std::fs::read_to_string` reads one eight times; here once is enough for most.
-pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
-    let mut file = File::open(path)?;
+/// All of such a file. It does not say how long it is, so that `std::fs::read` reads one eight times; here once is enough for most.
+pub(crate) fn read_all(mut file: File) -> io::Result<Vec<u8>> {
     let mut text = vec![0; USUAL_BYTES];
     let length = file.read(&mut text)?;
     text.truncate(length);
     if length == USUAL_BYTES {
         file.read_to_end(&mut text)?;
     }
+    Ok(text)
+}
+
+/// The same as text.
+pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
+    let text = read_all(File::open(path)?)?;
     // Names of processes may be anything.
     Ok(String::from_utf8(text).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }

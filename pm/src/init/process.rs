@@ -1,7 +1,7 @@
 //! What the supervisor reads about processes, through the descriptor of the view's own procfs.
 //! Only files that the kernel answers without touching the process's memory, so no read can wait for anybody.
 
-use crate::kernel_file::mask_in;
+use crate::kernel_file::{mask_in, read_all};
 use crate::procfs::stat::{FOREGROUND, Fields, GROUP, PARENT, SESSION, START_TIME, STATE, TERMINAL};
 use rustix::fs::{Mode, OFlags};
 use std::io::{self, Read};
@@ -64,10 +64,7 @@ impl Procfs {
     fn read(&self, pid: u32, name: &str) -> io::Result<Vec<u8>> {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(&self.root, format!("{pid}/{name}"), flags, Mode::empty())?;
-        let mut content = vec![0; 4096];
-        let n = rustix::io::read(fd, &mut content[..])?;
-        content.truncate(n);
-        Ok(content)
+        read_all(fd.into())
     }
 
     /// `None` if there is no such process.
@@ -177,6 +174,16 @@ fn mask(text: &[u8], name: &str, signal: i32) -> Option<bool> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn signals_are_found_behind_a_thousand_groups() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("7")).unwrap();
+        let status = format!("Groups:\t{}\nSigIgn:\t0000000000000001\n", "1000000000 ".repeat(1_000));
+        std::fs::write(root.path().join("7/status"), status).unwrap();
+        let procfs = Procfs::new(OwnedFd::from(std::fs::File::open(root.path()).unwrap()));
+        assert!(procfs.ignores(7, libc::SIGHUP));
+    }
 
     #[test]
     fn a_name_full_of_traps_does_not_shift_the_fields() {
