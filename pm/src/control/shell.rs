@@ -87,7 +87,8 @@ pub(crate) struct Shared {
     pub(crate) runtime: tokio::runtime::Handle,
     core: Mutex<Core>,
     started: Instant,
-    routes: RwLock<(u64, Arc<Routes>)>,
+    /// A copy of the core's, made when somebody asks: they change with every start and end of a task, and are as long as there are tasks.
+    routes: RwLock<Option<Arc<Routes>>>,
     pub(super) init: Outbox,
     pub(super) init_process: OwnedFd,
     pub(super) watches: Watches,
@@ -137,7 +138,7 @@ impl Pm {
             endpoint: endpoint.clone(),
             procfs: config.procfs.map(Arc::new),
             runtime: tokio::runtime::Handle::current(),
-            routes: RwLock::new((0, Arc::new(core.routes().clone()))),
+            routes: RwLock::default(),
             core: Mutex::new(core),
             started: Instant::now(),
             init: Outbox::new(stream.clone()),
@@ -201,11 +202,12 @@ impl Shared {
     /// As [`Shared::drive`], for one of several events: whoever has no more of them calls [`Shared::send_frames`].
     pub(super) fn take(self: &Arc<Self>, event: Event) -> Option<Answer> {
         let mut core = self.core.lock();
+        let version = core.routes_version();
         let effects = core.handle(self.now(), event);
-        let answer = self.carry_out(effects);
-        if core.routes_version() != self.routes.read().0 {
-            *self.routes.write() = (core.routes_version(), Arc::new(core.routes().clone()));
+        if core.routes_version() != version {
+            *self.routes.write() = None;
         }
+        let answer = self.carry_out(effects);
         let (deadline, knows) = (core.deadline().map_or(u64::MAX, |at| at.0), core.knows_processes());
         drop(core);
         if knows && !self.knows_processes() {
@@ -257,9 +259,13 @@ impl Shared {
         let _ = self.knows.subscribe().wait_for(|knows| *knows).await;
     }
 
-    /// Where signals go, as of now.
+    /// Where signals go, as of now. Not for who holds the core.
     pub(crate) fn routes(&self) -> Arc<Routes> {
-        self.routes.read().1.clone()
+        if let Some(routes) = self.routes.read().clone() {
+            return routes;
+        }
+        let core = self.core.lock();
+        self.routes.write().get_or_insert_with(|| Arc::new(core.routes().clone())).clone()
     }
 
     /// Runs `future` until it ends or the shell is closed.
