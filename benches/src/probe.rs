@@ -20,6 +20,7 @@ pub fn run(name: &str, rest: &[&str]) -> Result<(), Error> {
         ("time", [count, command @ ..]) if !command.is_empty() => time(count.parse()?, command)?,
         ("storm", [count, command @ ..]) if !command.is_empty() => storm(count.parse()?, command)?,
         ("call", [call]) => per_call(call)?,
+        ("call", [call, "filtered"]) => bare::allow_all().and_then(|()| per_call(call))?,
         ("kill", [pid]) => of_process(pid, test_kill_process)?,
         ("trap", []) => bare::trap()?,
         ("getpriority", [pid]) => of_process(pid, |pid| getpriority_process(Some(pid)).map(drop))?,

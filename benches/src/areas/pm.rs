@@ -35,10 +35,13 @@ pub fn run(part: &str) -> Result<(), Error> {
 
 fn calls() -> Result<(), Error> {
     let cluster = cluster(2, &[])?;
+    println!("# bare: outside, under a filter that allows everything");
     for (call, limit) in [("getpid", 1.25), ("kill", 1.25), ("open", 1.1), ("fork", 1.05)] {
         let probe = ["call", call];
         let blocks = alternate(BLOCKS, || in_view(&cluster, 1, &probe), || on_host(&probe))?;
         print(&format!("pm.syscall.{call}"), &blocks, "outside", Unit::Micros, Target::AtMost(limit));
+        let blocks = alternate(BLOCKS, || on_host(&["call", call, "filtered"]), || on_host(&probe))?;
+        print(&format!("pm.syscall.{call}.bare"), &blocks, "outside", Unit::Micros, Target::None);
     }
     let mut target = cluster.command(2, &["sh", "-c", "echo $$; exec sleep 1000"]);
     let mut target = target.stdout(Stdio::piped()).spawn()?;

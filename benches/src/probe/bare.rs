@@ -17,6 +17,14 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// Puts this process under the least of all filters: one instruction, "allow".
+pub(super) fn allow_all() -> Result<(), Error> {
+    let (code, operand) = (libc::BPF_RET as u16, libc::SECCOMP_RET_ALLOW);
+    rustix::thread::set_no_new_privs(true)?;
+    pm::sys::seccomp::install(&[pm::filter::Instruction { code, when_true: 0, when_false: 0, operand }])?;
+    Ok(())
+}
+
 /// Median time of kill(pid, 0) for a foreign pid that a thread of this process answers at once, microseconds: what it takes to trap a call.
 pub(super) fn trap() -> Result<f64, Error> {
     let (listener, given) = std::sync::mpsc::channel::<Listener>();
