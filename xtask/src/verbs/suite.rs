@@ -53,7 +53,7 @@ pub struct Suite {
 enum MainJob {
     /// Nobody asked for it.
     Not,
-    /// As the last part.
+    /// As the last part: all of it, or its beginning.
     Last(Box<Part>),
     /// Something is missing here.
     Skipped(String),
@@ -62,7 +62,10 @@ enum MainJob {
 impl MainJob {
     fn chosen(filters: &[String], long: bool) -> Result<Self, Error> {
         let is_meant = |filter: &String| main_job::TITLE.contains(filter.as_str());
-        if !(filters.is_empty() && long || filters.iter().any(is_meant)) {
+        if filters.is_empty() && !long {
+            return Ok(MainJob::Last(Box::new(main_job::one_node()?)));
+        }
+        if !(filters.is_empty() || filters.iter().any(is_meant)) {
             return Ok(MainJob::Not);
         }
         match main_job::part() {

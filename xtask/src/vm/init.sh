@@ -24,6 +24,7 @@ for dir in tmp var/tmp run; do
 done
 $b mount -t proc proc /host/proc
 $b mount -t sysfs sys /host/sys
+$b mount -t cgroup2 cgroup2 /host/sys/fs/cgroup
 $b mount -t devtmpfs dev /host/dev
 $b mkdir -p /dev/pts /dev/shm
 $b mount -t devpts devpts /host/dev/pts

@@ -1,0 +1,28 @@
+# What depends on the kernel, which here is the distribution's: control groups of version 2 alone, no PR_GET_AUXV, FUSE that does not resend.
+# $SSI is set.
+set -eux
+export SSI_DIR=/tmp/alone
+"$SSI" cluster init --address 127.0.0.1 --name alone
+"$SSI" node start &
+keeper=$!
+until "$SSI" nodes 2> /dev/null | grep ' UP '; do sleep 1; done
+"$SSI" shell -- sh -ec 'ps -e > /ssi/processes; grep ssi-init /ssi/processes'
+
+# shellcheck disable=SC2016 # the view's shell expands it
+"$SSI" shell --memory 32M --cpus 1.5 --processes 4 -- sh -ec '
+    takes() { dd if=/dev/zero of=/dev/null bs=$1 count=1; }
+    takes 8M
+    takes 64M || killed=$?
+    [ "$killed" = 137 ]
+    grep "150000 100000" "/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/cpu.max"
+    ! sh -c "for i in 1 2 3 4; do sleep 5 > /dev/null 2>&1 & done"'
+
+# The daemon has a request of the writer nearly all the time.
+mkfifo /tmp/writes
+"$SSI" shell -- sh -ec 'until [ -e /tmp/enough ]; do echo line >> /ssi/log; echo; done' > /tmp/writes &
+writer=$!
+exec 4< /tmp/writes
+read -r _ <&4
+kill -KILL "$(pgrep -P "$keeper" -x ssid-data)"
+touch /tmp/enough
+wait "$writer"
