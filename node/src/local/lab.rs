@@ -108,6 +108,8 @@ fn wait_closed(ready: &File) {
 /// The process between: enters the namespaces, and forks the one that is pid 1 in them.
 fn child(plan: &Plan, mut told: File, lifeline: Option<OwnedFd>) -> i32 {
     sys::new_session();
+    // Now: asked from another mount namespace, the kernel tells a path that means nothing in a chroot.
+    let binary = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
     let outcome = permission::enter_namespaces().and_then(|()| sys::fork().map_err(Error::step("fork")));
     match outcome {
         Err(error) => {
@@ -116,8 +118,15 @@ fn child(plan: &Plan, mut told: File, lifeline: Option<OwnedFd>) -> i32 {
         }
         Ok(Fork::Parent(pid)) => i32::from(writeln!(told, "pid {pid}").is_err()),
         Ok(Fork::Child) => {
-            let code =
-                Lab { plan: plan.clone(), told: Some(told), lifeline, keepers: Vec::new(), lost: None }.run();
+            let code = Lab {
+                plan: plan.clone(),
+                binary,
+                told: Some(told),
+                lifeline,
+                keepers: Vec::new(),
+                lost: None,
+            }
+            .run();
             std::process::exit(code)
         }
     }
@@ -126,6 +135,7 @@ fn child(plan: &Plan, mut told: File, lifeline: Option<OwnedFd>) -> i32 {
 /// pid 1 of the local cluster.
 struct Lab {
     plan: Plan,
+    binary: std::path::PathBuf,
     /// To whom the start is reported, while it goes on.
     told: Option<File>,
     lifeline: Option<OwnedFd>,
@@ -197,7 +207,7 @@ impl Lab {
         let log = File::options().create(true).append(true).open(state.log_file("keeper"));
         let log = log.map_err(Error::step("open the keeper's log"))?;
         let plan = serde_json::to_string(&self.plan).map_err(Error::said)?;
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = Command::new(&self.binary);
         command.args(["local-node", "--index", &k.to_string(), "--plan", &plan]);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         let mut child = sys::in_new_network(&mut command).spawn().map_err(Error::step("start a node"))?;
