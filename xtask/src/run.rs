@@ -111,6 +111,12 @@ impl Run {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.words[0]);
+        // What cargo has said of this program. Build scripts watch it: all above them would be built anew between a chore and a plain `cargo build`.
+        for (name, _) in std::env::vars_os() {
+            if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|ours| name.to_string_lossy().starts_with(ours)) {
+                command.env_remove(name);
+            }
+        }
         command.args(&self.words[1..]).envs(self.env.iter().cloned()).stdin(Stdio::null());
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
