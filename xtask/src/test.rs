@@ -1,7 +1,7 @@
 //! All tests, crate by crate, each crate with a budget of time.
 //!
-//! Invariant: the last line is `N passed, N failed, N skipped`, and it is the truth about every run before it; the tests
-//! end within [`ALL`] (not with `--long`).
+//! Invariant: the last line is `N passed, N failed, N skipped`, and it is the truth about every run before it; the whole
+//! ends within [`ALL`] (not with `--long`).
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::setup::{self, Purpose};
 use crate::tally::Tally;
 use crate::verbs;
 
-/// How long everything should take: set-up, lint, build and tests. Tests that take so long by themselves are ended.
+/// How long everything may take: set-up, lint, build and tests.
 const ALL: Duration = Duration::from_secs(38 * 60);
 /// How often `--long` repeats every test.
 const LONG_ROUNDS: usize = 20;
@@ -72,15 +72,14 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     println!("build {:.1} s (set-up and lint {:.1} s)", built.as_secs_f32(), lint_took.as_secs_f32());
 
     let tests_begin = Instant::now();
-    let deadline = if runner.long { None } else { Some(tests_begin + ALL) };
+    let deadline = if runner.long { None } else { Some(begin + ALL) };
     let all = runner.run_all(deadline)?;
     for (name, reason) in &all.reasons {
         println!("skipped: {name}: {reason}");
     }
     let (tests, whole) = (tests_begin.elapsed().as_secs_f32(), begin.elapsed().as_secs_f32());
-    let over = if !runner.long && whole > ALL.as_secs_f32() { ": over its budget" } else { "" };
     println!(
-        "build {:.1} s, tests {tests:.1} s, all {whole:.1} s of {} s{over}",
+        "build {:.1} s, tests {tests:.1} s, all {whole:.1} s of {} s",
         built.as_secs_f32(),
         ALL.as_secs()
     );

@@ -17,7 +17,7 @@ use crate::vm::{Machine, Outcome, Part, quoted};
 use suite::Suite;
 
 /// How long the machine may run for the tests.
-const TESTS_LIMIT: Duration = Duration::from_secs(330);
+const TESTS_LIMIT: Duration = Duration::from_secs(240);
 /// How long it may run for storms and soaks.
 const LONG_LIMIT: Duration = Duration::from_secs(45 * 60);
 /// Of a limit: what booting and ending may take, so that what hangs inside is ended, and told, inside.
