@@ -15,6 +15,8 @@ use prost::Message;
 const LENGTH_BYTES: usize = 4;
 /// Bytes that are read at once, if no longer frame is expected.
 const READ_BYTES: usize = 64 << 10;
+/// Bytes that are read of what follows a longer one. That is likely to be another, whose beginning is copied to memory of its length.
+const BEHIND_BYTES: usize = 1 << 10;
 
 /// What a peer's bytes can be besides a frame.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +73,7 @@ pub struct FrameReader {
     frames: Bytes,
     /// What has come since there was none.
     arriving: Vec<u8>,
-    /// How long the last one was. Bulk comes in many of one length, each of which is to be read at one go.
+    /// How long the last one was.
     last: usize,
 }
 
@@ -91,9 +93,14 @@ impl FrameReader {
     /// Lets `read` append bytes of the stream to those that have come, as far as there is capacity.
     pub fn fill<R>(&mut self, read: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         self.put_back();
-        let expected = announced(&self.arriving).unwrap_or(self.last).min(LENGTH_BYTES + FRAME_BYTES_MAX);
-        let missing = expected.saturating_sub(self.arriving.len());
-        self.arriving.reserve_exact(if missing > 0 { missing.max(READ_BYTES) } else { READ_BYTES });
+        let room = match announced(&self.arriving) {
+            Some(length) if length > READ_BYTES => {
+                length.min(LENGTH_BYTES + FRAME_BYTES_MAX).saturating_sub(self.arriving.len()) + BEHIND_BYTES
+            }
+            None if self.last > READ_BYTES => BEHIND_BYTES,
+            _ => READ_BYTES,
+        };
+        self.arriving.reserve_exact(room);
         read(&mut self.arriving)
     }
 

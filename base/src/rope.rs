@@ -19,10 +19,11 @@ const PART_BYTES_MIN: usize = 16 << 10;
 /// Parts that are written with one system call.
 const SLICES_MAX: usize = 16;
 
-/// What was read into `buffer`. If that is half full it is given away, else it stays for the next time: who holds a few bytes must not hold much more.
+/// What was read into `buffer`. If that is much it is given away, else it stays for the next time. Either way who holds the bytes holds no more than these.
 pub fn take_read(buffer: &mut Vec<u8>) -> Bytes {
-    if buffer.len() >= buffer.capacity() / 2 {
-        return std::mem::take(buffer).into();
+    if buffer.len() >= PART_BYTES_MIN {
+        // The allocator cuts the rest off where it lies.
+        return std::mem::take(buffer).into_boxed_slice().into();
     }
     let read = Bytes::copy_from_slice(buffer);
     buffer.clear();

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Invariant: no byte of a stream is lost or doubled, whatever happens to the connection within the grace time; what
-//! is not acknowledged yet is bounded by `limits::STREAM_WINDOW_BYTES` a stream.
+//! is not acknowledged yet is bounded by the [`Window`](crate::wire::Window) of each stream.
 
 mod begun;
 mod connection;

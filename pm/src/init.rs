@@ -128,6 +128,7 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     crate::sys::signal::supervise();
     // While /proc is still that of outside. If it cannot be, each task only begins a little later.
     let _ = crate::sys::memory::hand_down_program();
+    crate::sys::memory::keep_for_streams();
     // Before Linux 6.4 rustix reads /proc/self/auxv the first time that it needs a clock. In the view it would wait for a daemon that waits for us.
     let _ = rustix::param::page_size();
     let signals = crate::sys::signal::listen().map_err(starting("listen for signals"))?;

@@ -1,8 +1,7 @@
 //! Pipes that carry much are made larger: each time that one is full costs a switch of processes, and each piece a message.
 
 use crate::null;
-use crate::wire::STDOUT;
-use base::limits::STREAM_CHUNK_BYTES;
+use crate::wire::{STDOUT, Window};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
@@ -10,7 +9,6 @@ use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_siz
 
 /// What a pipe holds unless somebody has said otherwise, pipe(7): who moves so many bytes at once moves many.
 pub(crate) const USUAL_BYTES: usize = 64 << 10;
-const LARGE_BYTES: usize = 2 * STREAM_CHUNK_BYTES;
 
 /// The most that a pipe of [`narrow`] takes at once (PIPE_BUF).
 pub(crate) const SIP_BYTES: usize = 4 << 10;
@@ -63,12 +61,12 @@ pub(crate) fn widen(end: impl AsFd) {
     let _ = fcntl_setpipe_size(end, USUAL_BYTES);
 }
 
-/// Makes the pipe at `end` hold two pieces of a stream. True if that is new; it is no error that the user has too many large ones, or that
+/// Makes the pipe at `end` hold a batch of a stream. True if that is new; it is no error that the user has too many large ones, or that
 /// this is no pipe.
-pub(crate) fn enlarge(end: impl AsFd) -> bool {
+pub(crate) fn enlarge(end: impl AsFd, window: Window) -> bool {
     let end = end.as_fd();
-    fcntl_getpipe_size(end).is_ok_and(|bytes| bytes < LARGE_BYTES)
-        && fcntl_setpipe_size(end, LARGE_BYTES).is_ok()
+    fcntl_getpipe_size(end).is_ok_and(|bytes| bytes < window.batch)
+        && fcntl_setpipe_size(end, window.batch).is_ok()
 }
 
 #[cfg(test)]
@@ -112,9 +110,9 @@ mod tests {
     #[test]
     fn a_pipe_grows_once_and_nothing_else_does() {
         let (read, write) = rustix::pipe::pipe().unwrap();
-        assert!(enlarge(&write) && !enlarge(&read));
-        let much = vec![0; LARGE_BYTES];
+        assert!(enlarge(&write, Window::NARROW) && !enlarge(&read, Window::NARROW));
+        let much = vec![0; Window::NARROW.batch];
         assert_eq!(rustix::io::write(&write, &much).unwrap(), much.len());
-        assert!(!enlarge(std::fs::File::open("/dev/null").unwrap()));
+        assert!(!enlarge(std::fs::File::open("/dev/null").unwrap(), Window::NARROW));
     }
 }

@@ -25,12 +25,14 @@ pub mod record;
 mod spec;
 pub(crate) mod stream;
 pub mod usage;
+mod window;
 
 use rustix::io::Errno;
 pub use spec::{Allowance, Credentials, Limit, SPEC_BYTES_MAX, Schedule, Standing, Stdio, TaskSpec};
 pub use stream::{
     CHANNEL, Mark, OUTPUTS, Piece, REFUSED, SIGNALS, STDERR, STDIN, STDOUT, TERMINAL, TO_THE_END,
 };
+pub use window::{WIDE_FROM, Window};
 
 /// Who a task is, everywhere: the client that asked for it and its place among that client's tasks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
@@ -193,6 +195,9 @@ pub struct Started {
     /// Those of [`TaskSpec::on_null`] that are /dev/null there.
     #[prost(uint32, tag = "7")]
     pub on_null: u32,
+    /// [`TaskSpec::wide`] is understood, by all on the way: a daemon passes on only what it knows.
+    #[prost(bool, tag = "8")]
+    pub wide: bool,
 }
 
 /// A process that could not be started, or was lost.

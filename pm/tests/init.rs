@@ -161,10 +161,10 @@ fn a_task_that_nobody_listens_to_waits() {
     let mut daemon = node.daemon();
     daemon.spawn(1, shell("head -c 2000000 /dev/zero; echo done >&2")).unwrap();
     let mut got = 0;
-    while got < base::limits::STREAM_WINDOW_BYTES {
+    while got < pm::wire::Window::NARROW.bytes {
         got += daemon.piece(1, STDOUT).data.len();
     }
-    assert_eq!(got, base::limits::STREAM_WINDOW_BYTES, "exactly one window without an acknowledgement");
+    assert_eq!(got, pm::wire::Window::NARROW.bytes, "exactly one window without an acknowledgement");
     daemon.ask(Some(task(1)), Request::Acknowledge(Mark { stream: STDOUT, offset: got as u64 }));
     assert_eq!(daemon.output(1, STDOUT, got as u64).len() + got, 2_000_000);
     assert_eq!(daemon.change(1).wait_status, 0);

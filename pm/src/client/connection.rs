@@ -1,6 +1,7 @@
 //! One connection to the `ssid` of this node: frames in and out, never blocking.
 
 use super::Error;
+use crate::sys::socket::make_room;
 use crate::wire::client::{ToClient, ToDaemon};
 use base::{FrameReader, Rope, ServiceHello, push_frame};
 use rustix::buffer::spare_capacity;
@@ -56,6 +57,7 @@ impl Connection {
         stream
             .set_nonblocking(true)
             .map_err(|source| Refused::Final(Error::Connect { path: path.to_owned(), source }))?;
+        make_room(&stream);
         let hello = ServiceHello { service: SERVICE.to_owned(), version: VERSION };
         let mut outgoing = Rope::default();
         push_frame(&mut outgoing, &hello);

@@ -8,11 +8,11 @@ use super::terminal::of_session;
 use super::{Credit, Ending, Error, News, Outputs, Parcel, Signals, TaskEvent, Tasks, Watch};
 use crate::null;
 use crate::sys::clone::fork_whole;
+use crate::sys::memory::keep_for_streams;
 use crate::sys::signal::{block_all, block_only};
 use crate::wire::stream::has;
-use crate::wire::{CHANNEL, Change, STDERR, STDIN, STDOUT, Stdio, TERMINAL, TaskSpec, WindowSize};
+use crate::wire::{CHANNEL, Change, STDERR, STDIN, STDOUT, Stdio, TERMINAL, TaskSpec, Window, WindowSize};
 use base::NodeId;
-use base::limits::STREAM_CHUNK_BYTES;
 use bytes::Bytes;
 use rustix::event::PollFlags;
 use rustix::stdio::dup2_stdin;
@@ -50,6 +50,7 @@ pub struct Foreground<'a> {
 /// # Errors
 /// [`Error`]: our `ssid` stays away, or this process cannot do what it must. The task is killed after the grace time.
 pub fn foreground(options: Foreground<'_>) -> Result<Ending, Error> {
+    keep_for_streams();
     let mut run = Run::start(options)?;
     while !run.step()? {}
     if run.shadow && run.leaves_writers() {
@@ -304,7 +305,7 @@ impl<'a> Run<'a> {
     fn send_parcel(&mut self) {
         let Some(parcel) = self.parcel.as_mut().filter(|_| self.started) else { return };
         while !parcel.is_told() {
-            let room = self.tasks.input_room(self.index, CHANNEL).min(STREAM_CHUNK_BYTES);
+            let room = self.tasks.input_room(self.index, CHANNEL).min(Window::WIDE.piece);
             let bytes = if room > 0 { Bytes::from(parcel.next(room)) } else { Bytes::new() };
             if bytes.is_empty() {
                 return;

@@ -28,6 +28,7 @@ impl Front {
     /// Of this process, which is to be the task's shadow or not; `spec` says it to the task's node.
     pub fn here(spec: &mut TaskSpec, shadow: bool) -> Front {
         let pty = spec.stdio() == Stdio::Pty;
+        spec.wide = !pty;
         spec.keep_pid = if shadow { std::process::id() } else { 0 };
         if shadow {
             // `ssi-init` sees it; should there be none any more, the signal means nothing to us.

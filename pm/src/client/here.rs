@@ -73,6 +73,7 @@ impl TaskSpec {
             on_terminal: None,
             sips: false,
             on_null: 0,
+            wide: false,
             from_directory: false,
             modes: None,
             personality: session::personality(),

@@ -4,8 +4,7 @@ use super::terminal::{has_foreground, of_session};
 use super::{Tasks, Watch};
 use crate::pipe;
 use crate::wire::stream::has;
-use crate::wire::{STDIN, Started, TERMINAL};
-use base::limits::{STREAM_CHUNK_BYTES, STREAM_WINDOW_BYTES};
+use crate::wire::{STDIN, Started, TERMINAL, Window};
 use base::rope::take_read;
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
@@ -50,6 +49,8 @@ pub struct Input {
     state: State,
     /// How much was read.
     read: u64,
+    /// See [`Started::wide`].
+    wide: bool,
     /// It is a pipe that we take nothing from before the task has read something.
     sips: bool,
     /// How much of it the task was given, and is still in the pipe.
@@ -79,6 +80,7 @@ impl Input {
             pty,
             state,
             read: 0,
+            wide: false,
             sips: false,
             ahead: 0,
             buffer,
@@ -94,6 +96,7 @@ impl Input {
     /// The task has begun, and will say when it has read something, or not.
     pub fn begin(&mut self, started: &Started) {
         self.sips &= started.sips;
+        self.wide = started.wide;
         if self.stream == STDIN && !has(started.on_null, STDIN) {
             self.want();
         }
@@ -149,12 +152,12 @@ impl Input {
     /// Gives the task `index` what there is, if the descriptor is in `ready`, and the end when that is due. Returns what it was given.
     pub fn feed(&mut self, ready: &[i32], tasks: &mut Tasks, index: u32) -> Bytes {
         let room = tasks.input_room(index, self.stream);
-        if room == STREAM_WINDOW_BYTES {
+        if room == Window::NARROW.bytes {
             self.read += self.ahead as u64;
             pipe::skip(self.fd, std::mem::take(&mut self.ahead));
         }
         let is_ready = self.state == State::Open && ready.contains(&self.fd.as_raw_fd());
-        let bytes = if is_ready { self.read(room.min(STREAM_CHUNK_BYTES)) } else { Bytes::new() };
+        let bytes = if is_ready { self.read(room) } else { Bytes::new() };
         let taken = tasks.input(index, self.stream, &bytes);
         debug_assert_eq!(taken, bytes.len(), "no more is read than there is room for");
         if self.ends_in() == Some(Duration::ZERO) {
@@ -169,6 +172,8 @@ impl Input {
         if self.sips && self.read < pipe::SIP_BYTES as u64 {
             return self.look(room).into();
         }
+        let window = Window::of(self.wide, self.stream, self.read);
+        let room = room.min(window.batch);
         if self.buffer.capacity() != room {
             self.buffer = Vec::with_capacity(room);
         }
@@ -185,7 +190,7 @@ impl Input {
             }
         };
         if length >= pipe::USUAL_BYTES {
-            pipe::enlarge(self.fd);
+            pipe::enlarge(self.fd, window);
         }
         self.read += length as u64;
         take_read(&mut self.buffer)

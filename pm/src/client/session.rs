@@ -12,8 +12,8 @@
 
 use super::{Error, News, TaskEvent};
 use crate::wire::client::{Event, Hello, Request, Resume, Spawn, ToClient, ToDaemon};
-use crate::wire::{Change, Mark, Piece, REFUSED, Started, TaskSpec, WindowSize};
-use base::limits::{STREAM_CHUNK_BYTES, STREAM_CREDIT_BYTES, STREAM_WINDOW_BYTES, TASKS_PER_CLIENT_MAX};
+use crate::wire::{Change, Mark, Piece, REFUSED, Started, TaskSpec, Window, WindowSize};
+use base::limits::TASKS_PER_CLIENT_MAX;
 use base::{NodeId, Rope};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -36,6 +36,8 @@ struct Task {
     /// The caller was told that it runs.
     runs: bool,
     shadow: bool,
+    /// See [`Started::wide`].
+    wide: bool,
     pid: u32,
     ended: bool,
     /// The last that was told of it while it lived.
@@ -67,6 +69,7 @@ impl Output {
 #[derive(Debug, Default)]
 struct Input {
     accepted: u64,
+    window: Window,
     kept: Rope,
     ended: bool,
 }
@@ -127,9 +130,9 @@ impl Session {
     pub fn input_room(&self, index: u32, stream: u32) -> usize {
         match self.tasks.get(&index).map(|task| task.inputs.get(&stream)) {
             None => 0,
-            Some(None) => STREAM_WINDOW_BYTES,
+            Some(None) => Window::NARROW.bytes,
             Some(Some(input)) if input.ended => 0,
-            Some(Some(input)) => STREAM_WINDOW_BYTES - input.kept.len(),
+            Some(Some(input)) => input.window.bytes - input.kept.len(),
         }
     }
 
@@ -156,9 +159,11 @@ impl Session {
     /// The caller has written `bytes` more of what it was told of this stream. Acknowledged when it is worth a message: what is left at the
     /// end is forgotten with the task.
     pub fn written(&mut self, index: u32, stream: u32, bytes: usize) -> Option<ToDaemon> {
-        let output = self.tasks.get_mut(&index)?.outputs.get_mut(&stream)?;
+        let task = self.tasks.get_mut(&index)?;
+        let output = task.outputs.get_mut(&stream)?;
         output.written = (output.written + bytes as u64).min(output.received);
-        let is_due = output.written - output.acknowledged >= STREAM_CREDIT_BYTES as u64;
+        let credit = Window::of(task.wide, stream, output.acknowledged).credit;
+        let is_due = output.written - output.acknowledged >= credit as u64;
         is_due.then(|| {
             output.acknowledged = output.written;
             ask(index, Request::Acknowledge(Mark { stream, offset: output.written }))
@@ -245,6 +250,7 @@ impl Task {
             spec,
             runs: false,
             shadow,
+            wide: false,
             pid: 0,
             ended: false,
             change: None,
@@ -269,7 +275,7 @@ impl Task {
         if std::mem::replace(&mut self.runs, true) {
             return Vec::new();
         }
-        self.pid = started.pid;
+        (self.pid, self.wide) = (started.pid, started.wide);
         vec![News::Started(started)]
     }
 
@@ -332,13 +338,13 @@ impl Task {
             ));
         }
         let accepted = mark.offset.min(sent);
-        let before = input.kept.len();
+        let (before, was_full) = (input.kept.len(), input.kept.len() == input.window.bytes);
         if accepted > input.accepted {
             input.kept.advance((accepted - input.accepted) as usize);
-            input.accepted = accepted;
+            (input.accepted, input.window) = (accepted, Window::of(self.wide, mark.stream, accepted));
         }
         // Whoever stopped reading because nothing fitted waits for this, or until the first piece was read.
-        let is_awaited = before == STREAM_WINDOW_BYTES || input.kept.is_empty();
+        let is_awaited = was_full || input.kept.is_empty();
         let room = is_awaited && !input.ended && input.kept.len() < before;
         Ok(if room { vec![News::InputRoom { stream: mark.stream }] } else { Vec::new() })
     }
@@ -350,7 +356,7 @@ impl Input {
         let mut pieces: Vec<Piece> = Vec::new();
         let mut offset = from;
         loop {
-            let data = self.kept.piece((offset - self.accepted) as usize, STREAM_CHUNK_BYTES);
+            let data = self.kept.piece((offset - self.accepted) as usize, self.window.piece);
             if data.is_empty() {
                 break;
             }

@@ -44,9 +44,9 @@ fn output_that_comes_again_is_told_once() {
 #[test]
 fn what_is_written_is_acknowledged_when_it_is_worth_a_message() {
     let mut session = running();
-    session.receive(output(0, &vec![1; STREAM_WINDOW_BYTES], true)).unwrap();
-    assert_eq!(session.written(0, 1, STREAM_CREDIT_BYTES - 1), None);
-    let offset = STREAM_CREDIT_BYTES as u64;
+    session.receive(output(0, &vec![1; Window::NARROW.bytes], true)).unwrap();
+    assert_eq!(session.written(0, 1, Window::NARROW.credit - 1), None);
+    let offset = Window::NARROW.credit as u64;
     assert_eq!(session.written(0, 1, 1), Some(ask(0, Request::Acknowledge(Mark { stream: 1, offset }))));
     assert_eq!(session.written(0, 1, 1), None);
 }
@@ -73,9 +73,9 @@ fn a_task_not_known_to_run_is_asked_for_again() {
 #[test]
 fn input_is_kept_until_accepted_and_never_beyond_the_window() {
     let mut session = running();
-    let (taken, pieces) = session.input(0, 0, &vec![1; STREAM_WINDOW_BYTES + 5].into());
-    assert_eq!(taken, STREAM_WINDOW_BYTES);
-    assert_eq!(pieces.len(), STREAM_WINDOW_BYTES / STREAM_CHUNK_BYTES);
+    let (taken, pieces) = session.input(0, 0, &vec![1; Window::NARROW.bytes + 5].into());
+    assert_eq!(taken, Window::NARROW.bytes);
+    assert_eq!(pieces.len(), Window::NARROW.bytes / Window::NARROW.piece);
     assert_eq!(session.input_room(0, 0), 0);
     let accepted = Event::Accepted(Mark { stream: 0, offset: 100 });
     let accepted = ToClient { index: 0, event: Some(accepted) };

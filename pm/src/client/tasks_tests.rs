@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::client::News;
+use crate::wire::Window;
 use crate::wire::client::{Event, Request, ToClient};
 use crate::wire::{Change, Mark, Piece, Started};
-use base::limits::STREAM_CREDIT_BYTES;
 use base::{FrameReader, ServiceHello, encode_frame};
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -101,7 +101,7 @@ fn a_restart_in_the_middle_of_output_loses_and_doubles_nothing() {
             }
         }
         let left = sent.len() as u64 - acknowledged;
-        assert!(left < STREAM_CREDIT_BYTES as u64, "{left} bytes are not acknowledged");
+        assert!(left < Window::NARROW.credit as u64, "{left} bytes are not acknowledged");
     });
     let (got, code) = run_to_end(&path);
     daemon.join().unwrap();

@@ -93,7 +93,7 @@ impl Shared {
         longest: Duration,
     ) -> Result<Answer, fabric::Error> {
         let peer = Peer { node, role: Role::Control };
-        let message = Message { head: request.encode_to_vec().into(), ..Message::default() };
+        let message = request.into_message();
         let reply = self.endpoint.call(peer, service::PROCESSES, priority, message, longest).await?;
         // A peer that answers nonsense is treated like one that refused.
         Ok(Answer::decode(reply.head).unwrap_or_else(|_| answer_of(Errno::PROTO)))
@@ -200,7 +200,7 @@ pub(super) struct Processes(pub(super) Arc<Shared>);
 impl Service for Processes {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         let shared = self.0.clone();
-        let request = match Request::decode(request.head) {
+        let request = match Request::from_message(request) {
             Ok(request) if from.role == Role::Control && from.node != NodeId(0) => request,
             _ => return ready(answer_of(Errno::INVAL)),
         };

@@ -4,8 +4,7 @@
 //! Invariant: what [`Output::forward`] lets through is the stream itself, no byte twice and none left out; what
 //! [`Input`] holds is exactly what the client sent and `ssi-init` has not accepted.
 
-use crate::wire::Piece;
-use base::limits::STREAM_WINDOW_BYTES;
+use crate::wire::{Piece, Window};
 use base::rope;
 use bytes::Buf;
 use std::collections::VecDeque;
@@ -33,7 +32,7 @@ pub enum InputError {
     #[error("input leaves a gap before offset {0}")]
     Gap(u64),
     /// More than the window is unaccepted.
-    #[error("more than {STREAM_WINDOW_BYTES} bytes of input were sent without being accepted")]
+    #[error("more than a window of input was sent without being accepted")]
     Window,
 }
 
@@ -58,7 +57,8 @@ impl Input {
             return Err(InputError::Gap(piece.offset));
         }
         let Some(new) = rest_from(piece, next) else { return Ok(None) };
-        if self.bytes + new.data.len() > STREAM_WINDOW_BYTES {
+        // A new daemon has not heard yet whether the task is wide, nor how much was accepted.
+        if self.bytes + new.data.len() > Window::of(true, new.stream, next).bytes {
             return Err(InputError::Window);
         }
         // What is kept may wait for long, and must not hold a message that is much longer.
@@ -188,17 +188,17 @@ mod tests {
     #[test]
     fn a_client_that_ignores_the_window_is_refused() {
         let mut input = Input::default();
-        assert!(input.offer(piece(0, &vec![0; STREAM_WINDOW_BYTES], false)).is_ok());
-        assert_eq!(input.offer(piece(STREAM_WINDOW_BYTES as u64, b"x", false)), Err(InputError::Window));
+        assert!(input.offer(piece(0, &vec![0; Window::NARROW.bytes], false)).is_ok());
+        assert_eq!(input.offer(piece(Window::NARROW.bytes as u64, b"x", false)), Err(InputError::Window));
     }
 
     #[test]
     fn a_window_opens_by_as_much_as_was_accepted() {
-        let (mut input, half) = (Input::default(), STREAM_WINDOW_BYTES / 2);
-        assert!(input.offer(piece(0, &vec![0; STREAM_WINDOW_BYTES], false)).is_ok());
+        let (mut input, half) = (Input::default(), Window::NARROW.bytes / 2);
+        assert!(input.offer(piece(0, &vec![0; Window::NARROW.bytes], false)).is_ok());
         assert!(input.accepted(half as u64));
-        assert!(input.offer(piece(STREAM_WINDOW_BYTES as u64, &vec![1; half], true)).is_ok());
-        assert_eq!(input.unaccepted().map(|piece| piece.data.len()).sum::<usize>(), STREAM_WINDOW_BYTES);
+        assert!(input.offer(piece(Window::NARROW.bytes as u64, &vec![1; half], true)).is_ok());
+        assert_eq!(input.unaccepted().map(|piece| piece.data.len()).sum::<usize>(), Window::NARROW.bytes);
         assert!(input.accepted(u64::MAX - 1));
         assert_eq!((input.unaccepted().count(), input.bytes), (0, 0));
     }

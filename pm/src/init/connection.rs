@@ -1,5 +1,6 @@
 //! One daemon's connection: frames in, frames out, and the descriptors that ride with the first one.
 
+use crate::sys::socket::make_room;
 use crate::wire::init::{FromInit, ToInit};
 use base::{FrameError, FrameReader, Rope, push_frame};
 use rustix::buffer::spare_capacity;
@@ -53,6 +54,7 @@ impl Connection {
     /// It cannot be made nonblocking.
     pub fn new(stream: UnixStream) -> io::Result<Connection> {
         stream.set_nonblocking(true)?;
+        make_room(&stream);
         Ok(Connection {
             stream,
             reader: FrameReader::default(),

@@ -4,12 +4,12 @@ use super::poller::{Poller, Ready, Registration};
 use super::process::Procfs;
 use super::stream::{Input, Output};
 use crate::pipe;
-use crate::wire::{Mark, TO_THE_END};
-use base::limits::STREAM_CHUNK_BYTES;
+use crate::wire::{Mark, TO_THE_END, Window};
+use base::rope::take_read;
+use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::io;
-use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 
 /// What the descriptor is, where that makes a difference.
@@ -25,8 +25,6 @@ pub enum Kind {
     Channel,
 }
 
-/// Bytes read at once.
-const READ_BYTES: usize = STREAM_CHUNK_BYTES;
 /// What ends the input of a terminal in its usual mode (^D).
 const END_OF_TRANSMISSION: u8 = 4;
 
@@ -151,18 +149,18 @@ impl Endpoint {
     /// Reads what there is and fits. True if the output has grown or ended.
     pub fn read(&mut self) -> bool {
         let (Some(fd), Some(output)) = (&self.fd, &mut self.output) else { return false };
-        let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
-        let room = output.room().min(buffer.len());
+        let room = output.room().min(output.window().batch);
         if room == 0 {
             return false;
         }
-        match rustix::io::read(fd, &mut buffer[..room]) {
-            Ok(([], _)) => output.finish(),
-            Ok((bytes, _)) => {
-                if self.kind == Kind::Pipe && bytes.len() >= pipe::USUAL_BYTES {
-                    pipe::enlarge(fd);
+        let mut buffer = Vec::with_capacity(room);
+        match rustix::io::read(fd, spare_capacity(&mut buffer)) {
+            Ok(0) => output.finish(),
+            Ok(length) => {
+                if self.kind == Kind::Pipe && length >= pipe::USUAL_BYTES {
+                    pipe::enlarge(fd, output.window());
                 }
-                output.push(bytes);
+                output.push(take_read(&mut buffer));
             }
             // The kernel has looked for what is still on its way before it says so.
             Err(Errno::AGAIN) if self.last => output.finish(),
@@ -186,7 +184,7 @@ impl Endpoint {
                 Ok(n) => input.wrote(n),
                 Err(Errno::AGAIN) => {
                     let much = self.kind == Kind::Pipe && input.next_bytes().len() >= pipe::USUAL_BYTES;
-                    if !(much && pipe::enlarge(fd)) {
+                    if !(much && pipe::enlarge(fd, input.window())) {
                         break;
                     }
                 }
@@ -304,6 +302,12 @@ impl Endpoint {
     pub fn close(&mut self, poller: &Poller) {
         self.closing = true;
         let _ = self.watch(poller);
+    }
+
+    /// True if bulk has passed here.
+    pub fn is_wide(&self) -> bool {
+        let windows = [self.input.as_ref().map(Input::window), self.output.as_ref().map(Output::window)];
+        windows.contains(&Some(Window::WIDE))
     }
 
     /// True for the wire-up channel of a job's rank.

@@ -30,7 +30,7 @@ pub struct Outlet {
 
 impl Default for Outlet {
     fn default() -> Outlet {
-        Outlet { output: Output::new(SIGNALS), wanted: true }
+        Outlet { output: Output::new(SIGNALS, false), wanted: true }
     }
 }
 
@@ -42,7 +42,7 @@ impl Outlet {
 
     /// The shadow was sent this.
     pub fn push(&mut self, record: &Record) {
-        self.output.push(&record.encode());
+        self.output.push(record.encode().to_vec().into());
     }
 
     /// The far end has everything before `offset`.
@@ -83,7 +83,7 @@ pub struct Inlet(Input);
 
 impl Default for Inlet {
     fn default() -> Inlet {
-        Inlet(Input::new(SIGNALS))
+        Inlet(Input::new(SIGNALS, false))
     }
 }
 

@@ -2,19 +2,20 @@
 //!
 //! ```text
 //!  Output   acknowledged ......... sent ......... read from the task
-//!           |  kept, told to the daemon | kept      |   at most STREAM_WINDOW_BYTES are kept
+//!           |  kept, told to the daemon | kept      |   at most a window is kept
 //!  Input    accepted ............ received
 //!           |  kept, not yet written into the task  |   what is accepted, the client need not keep
 //! ```
 
-use crate::wire::{Mark, Piece};
+use crate::wire::{Mark, Piece, Window};
 use base::Rope;
-use base::limits::{STREAM_CHUNK_BYTES, STREAM_CREDIT_BYTES, STREAM_WINDOW_BYTES};
+use bytes::Bytes;
 
 /// From the task to its client.
 #[derive(Debug)]
 pub struct Output {
     stream: u32,
+    wide: bool,
     kept: Rope,
     acknowledged: u64,
     sent: u64,
@@ -23,9 +24,17 @@ pub struct Output {
 }
 
 impl Output {
-    /// An empty stream with this number.
-    pub fn new(stream: u32) -> Output {
-        Output { stream, kept: Rope::default(), acknowledged: 0, sent: 0, ended: false, end_sent: false }
+    /// An empty stream with this number; `wide`: see [`Window::of`].
+    pub fn new(stream: u32, wide: bool) -> Output {
+        Output {
+            stream,
+            wide,
+            kept: Rope::default(),
+            acknowledged: 0,
+            sent: 0,
+            ended: false,
+            end_sent: false,
+        }
     }
 
     /// Its number.
@@ -33,14 +42,19 @@ impl Output {
         self.stream
     }
 
+    /// Its measures now.
+    pub fn window(&self) -> Window {
+        Window::of(self.wide, self.stream, self.acknowledged)
+    }
+
     /// How many bytes may be read from the task now.
     pub fn room(&self) -> usize {
-        if self.ended { 0 } else { STREAM_WINDOW_BYTES.saturating_sub(self.kept.len()) }
+        if self.ended { 0 } else { self.window().bytes.saturating_sub(self.kept.len()) }
     }
 
     /// The task wrote this.
-    pub fn push(&mut self, bytes: &[u8]) {
-        self.kept.extend(bytes);
+    pub fn push(&mut self, bytes: Bytes) {
+        self.kept.push(bytes);
     }
 
     /// The task will write no more.
@@ -60,7 +74,7 @@ impl Output {
 
     /// The next piece that this daemon was not told yet.
     pub fn next_piece(&mut self) -> Option<Piece> {
-        let data = self.kept.piece((self.sent - self.acknowledged) as usize, STREAM_CHUNK_BYTES);
+        let data = self.kept.piece((self.sent - self.acknowledged) as usize, self.window().piece);
         let offset = self.sent;
         let behind = offset + data.len() as u64;
         let is_end = self.ended && behind == self.length() && !self.end_sent;
@@ -93,6 +107,7 @@ impl Output {
 #[derive(Debug)]
 pub struct Input {
     stream: u32,
+    wide: bool,
     kept: Rope,
     accepted: u64,
     /// How much of that went into the task.
@@ -107,10 +122,11 @@ pub struct Input {
 }
 
 impl Input {
-    /// An empty stream with this number.
-    pub fn new(stream: u32) -> Input {
+    /// An empty stream with this number; `wide`: see [`Window::of`].
+    pub fn new(stream: u32, wide: bool) -> Input {
         Input {
             stream,
+            wide,
             kept: Rope::default(),
             accepted: 0,
             written: 0,
@@ -120,6 +136,11 @@ impl Input {
             closed: false,
             broken: false,
         }
+    }
+
+    /// Its measures now.
+    pub fn window(&self) -> Window {
+        Window::of(self.wide, self.stream, self.accepted)
     }
 
     fn received(&self) -> u64 {
@@ -141,7 +162,7 @@ impl Input {
         if self.broken {
             self.accepted += fresh.len() as u64;
         } else {
-            let room = STREAM_WINDOW_BYTES.saturating_sub(self.kept.len());
+            let room = self.window().bytes.saturating_sub(self.kept.len());
             self.kept.push(fresh.slice(..fresh.len().min(room)));
         }
         self.ends |= piece.end && self.received() == piece.offset + piece.data.len() as u64;
@@ -196,7 +217,8 @@ impl Input {
 
     /// How far the stream was accepted, when that is worth a message.
     pub fn take_news(&mut self) -> Option<Mark> {
-        let is_due = self.is_urgent || self.accepted - self.told >= STREAM_CREDIT_BYTES as u64;
+        let credit = Window::of(self.wide, self.stream, self.told).credit;
+        let is_due = self.is_urgent || self.accepted - self.told >= credit as u64;
         is_due.then(|| {
             (self.told, self.is_urgent) = (self.accepted, false);
             self.mark()
@@ -212,13 +234,13 @@ impl Input {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
+    use crate::wire::{TERMINAL, WIDE_FROM};
     use proptest::prelude::*;
 
     #[test]
     fn a_new_daemon_hears_everything_that_was_not_acknowledged_once_more() {
-        let mut output = Output::new(1);
-        output.push(b"hello world");
+        let mut output = Output::new(1, false);
+        output.push("hello world".into());
         assert_eq!(output.next_piece().unwrap().data, b"hello world"[..]);
         assert_eq!(output.next_piece(), None);
         output.acknowledge(6);
@@ -237,8 +259,8 @@ mod tests {
 
     #[test]
     fn a_full_window_stops_reading_until_it_is_acknowledged() {
-        let mut output = Output::new(1);
-        output.push(&vec![7; STREAM_WINDOW_BYTES]);
+        let mut output = Output::new(1, false);
+        output.push(vec![7; Window::NARROW.bytes].into());
         assert_eq!(output.room(), 0);
         output.acknowledge(10);
         assert_eq!(output.room(), 10);
@@ -246,19 +268,19 @@ mod tests {
 
     #[test]
     fn input_with_a_gap_or_beyond_the_window_is_not_taken() {
-        let mut input = Input::new(0);
+        let mut input = Input::new(0, false);
         input.push(&Piece { stream: 0, offset: 5, data: Bytes::from_static(b"x"), end: true });
         assert_eq!(input.next_bytes(), b"");
-        let much = vec![1; STREAM_WINDOW_BYTES + 9];
+        let much = vec![1; Window::NARROW.bytes + 9];
         input.push(&Piece { stream: 0, offset: 0, data: much.into(), end: true });
-        input.wrote(STREAM_WINDOW_BYTES);
+        input.wrote(Window::NARROW.bytes);
         assert!(!input.take_end(), "nine bytes and the end have to come again");
-        assert_eq!(input.mark().offset, STREAM_WINDOW_BYTES as u64);
+        assert_eq!(input.mark().offset, Window::NARROW.bytes as u64);
     }
 
     #[test]
     fn what_is_accepted_is_told_when_it_is_worth_a_message_and_to_whoever_sends_it_again() {
-        let (mut input, credit) = (Input::new(0), STREAM_CREDIT_BYTES);
+        let (mut input, credit) = (Input::new(0, false), Window::NARROW.credit);
         let piece = |offset: usize| Piece {
             stream: 0,
             offset: offset as u64,
@@ -276,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_stream_that_nobody_reads_swallows_everything() {
-        let mut input = Input::new(0);
+        let mut input = Input::new(0, false);
         input.push(&Piece { stream: 0, offset: 0, data: Bytes::from_static(b"abc"), end: false });
         input.discard();
         input.push(&Piece { stream: 0, offset: 3, data: Bytes::from_static(b"de"), end: true });
@@ -284,13 +306,44 @@ mod tests {
         assert_eq!(input.mark().offset, 6);
     }
 
+    #[test]
+    fn only_bulk_of_a_wide_task_gets_a_wide_window() {
+        let room = |stream, wide, arrived: u64| {
+            let mut output = Output::new(stream, wide);
+            output.push(vec![0; arrived as usize].into());
+            output.acknowledge(arrived);
+            output.room()
+        };
+        assert_eq!(room(1, true, WIDE_FROM), Window::WIDE.bytes);
+        let others =
+            [room(1, true, WIDE_FROM - 1), room(1, false, WIDE_FROM), room(TERMINAL, true, WIDE_FROM)];
+        assert_eq!(others, [Window::NARROW.bytes; 3]);
+    }
+
     proptest! {
+        #[test]
+        fn sender_and_receiver_never_wait_for_each_other_while_the_window_widens(
+            steps in prop::collection::vec((20_000usize..300_000, 20_000usize..300_000), 1..8),
+        ) {
+            let (mut sender, mut receiver) = (Output::new(0, true), Input::new(0, true));
+            let zeros = Bytes::from(vec![0; 300_000]);
+            for (offered, taken) in steps.into_iter().cycle().take(600) {
+                sender.push(zeros.slice(..offered.min(sender.room())));
+                std::iter::from_fn(|| sender.next_piece()).for_each(|piece| receiver.push(&piece));
+                prop_assert_eq!(receiver.received(), sender.length());
+                prop_assert!(!receiver.kept.is_empty());
+                receiver.wrote(taken.min(receiver.kept.len()));
+                receiver.take_news().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
+            }
+            prop_assert_eq!(sender.window(), Window::WIDE);
+        }
+
         #[test]
         fn input_arrives_whole_however_often_it_is_repeated(
             data in prop::collection::vec(any::<u8>(), 0..200),
             cuts in prop::collection::vec((0usize..200, 0usize..60), 0..40),
         ) {
-            let (mut input, mut written) = (Input::new(0), Vec::new());
+            let (mut input, mut written) = (Input::new(0, false), Vec::new());
             let whole = Piece { stream: 0, offset: 0, data: data.clone().into(), end: true };
             let pieces = cuts.into_iter().map(|(at, len)| {
                 let at = at.min(data.len());

@@ -14,6 +14,17 @@ pub fn share_heaps() {
     }
 }
 
+/// Lets the allocator keep what a stream has freed, for its next pieces. Given back to the kernel each time, every page of a stream costs a fault.
+pub fn keep_for_streams() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: mallopt(3) takes two numbers.
+    unsafe {
+        let crate::wire::Window { bytes, batch, .. } = crate::wire::Window::WIDE;
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 2 * batch as libc::c_int);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, (bytes + batch) as libc::c_int);
+    }
+}
+
 /// Gives back to the kernel what was freed. The allocator keeps it otherwise, if something lives behind it. Takes a few milliseconds: for those who
 /// have just let go of much.
 pub fn give_back() {

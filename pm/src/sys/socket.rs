@@ -35,6 +35,11 @@ pub fn peer_groups(socket: impl AsFd) -> io::Result<Vec<u32>> {
     }
 }
 
+/// Lets a socket that carries streams take a batch of one at once, as far as the machine allows (`net.core.wmem_max`).
+pub fn make_room(socket: impl AsFd) {
+    let _ = rustix::net::sockopt::set_socket_send_buffer_size(socket, crate::wire::Window::WIDE.batch);
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

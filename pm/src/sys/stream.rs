@@ -32,6 +32,7 @@ impl Stream {
     /// It cannot be watched.
     pub fn new(stream: UnixStream) -> io::Result<Stream> {
         stream.set_nonblocking(true)?;
+        super::socket::make_room(&stream);
         let stream = watch(stream, Interest::READABLE)?;
         Ok(Stream { stream, room: OnceLock::new() })
     }

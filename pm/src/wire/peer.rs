@@ -5,9 +5,10 @@ use super::group::{Group, Members};
 use super::kin::{Kin, Parting, Watch};
 use super::origin::{Moved, Roll};
 use super::usage::{Finished, UsageWanted};
-use super::{Change, Failed, Mark, Piece, Signal, Started, TaskId, TaskSpec, WindowSize};
+use super::{Change, Failed, Mark, Piece, Signal, Started, TaskId, TaskSpec, Window, WindowSize};
 use admin::wire::{Processes, ProcessesWanted};
 use bytes::Bytes;
+use prost::Message as _;
 
 /// One task of a batch.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -180,6 +181,35 @@ pub struct Request {
     /// `Where`, `Call`, `Group`, `TableFrom`, `Usage`, `Watch`).
     #[prost(uint64, tag = "9")]
     pub sequence: u64,
+}
+
+impl Request {
+    /// What the fabric carries. The bytes of a long piece are its bulk, so that they are not copied: only who has agreed to a wide window is sent one.
+    pub fn into_message(mut self) -> fabric::Message {
+        let long = self.piece().filter(|piece| piece.data.len() > Window::NARROW.piece);
+        let bulk = long.map(|piece| std::mem::take(&mut piece.data)).unwrap_or_default();
+        fabric::Message { head: self.encode_to_vec().into(), bulk }
+    }
+
+    /// The reverse of [`Request::into_message`].
+    ///
+    /// # Errors
+    /// The head is no request.
+    pub fn from_message(message: fabric::Message) -> Result<Request, prost::DecodeError> {
+        let mut request = Request::decode(message.head)?;
+        if let Some(piece) = request.piece().filter(|piece| piece.data.is_empty()) {
+            piece.data = message.bulk;
+        }
+        Ok(request)
+    }
+
+    fn piece(&mut self) -> Option<&mut Piece> {
+        match self.body.as_mut()? {
+            Body::Command(Command { order: Some(Order::Input(piece)), .. })
+            | Body::Notice(Notice { news: Some(News::Output(piece)), .. }) => Some(piece),
+            _ => None,
+        }
+    }
 }
 
 /// The requests.

@@ -71,12 +71,12 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use base::limits::STREAM_CHUNK_BYTES;
+    use crate::wire::Window;
     use proptest::prelude::*;
 
     #[test]
     fn pieces_of_streams_hold_whole_records() {
-        assert_eq!(STREAM_CHUNK_BYTES % BYTES, 0);
+        assert_eq!(Window::NARROW.piece % BYTES, 0);
     }
 
     proptest! {

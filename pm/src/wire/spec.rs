@@ -175,6 +175,10 @@ pub struct TaskSpec {
     /// personality(2).
     #[prost(uint32, tag = "28")]
     pub personality: u32,
+    /// Those of its streams that carry much get a wide [`Window`](super::Window). Not with a pty, and not for one of many tasks of a client, which would
+    /// have to hold that much for each.
+    #[prost(bool, tag = "29")]
+    pub wide: bool,
 }
 
 impl TaskSpec {

@@ -36,7 +36,7 @@ pub struct Piece {
     /// Where in the stream the first byte of `data` stands.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// The bytes, at most `limits::STREAM_CHUNK_BYTES`.
+    /// The bytes, at most [`Window::piece`](super::Window::piece).
     #[prost(bytes = "bytes", tag = "3")]
     pub data: Bytes,
     /// The stream ends behind `data`.
