@@ -3,10 +3,13 @@
 //! Invariant: a credit is given back when, and only when, every byte queued before it is written (or the descriptor is
 //! broken and the bytes have nowhere to go). So what waits here is bounded by the windows of the streams it comes from.
 
+use crate::wire::Window;
+use crate::{null, pipe};
 use base::Rope;
 use bytes::Bytes;
 use rustix::fs::{FileType, fstat};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, ioctl_fionread, pwritev2, write, writev};
+use rustix::pipe::{PIPE_BUF, fcntl_getpipe_size};
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -29,18 +32,13 @@ pub struct Outlet<Fd> {
     /// Bytes ever queued; a credit is due when the queue's front has passed its position.
     queued: u64,
     credits: VecDeque<(u64, Credit)>,
-    chunk_bytes: usize,
     broken: bool,
 }
 
 impl<Fd: AsFd> Outlet<Fd> {
     /// An empty queue in front of `fd`.
     pub fn new(fd: Fd) -> Outlet<Fd> {
-        let regular =
-            fstat(&fd).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile);
-        // A pipe or terminal that poll(2) calls writable takes PIPE_BUF bytes without blocking, not more.
-        let chunk_bytes = if regular { 128 << 10 } else { 4 << 10 };
-        Outlet { fd, queue: Rope::default(), queued: 0, credits: VecDeque::new(), chunk_bytes, broken: false }
+        Outlet { fd, queue: Rope::default(), queued: 0, credits: VecDeque::new(), broken: false }
     }
 
     /// Queues `data`; `credit` is given back by [`Outlet::write`] behind it.
@@ -62,16 +60,15 @@ impl<Fd: AsFd> Outlet<Fd> {
         self.broken
     }
 
-    /// Writes one chunk if any waits.
+    /// Writes as much of what waits as the descriptor takes now.
     ///
     /// # Errors
     /// The descriptor is broken (EPIPE, ENOSPC, ...): told once; what comes later is dropped and credited.
     pub fn write(&mut self) -> std::io::Result<()> {
-        let front = self.queue.front();
-        if front.is_empty() {
+        if self.queue.is_empty() {
             return Ok(());
         }
-        match rustix::io::write(&self.fd, &front[..front.len().min(self.chunk_bytes)]) {
+        match self.write_some() {
             Ok(written) => {
                 self.queue.advance(written);
                 Ok(())
@@ -82,6 +79,38 @@ impl<Fd: AsFd> Outlet<Fd> {
                 self.queue = Rope::default();
                 Err(error.into())
             }
+        }
+    }
+
+    /// The descriptor is shared with others, so it cannot be made nonblocking. Whatever poll(2) calls writable takes PIPE_BUF bytes; how
+    /// much more depends on what it is.
+    fn write_some(&self) -> Result<usize, Errno> {
+        let (fd, front) = (self.fd(), self.queue.front());
+        let at_most = |bytes: usize| write(fd, &front[..front.len().min(bytes)]);
+        if front.len() <= PIPE_BUF {
+            return write(fd, front);
+        }
+        match FileType::from_raw_mode(fstat(fd)?.st_mode) {
+            FileType::RegularFile | FileType::BlockDevice => at_most(Window::WIDE.piece),
+            FileType::Fifo | FileType::Socket => {
+                if front.len() >= pipe::USUAL_BYTES {
+                    // No larger: a user's pipes have 64 MiB together, pipe(7).
+                    pipe::enlarge(fd, Window::NARROW);
+                }
+                // No offset: as writev(2).
+                match pwritev2(fd, &self.queue.slices(), u64::MAX, ReadWriteFlags::NOWAIT) {
+                    // A named pipe, any pipe before Linux 6.4, a socket for datagrams. A pipe that is empty takes all that it holds.
+                    Err(Errno::OPNOTSUPP | Errno::MSGSIZE) => {
+                        match (fcntl_getpipe_size(fd), ioctl_fionread(fd)) {
+                            (Ok(holds), Ok(0)) => at_most(holds),
+                            _ => at_most(PIPE_BUF),
+                        }
+                    }
+                    written => written,
+                }
+            }
+            _ if null::is_null(fd) => writev(fd, &self.queue.slices()),
+            _ => at_most(PIPE_BUF),
         }
     }
 
@@ -106,18 +135,36 @@ mod tests {
     #[test]
     fn credits_come_back_when_their_bytes_are_written() {
         let (mut reader, writer) = std::io::pipe().unwrap();
+        let holds = rustix::pipe::fcntl_setpipe_size(&writer, PIPE_BUF).unwrap();
         let mut outlet = Outlet::new(writer);
-        let credit = Credit { index: 1, stream: 1, bytes: 5_000 };
-        outlet.push(vec![7; 5_000].into(), Some(credit));
+        let credit = Credit { index: 1, stream: 1, bytes: holds + 900 };
+        outlet.push(vec![7; credit.bytes].into(), Some(credit));
         outlet.write().unwrap();
         assert!(outlet.is_waiting());
         assert_eq!(outlet.take_credits(), []);
+        reader.read_exact(&mut vec![0; holds]).unwrap();
         outlet.write().unwrap();
         assert_eq!(outlet.take_credits(), [credit]);
         drop(outlet);
         let mut all = Vec::new();
         reader.read_to_end(&mut all).unwrap();
-        assert_eq!(all.len(), 5_000);
+        assert_eq!(all.len(), 900);
+    }
+
+    #[test]
+    fn pipes_and_sockets_are_filled_at_once_and_never_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let name = dir.path().join("fifo");
+        rustix::fs::mkfifoat(rustix::fs::CWD, &name, 0o600.into()).unwrap();
+        let named = std::fs::File::options().read(true).write(true).open(name).unwrap();
+        let (pipe, socket) = (std::io::pipe().unwrap(), std::os::unix::net::UnixStream::pair().unwrap());
+        for fd in [pipe.1.as_fd(), named.as_fd(), socket.1.as_fd()] {
+            let mut outlet = Outlet::new(fd);
+            outlet.push(vec![0; 64 << 20].into(), None);
+            outlet.write().unwrap();
+            assert!(outlet.is_waiting());
+            assert!(outlet.queued as usize - outlet.queue.len() >= pipe::USUAL_BYTES, "{fd:?}");
+        }
     }
 
     #[test]
