@@ -19,6 +19,7 @@ mod cursor;
 mod deputy;
 mod endpoint;
 pub mod error;
+mod flow;
 mod frame;
 mod freezer;
 mod heartbeat;

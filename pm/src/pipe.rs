@@ -61,12 +61,11 @@ pub(crate) fn widen(end: impl AsFd) {
     let _ = fcntl_setpipe_size(end, USUAL_BYTES);
 }
 
-/// Makes the pipe at `end` hold a batch of a stream. True if that is new; it is no error that the user has too many large ones, or that
-/// this is no pipe.
+/// Makes the pipe at `end` hold a batch of a stream. False if it does not: the user has too many large ones, or this is no pipe.
 pub(crate) fn enlarge(end: impl AsFd, window: Window) -> bool {
     let end = end.as_fd();
-    fcntl_getpipe_size(end).is_ok_and(|bytes| bytes < window.batch)
-        && fcntl_setpipe_size(end, window.batch).is_ok()
+    fcntl_getpipe_size(end)
+        .is_ok_and(|bytes| bytes >= window.batch || fcntl_setpipe_size(end, window.batch).is_ok())
 }
 
 #[cfg(test)]
@@ -108,10 +107,10 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_grows_once_and_nothing_else_does() {
+    fn a_pipe_grows_and_never_shrinks_and_nothing_else_grows() {
         let (read, write) = rustix::pipe::pipe().unwrap();
-        assert!(enlarge(&write, Window::NARROW) && !enlarge(&read, Window::NARROW));
-        let much = vec![0; Window::NARROW.batch];
+        assert!(enlarge(&write, Window::WIDE) && enlarge(&read, Window::NARROW));
+        let much = vec![0; Window::WIDE.batch];
         assert_eq!(rustix::io::write(&write, &much).unwrap(), much.len());
         assert!(!enlarge(std::fs::File::open("/dev/null").unwrap(), Window::NARROW));
     }

@@ -49,6 +49,10 @@ pub struct Endpoint {
     sips: bool,
     /// How much it knows of.
     drained: u64,
+    /// How much was read since the task had input last. An answer is waited for; a long speech is not.
+    unasked: usize,
+    /// It is not read for a moment.
+    gathers: bool,
     /// Into the task.
     pub input: Option<Input>,
     /// Out of the task.
@@ -80,6 +84,8 @@ impl Endpoint {
             rest: None,
             sips: false,
             drained: 0,
+            unasked: 0,
+            gathers: false,
             input,
             output,
         };
@@ -140,7 +146,8 @@ impl Endpoint {
             self.fd = None;
             return Ok(());
         }
-        let read = !self.silent && self.output.as_ref().is_some_and(|output| output.room() > 0);
+        let read =
+            !self.silent && !self.gathers && self.output.as_ref().is_some_and(|output| output.room() > 0);
         let sips = |input: &Input| self.sips && input.written() > self.drained;
         let write = self.input.as_ref().is_some_and(|input| !input.next_bytes().is_empty() || sips(input));
         poller.watch(&mut self.registration, fd, Ready { read, write })
@@ -157,8 +164,11 @@ impl Endpoint {
         match rustix::io::read(fd, spare_capacity(&mut buffer)) {
             Ok(0) => output.finish(),
             Ok(length) => {
-                if self.kind == Kind::Pipe && length >= pipe::USUAL_BYTES {
-                    pipe::enlarge(fd, output.window());
+                self.unasked = self.unasked.saturating_add(length);
+                let is_bulk = output.window() == Window::WIDE && self.unasked >= Window::WIDE.batch;
+                if self.kind == Kind::Pipe && (is_bulk || length >= pipe::USUAL_BYTES) {
+                    let is_large = pipe::enlarge(fd, output.window());
+                    self.gathers = is_large && length < room.min(pipe::USUAL_BYTES);
                 }
                 output.push(take_read(&mut buffer));
             }
@@ -174,6 +184,23 @@ impl Endpoint {
         !self.deaf
     }
 
+    /// True if bulk comes here in short writes: it is not read until [`Endpoint::stop_gathering`].
+    pub fn gathers(&self) -> bool {
+        self.gathers
+    }
+
+    /// It is read again.
+    pub fn stop_gathering(&mut self, poller: &Poller) {
+        if std::mem::take(&mut self.gathers) {
+            let _ = self.watch(poller);
+        }
+    }
+
+    /// The task is given input: what it writes next may be waited for.
+    pub fn expect_answer(&mut self) {
+        self.unasked = 0;
+    }
+
     /// Writes what there is and fits, and marks the end behind it.
     pub fn write(&mut self, procfs: &Procfs) {
         let Some(input) = &mut self.input else { return };
@@ -183,10 +210,10 @@ impl Endpoint {
             match write_quietly(self.kind, fd, input.next_bytes()) {
                 Ok(n) => input.wrote(n),
                 Err(Errno::AGAIN) => {
-                    let much = self.kind == Kind::Pipe && input.next_bytes().len() >= pipe::USUAL_BYTES;
-                    if !(much && pipe::enlarge(fd, input.window())) {
-                        break;
+                    if self.kind == Kind::Pipe && input.next_bytes().len() >= pipe::USUAL_BYTES {
+                        pipe::enlarge(fd, input.window());
                     }
+                    break;
                 }
                 Err(Errno::INTR) => {}
                 Err(_) => input.discard(),

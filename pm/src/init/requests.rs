@@ -1,6 +1,7 @@
 //! What the daemons ask for.
 
 use super::connection::Broken;
+use super::endpoint::Endpoint;
 use super::kill::{self, Crowd};
 use super::launch::window_size;
 use super::poller::Key;
@@ -177,9 +178,9 @@ impl Server {
             return self.take_signals(id, piece);
         }
         let key = self.key_in(id, piece);
-        let Some(endpoint) = self.tasks.get_mut(&id).and_then(|task| task.input_of(piece.stream)) else {
-            return;
-        };
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        task.endpoints.iter_mut().for_each(Endpoint::expect_answer);
+        let Some(endpoint) = task.input_of(piece.stream) else { return };
         let Some(input) = &mut endpoint.input else { return };
         input.push(piece);
         endpoint.write(&self.procfs);

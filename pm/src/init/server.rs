@@ -5,13 +5,13 @@ use super::cgroup::Groups;
 use super::connection::{Broken, Connection};
 use super::cursor::Cursor;
 use super::deputy::Deputies;
+use super::flow::Deferred;
 use super::freezer::Freezer;
 use super::heartbeat::Heart;
 use super::numbers::Numbers;
 use super::poller::{Key, Poller, Ready, Registration};
 use super::process::Procfs;
 use super::relatives::Relatives;
-use super::stream::{Input, Output};
 use super::task::Task;
 use super::terminal::Terminal;
 use super::tracer::Tracer;
@@ -32,9 +32,6 @@ use std::time::{Duration, Instant};
 const TIDY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often we look whether those still write on a terminal whom a task has left behind there: who leaves the session does not say so.
 const HEAR_OUT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the end of a stream waits for that of its task, which most often follows at once: told together they cost one message. Whoever closes
-/// its output and goes on does not keep its reader waiting for longer than that.
-const END_TOGETHER: Duration = Duration::from_millis(2);
 /// Connections that have not said who they are.
 const STRANGERS_MAX: usize = 16;
 
@@ -112,9 +109,10 @@ pub(super) struct Server {
     pub(super) lingering: BTreeSet<TaskId>,
     /// When to look at the latest whether they still do.
     pub(super) hear_out_due: Instant,
-    /// Tasks of which nothing is to be told but that a stream has ended, and when that is told at the latest.
-    closing: BTreeSet<TaskId>,
-    closing_due: Option<Instant>,
+    /// Tasks of which nothing is to be told but that a stream has ended.
+    pub(super) closing: Deferred,
+    /// Tasks whose output is left to gather in its pipe.
+    pub(super) gathering: Deferred,
     /// Tasks that could not take all signals of their shadows.
     pub(super) undelivered: BTreeSet<TaskId>,
     /// Limits that tasks get where their description names none.
@@ -173,8 +171,8 @@ impl Server {
             talkative: BTreeSet::new(),
             lingering: BTreeSet::new(),
             hear_out_due: Instant::now(),
-            closing: BTreeSet::new(),
-            closing_due: None,
+            closing: Deferred::default(),
+            gathering: Deferred::default(),
             undelivered: BTreeSet::new(),
             limits,
             ending: false,
@@ -200,7 +198,7 @@ impl Server {
             let now = Instant::now();
             let due = self.heart.due().map_or(self.tidy_due, |beat| beat.min(self.tidy_due));
             let due = self.leased_for().map_or(due, |left| due.min(now + left.min(TIDY_INTERVAL)));
-            let due = self.closing_due.map_or(due, |closing| due.min(closing));
+            let due = self.closing.due_by(self.gathering.due_by(due));
             let due = if self.unreaped { now } else { due };
             let events = self
                 .poller
@@ -217,10 +215,7 @@ impl Server {
             let now = Instant::now();
             self.heart.beat(now);
             self.mind_lease();
-            if self.closing_due.is_some_and(|due| now >= due) {
-                self.closing_due = None;
-                self.talkative.append(&mut self.closing);
-            }
+            self.resume_streams(now);
             if now >= self.tidy_due {
                 self.tidy_pids();
                 self.end_overdue_deputies(now);
@@ -299,35 +294,6 @@ impl Server {
         }
     }
 
-    fn endpoint_ready(&mut self, id: TaskId, key: Key, ready: Ready) {
-        let Some(task) = self.tasks.get_mut(&id) else { return };
-        let has_ended = task.has_ended();
-        let found = task.endpoints.iter_mut().find(|end| end.registration().key() == key);
-        let Some(endpoint) = found else { return };
-        if ready.read && endpoint.read() {
-            let only_ends = endpoint.output.as_ref().is_some_and(Output::only_ends);
-            if only_ends && !has_ended {
-                self.closing.insert(id);
-                self.closing_due.get_or_insert_with(|| Instant::now() + END_TOGETHER);
-            } else {
-                self.talkative.insert(id);
-            }
-        }
-        if ready.write {
-            endpoint.has_room();
-            endpoint.write(&self.procfs);
-        }
-        let hung_up = endpoint.take_hang_up();
-        let news = endpoint.input.as_mut().and_then(Input::take_news);
-        let _ = endpoint.watch(&self.poller);
-        if hung_up {
-            self.hang_up_on(id);
-        }
-        if let Some(mark) = news {
-            self.tell(id, Report::Accepted(mark));
-        }
-    }
-
     /// Tells the control daemon about a task. Without a daemon nothing is lost: a new one asks for all that counts.
     pub(super) fn tell(&mut self, task: TaskId, report: Report) {
         self.tell_control(FromInit { task: Some(task), request_id: 0, report: Some(report) });
@@ -353,26 +319,6 @@ impl Server {
         let report = Some(Report::Pids(Pids { first: range.start, end: range.end }));
         if let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) {
             daemon.connection.send(&FromInit { task: None, request_id: 0, report });
-        }
-    }
-
-    /// One piece of each stream in turn, as long as the daemon keeps up.
-    fn tell_output(&mut self) {
-        let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) else { return };
-        while let Some(id) = self.talkative.pop_first() {
-            if !daemon.connection.has_room() {
-                self.talkative.insert(id);
-                return;
-            }
-            let Some(task) = self.tasks.get_mut(&id).filter(|task| task.launching.is_none()) else {
-                continue;
-            };
-            for output in task.endpoints.iter_mut().filter_map(|end| end.output.as_mut()) {
-                while let Some(piece) = output.next_piece() {
-                    let report = Some(Report::Output(piece));
-                    daemon.connection.send(&FromInit { task: Some(id), request_id: 0, report });
-                }
-            }
         }
     }
 

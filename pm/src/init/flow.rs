@@ -1,0 +1,101 @@
+//! The streams of all tasks in the loop: when they are read, and when the daemon is told.
+
+use super::poller::{Key, Ready};
+use super::server::{Server, Speaker};
+use super::stream::{Input, Output};
+use crate::wire::TaskId;
+use crate::wire::init::{FromInit, Report};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// How long the end of a stream waits for that of its task, which most often follows at once: told together they cost one message. Whoever closes
+/// its output and goes on does not keep its reader waiting for longer than that.
+const END_TOGETHER: Duration = Duration::from_millis(2);
+/// How long bulk that comes in short writes gathers in its pipe. We run before its writer, who would make way for us, and cost a message, with each.
+const GATHER: Duration = Duration::from_millis(1);
+
+/// Tasks for which something is put off, and until when.
+#[derive(Debug, Default)]
+pub(super) struct Deferred {
+    tasks: BTreeSet<TaskId>,
+    due: Option<Instant>,
+}
+
+impl Deferred {
+    fn add(&mut self, task: TaskId, longest: Duration) {
+        self.tasks.insert(task);
+        self.due.get_or_insert_with(|| Instant::now() + longest);
+    }
+
+    /// When they are due, if that is before `latest`.
+    pub(super) fn due_by(&self, latest: Instant) -> Instant {
+        self.due.map_or(latest, |due| due.min(latest))
+    }
+
+    fn take_due(&mut self, now: Instant) -> BTreeSet<TaskId> {
+        self.due.take_if(|due| now >= *due).map(|_| std::mem::take(&mut self.tasks)).unwrap_or_default()
+    }
+}
+
+impl Server {
+    /// A descriptor of a task can be read or written.
+    pub(super) fn endpoint_ready(&mut self, id: TaskId, key: Key, ready: Ready) {
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        let has_ended = task.has_ended();
+        let found = task.endpoints.iter_mut().find(|end| end.registration().key() == key);
+        let Some(endpoint) = found else { return };
+        if ready.read && endpoint.read() {
+            let only_ends = endpoint.output.as_ref().is_some_and(Output::only_ends);
+            if only_ends && !has_ended {
+                self.closing.add(id, END_TOGETHER);
+            } else {
+                self.talkative.insert(id);
+            }
+        }
+        if endpoint.gathers() {
+            self.gathering.add(id, GATHER);
+        }
+        if ready.write {
+            endpoint.has_room();
+            endpoint.write(&self.procfs);
+        }
+        let hung_up = endpoint.take_hang_up();
+        let news = endpoint.input.as_mut().and_then(Input::take_news);
+        let _ = endpoint.watch(&self.poller);
+        if hung_up {
+            self.hang_up_on(id);
+        }
+        if let Some(mark) = news {
+            self.tell(id, Report::Accepted(mark));
+        }
+    }
+
+    /// Does what was put off until `now`.
+    pub(super) fn resume_streams(&mut self, now: Instant) {
+        self.talkative.append(&mut self.closing.take_due(now));
+        for id in self.gathering.take_due(now) {
+            let endpoints = self.tasks.get_mut(&id).into_iter().flat_map(|task| &mut task.endpoints);
+            endpoints.for_each(|endpoint| endpoint.stop_gathering(&self.poller));
+        }
+    }
+
+    /// One piece of each stream in turn, as long as the daemon keeps up.
+    pub(super) fn tell_output(&mut self) {
+        let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) else { return };
+        while let Some(id) = self.talkative.pop_first() {
+            if !daemon.connection.has_room() {
+                self.talkative.insert(id);
+                return;
+            }
+            let Some(task) = self.tasks.get_mut(&id).filter(|task| task.launching.is_none()) else {
+                continue;
+            };
+            for output in task.endpoints.iter_mut().filter_map(|end| end.output.as_mut()) {
+                while let Some(piece) = output.next_piece() {
+                    let report = Some(Report::Output(piece));
+                    daemon.connection.send(&FromInit { task: Some(id), request_id: 0, report });
+                }
+            }
+        }
+    }
+}
