@@ -57,8 +57,16 @@ impl Tree {
     /// # Errors
     /// EOPNOTSUPP: this machine does not have the controller for us.
     pub fn user(&self, controller: &str, uid: u32) -> io::Result<PathBuf> {
+        Ok(self.users(controller)?.join(uid.to_string()))
+    }
+
+    /// What holds those of all users.
+    ///
+    /// # Errors
+    /// As [`Tree::user`].
+    pub fn users(&self, controller: &str) -> io::Result<PathBuf> {
         let top = self.hierarchy(controller).ok_or(io::Error::from_raw_os_error(libc::EOPNOTSUPP))?;
-        Ok(top.join(&self.node).join(uid.to_string()))
+        Ok(top.join(&self.node))
     }
 
     /// The group of all of this node in version 2, which any machine has that has not turned it off: it can freeze also where version 1 has all

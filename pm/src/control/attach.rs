@@ -110,7 +110,7 @@ impl Conversation {
             confined: self.confined,
         });
         if !rest.is_empty() {
-            shared.drive(Event::ClientSaid { client, batch: rest });
+            self.say(rest).await;
         }
         let writing = {
             let (shared, outbox) = (shared.clone(), outbox.clone());
@@ -149,8 +149,15 @@ impl Conversation {
 
     async fn listen(&mut self) {
         while let Some(batch) = self.batch().await {
-            self.shared.drive(Event::ClientSaid { client: self.client, batch });
+            self.say(batch).await;
         }
+    }
+
+    /// What follows for other nodes leaves first: `ssi-init` takes the processor from us as soon as it is told something.
+    async fn say(&self, batch: Vec<ToDaemon>) {
+        self.shared.take(Event::ClientSaid { client: self.client, batch });
+        tokio::task::yield_now().await;
+        self.shared.send_frames();
     }
 
     /// All whole messages that are there, at least one. `None`: the client is gone or talks nonsense.

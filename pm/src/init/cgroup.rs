@@ -22,6 +22,8 @@ const PERIOD_US: u64 = 100_000;
 #[derive(Debug)]
 pub struct Groups {
     tree: Tree,
+    /// Where those of users are, once that was found: each start looks whether its user has one.
+    users: Option<PathBuf>,
     /// Those that exist: the user, and the last part of the path.
     made: BTreeSet<(u32, String)>,
     /// Which of them a task is in.
@@ -36,7 +38,7 @@ fn named(task: TaskId, allowance: &Allowance) -> (u32, String) {
 impl Groups {
     /// No group exists yet.
     pub fn new(tree: Tree) -> Groups {
-        Groups { tree, made: BTreeSet::new(), of: BTreeMap::new() }
+        Groups { tree, users: None, made: BTreeSet::new(), of: BTreeMap::new() }
     }
 
     /// Makes the groups of a task's command, or finds them, and sets what it may use. What comes back is for the task: who writes `0` there enters.
@@ -69,7 +71,8 @@ impl Groups {
                 doors.push((group, door));
             }
         }
-        if let Ok(user) = self.tree.user("pids", task.uid)
+        self.users = self.users.take().or_else(|| self.tree.users("pids").ok());
+        if let Some(user) = self.users.as_ref().map(|users| users.join(task.uid.to_string()))
             && let Ok(others) = door(&user.join(OTHERS))
         {
             has_room(&user, task.uid)?;
