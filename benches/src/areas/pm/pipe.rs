@@ -10,14 +10,23 @@ use std::time::Instant;
 
 const BLOCKS: usize = 5;
 const PIPE: &str = "head -c 1G /dev/zero | onnode 2 sh -c 'cat > /dev/null'";
+const BACK: &str = "onnode 2 head -c 1G /dev/zero | cat > /dev/null";
 
 /// Measures and prints.
 pub fn run() -> Result<(), Error> {
-    println!("# {PIPE}; peer: iperf3 -s -1 on node 2, iperf3 -c 10.77.0.2 -t 1 on node 1");
+    println!("# {PIPE}; back: {BACK}; peer: iperf3 -s -1 on node 2, iperf3 -c 10.77.0.2 -t 1 on node 1");
     for (security, least) in [("authenticated", 0.35), ("encrypted", 0.2)] {
         let cluster = cluster(2, &["--no-shm", "--security", security])?;
-        let blocks = alternate(BLOCKS, || pipe(&cluster), || peer(&cluster))?;
-        print(&format!("pm.pipe.{security}"), &blocks, "iperf3", Unit::MibPerSecond, Target::AtLeast(least));
+        for (way, line) in [("", PIPE), (".back", BACK)] {
+            let blocks = alternate(BLOCKS, || pipe(&cluster, line), || peer(&cluster))?;
+            print(
+                &format!("pm.pipe.{security}{way}"),
+                &blocks,
+                "iperf3",
+                Unit::MibPerSecond,
+                Target::AtLeast(least),
+            );
+        }
     }
     // What is left when nobody authenticates, numbers or repeats anything.
     println!(
@@ -27,6 +36,7 @@ pub fn run() -> Result<(), Error> {
     println!("# held: with one process more at each end, which has the bytes while a daemon is replaced");
     let ways = [
         ("pm.pipe.bare", "", ""),
+        ("pm.pipe.bare.held", "", "cat |"),
         ("pm.pipe.bare.sealed", "sealed", ""),
         ("pm.pipe.bare.sealed.held", "sealed", "cat |"),
     ];
@@ -51,12 +61,12 @@ fn bare(cluster: &Cluster, sealed: &str, held: &str) -> Result<f64, Error> {
     }
 }
 
-fn pipe(cluster: &Cluster) -> Result<f64, Error> {
+fn pipe(cluster: &Cluster, line: &str) -> Result<f64, Error> {
     let begin = Instant::now();
-    let ran = cluster.sh(1, PIPE);
+    let ran = cluster.sh(1, line);
     match ran.code {
         0 => Ok(1_024.0 / begin.elapsed().as_secs_f64()),
-        _ => Err(format!("{PIPE}: {ran:?}").into()),
+        _ => Err(format!("{line}: {ran:?}").into()),
     }
 }
 
