@@ -127,21 +127,21 @@ fn per_call(call: &str) -> Result<f64, Error> {
     let mut cpus = CpuSet::new();
     cpus.set(std::thread::available_parallelism()?.get() - 1);
     sched_setaffinity(None, &cpus)?;
-    let (rounds, once): (u32, fn()) = match call {
-        "getpid" => (2_000_000, || {
+    let (rounds, once): (u32, fn(Pid)) = match call {
+        "getpid" => (2_000_000, |_| {
             black_box(rustix::thread::gettid());
         }),
-        "kill" => (1_000_000, || {
-            let _ = black_box(test_kill_process(getpid()));
+        "kill" => (1_000_000, |own| {
+            let _ = black_box(test_kill_process(own));
         }),
-        "open" => (200_000, || drop(black_box(File::open("/etc/passwd")))),
-        "fork" => (400, || {
+        "open" => (200_000, |_| drop(black_box(File::open("/etc/passwd")))),
+        "fork" => (400, |_| {
             let _ = Command::new("/bin/true").status();
         }),
         _ => return Err(format!("no call {call}").into()),
     };
-    let start = Instant::now();
-    (0..rounds).for_each(|_| once());
+    let (own, start) = (getpid(), Instant::now());
+    (0..rounds).for_each(|_| once(own));
     Ok(micros(start) / f64::from(rounds))
 }
 
