@@ -46,6 +46,8 @@ struct Program {
 /// The chosen tests.
 pub struct Suite {
     programs: Vec<Program>,
+    /// Unless tests are chosen by name.
+    one_node: Option<Part>,
     main_job: MainJob,
 }
 
@@ -53,7 +55,7 @@ pub struct Suite {
 enum MainJob {
     /// Nobody asked for it.
     Not,
-    /// As the last part: all of it, or its beginning.
+    /// As the last part.
     Last(Box<Part>),
     /// Something is missing here.
     Skipped(String),
@@ -62,10 +64,7 @@ enum MainJob {
 impl MainJob {
     fn chosen(filters: &[String], long: bool) -> Result<Self, Error> {
         let is_meant = |filter: &String| main_job::TITLE.contains(filter.as_str());
-        if filters.is_empty() && !long {
-            return Ok(MainJob::Last(Box::new(main_job::one_node()?)));
-        }
-        if !(filters.is_empty() || filters.iter().any(is_meant)) {
+        if !((long && filters.is_empty()) || filters.iter().any(is_meant)) {
             return Ok(MainJob::Not);
         }
         match main_job::part() {
@@ -97,7 +96,7 @@ impl Suite {
     /// Builds the test programs and asks them for their tests.
     pub fn built(filters: &[String], long: bool) -> Result<Self, Error> {
         if !is_there() {
-            return Ok(Self { programs: Vec::new(), main_job: MainJob::Not });
+            return Ok(Self { programs: Vec::new(), one_node: None, main_job: MainJob::Not });
         }
         // Always the whole workspace: with `-p` cargo would build again, with other features.
         let names: String = program_names().iter().map(|name| format!(" --test {name}")).collect();
@@ -115,12 +114,13 @@ impl Suite {
                 programs.push(Program { path, tests });
             }
         }
-        Ok(Self { programs, main_job: MainJob::chosen(filters, long)? })
+        let one_node = filters.is_empty().then(main_job::one_node).transpose()?;
+        Ok(Self { programs, one_node, main_job: MainJob::chosen(filters, long)? })
     }
 
     /// True if no test was chosen.
     pub fn is_empty(&self) -> bool {
-        self.programs.is_empty() && matches!(self.main_job, MainJob::Not)
+        self.programs.is_empty() && self.one_node.is_none() && matches!(self.main_job, MainJob::Not)
     }
 
     /// What the machine is to run.
@@ -145,7 +145,7 @@ impl Suite {
             MainJob::Last(part) => Some(Part::clone(part)),
             MainJob::Not | MainJob::Skipped(_) => None,
         };
-        sound.chain(programs).chain(main_job).collect()
+        sound.chain(programs).chain(self.one_node.clone()).chain(main_job).collect()
     }
 
     /// Counts what came of it.
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_test_program_that_tells_no_result_has_failed() {
         let programs = vec![Program { path: "/t/verbs-1".into(), tests: vec!["a::b".into()] }];
-        let suite = Suite { programs, main_job: MainJob::Not };
+        let suite = Suite { programs, one_node: None, main_job: MainJob::Not };
         let parts = suite.parts(true, Duration::from_secs(60));
         assert!(parts[2].line.contains("SSI_TEST_LONG=1 exec '/t/verbs-1'"), "{}", parts[2].line);
         assert!(parts[2].line.ends_with("--exact 'a::b'"), "{}", parts[2].line);
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn the_main_job_is_the_last_part_and_one_test() {
         let part = Part { title: main_job::TITLE.into(), line: "true".into(), limit: Duration::from_secs(1) };
-        let suite = |main_job| Suite { programs: Vec::new(), main_job };
+        let suite = |main_job| Suite { programs: Vec::new(), one_node: None, main_job };
         let last = suite(MainJob::Last(Box::new(part)));
         let parts = last.parts(true, Duration::from_secs(60));
         assert_eq!(parts[2].title, main_job::TITLE);
