@@ -1,10 +1,19 @@
 //! Daemons are killed in the middle of whatever processes need them for: nobody hangs, and nobody is told anything wrong.
 
-use ssi_tests::{cluster, kill};
+use ssi_tests::{Cluster, cluster, kill};
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
 const DAEMONS: [(u32, &str); 4] = [(1, "ssid"), (2, "ssid"), (1, "ssid-data"), (2, "ssid-data")];
+
+fn kill_daemon(cluster: &Cluster, node: u32, daemon: &str) {
+    let mut pids = Vec::new();
+    ssi_tests::wait_until("there is such a daemon", std::time::Duration::from_secs(30), || {
+        pids = cluster.process(node, daemon);
+        !pids.is_empty()
+    });
+    kill(pids[0]);
+}
 
 #[test]
 fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
@@ -24,13 +33,28 @@ fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
     assert_eq!(ask(), "going");
     // After five deaths in a row the keeper lets a daemon rest.
     for (node, daemon) in DAEMONS.repeat(4) {
-        let mut pids = Vec::new();
-        ssi_tests::wait_until("there is such a daemon", std::time::Duration::from_secs(30), || {
-            pids = cluster.process(node, daemon);
-            !pids.is_empty()
-        });
-        kill(pids[0]);
+        kill_daemon(&cluster, node, daemon);
         assert_eq!(ask(), "going", "after {daemon} of node {node} was killed");
     }
+    assert!(child.wait().unwrap().success());
+}
+
+/// Before the window widens, while it does, and when megabytes are under way each way. dd(1) writes in short pieces, which gather.
+#[test]
+fn bulk_there_and_back_is_whole_whenever_a_daemon_is_killed() {
+    let cluster = cluster!(2);
+    let parts = "for mib in 1 3 9 9 9 9; do head -c ${mib}M; echo passed >&3; read go <&4; done; cat";
+    let script = format!(
+        "exec 3>&1 4<&0; seq 7000000 | onnode 2 dd bs=4k status=none | {{ {parts}; }} | cksum; seq 7000000 | cksum"
+    );
+    let mut command = cluster.command(1, &["sh", "-c", &script]);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    for node in [1, 2].repeat(3) {
+        assert_eq!(lines.next().unwrap(), "passed");
+        writeln!(child.stdin.as_mut().unwrap()).unwrap();
+        kill_daemon(&cluster, node, "ssid");
+    }
+    assert_eq!(lines.next().unwrap(), lines.next().unwrap());
     assert!(child.wait().unwrap().success());
 }
