@@ -4,6 +4,7 @@
 use super::home::failed;
 use super::lane::Track;
 use super::limits::{HOSTED_MAX, LANE_QUEUE_BYTES_MAX};
+use super::streams::Relay;
 use super::{Core, FENCE};
 use crate::wire::client::Resume;
 use crate::wire::init::{FromInit, Report, Request, TaskState};
@@ -20,8 +21,8 @@ pub(super) struct Hosted {
     started: Option<Started>,
     change: Option<Change>,
     accepted: BTreeMap<u32, u64>,
-    /// Output that did not fit into the lane: from where `ssi-init` is to send it again.
-    left_out: BTreeMap<u32, u64>,
+    /// By stream.
+    outputs: BTreeMap<u32, Relay>,
     /// Its home is gone for good: nobody is told of it, and it is forgotten when it has ended.
     orphan: bool,
 }
@@ -61,13 +62,20 @@ impl Core {
     pub(super) fn obey(&mut self, task: TaskId, order: Order) {
         match order {
             Order::Input(piece) => self.order_init(task, Request::Input(piece)),
-            Order::Acknowledge(mark) => self.order_init(task, Request::Acknowledge(mark)),
+            Order::Acknowledge(mark) => self.acknowledge_hosted(task, mark),
             Order::Resize(size) => self.order_init(task, Request::Resize(size)),
             Order::Signal(signal) => self.signal_hosted(task, signal),
             Order::Resume(resume) => self.resume_hosted(task, &resume),
             Order::Forget(Parting { killed: true }) => self.kill_hosted(task),
             Order::Forget(_) => self.drop_hosted(task),
         }
+    }
+
+    fn acknowledge_hosted(&mut self, task: TaskId, mark: Mark) {
+        if let Some(hosted) = self.hosted.get_mut(&task).filter(|_| OUTPUTS.contains(&mark.stream)) {
+            hosted.outputs.entry(mark.stream).or_default().acknowledged(mark.offset);
+        }
+        self.order_init(task, Request::Acknowledge(mark));
     }
 
     fn signal_hosted(&mut self, task: TaskId, signal: Signal) {
@@ -82,7 +90,7 @@ impl Core {
             let what = format!("node {} does not know the task any more", self.config.node);
             return self.report(task, News::Failed(failed(Errno::SRCH, what, self.config.node)));
         };
-        hosted.left_out.clear();
+        hosted.outputs.values_mut().for_each(Relay::resume);
         for stream in OUTPUTS {
             let received = resume.received.iter().find(|mark| mark.stream == stream);
             let offset = received.map_or(0, |mark| mark.offset);
@@ -228,21 +236,18 @@ impl Core {
         let lane = self.lanes.get(&(NodeId(task.home), Track::Data));
         let full = lane.is_some_and(|lane| lane.bytes() > LANE_QUEUE_BYTES_MAX);
         let Some(hosted) = self.hosted.get_mut(&task) else { return };
-        if full || hosted.left_out.contains_key(&piece.stream) {
-            hosted.left_out.entry(piece.stream).or_insert(piece.offset);
-            return;
+        if hosted.outputs.entry(piece.stream).or_default().passes(piece.offset, full) {
+            self.report(task, News::Output(piece));
         }
-        self.report(task, News::Output(piece));
     }
 
     /// The lane to `home` has room again: what was left out is sent after all.
     pub(super) fn catch_up(&mut self, home: NodeId) {
-        let behind =
-            |(task, hosted): &(&TaskId, &mut Hosted)| task.home == home.0 && !hosted.left_out.is_empty();
         let mut rewinds = Vec::new();
-        for (task, hosted) in self.hosted.iter_mut().filter(behind) {
-            let marks = std::mem::take(&mut hosted.left_out);
-            rewinds.extend(marks.into_iter().map(|(stream, offset)| (*task, Mark { stream, offset })));
+        for (task, hosted) in self.hosted.iter_mut().filter(|(task, _)| task.home == home.0) {
+            for (&stream, relay) in &mut hosted.outputs {
+                rewinds.extend(relay.take_rewind().map(|offset| (*task, Mark { stream, offset })));
+            }
         }
         for (task, mark) in rewinds {
             self.order_init(task, Request::Rewind(mark));

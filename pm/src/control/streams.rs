@@ -1,4 +1,4 @@
-//! The two directions of one stream of a task, as the home node sees them pass. Offsets count bytes since the start of
+//! The two directions of one stream of a task, as the daemons see them pass. Offsets count bytes since the start of
 //! the stream; its end counts as one more.
 //!
 //! Invariant: what [`Output::forward`] lets through is the stream itself, no byte twice and none left out; what
@@ -141,6 +141,44 @@ impl Output {
     }
 }
 
+/// Output on its way into the lane to its home, as the runner sees it. What finds the lane full is left out: `ssi-init` has it still.
+///
+/// Invariant: nothing passes behind a hole. Later pieces are on their way already when `ssi-init` is asked to go back.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Relay {
+    /// Where the first piece began that was left out.
+    hole: Option<u64>,
+    /// `ssi-init` was asked for it.
+    is_rewound: bool,
+    acknowledged: u64,
+}
+
+impl Relay {
+    /// True if the piece at `offset` is to be sent.
+    pub fn passes(&mut self, offset: u64, lane_is_full: bool) -> bool {
+        if self.hole.is_some_and(|hole| offset > hole.max(self.acknowledged)) {
+            return false;
+        }
+        (self.hole, self.is_rewound) = (lane_is_full.then_some(offset), false);
+        !lane_is_full
+    }
+
+    /// The lane has room: from where `ssi-init` is to send again, once for each hole.
+    pub fn take_rewind(&mut self) -> Option<u64> {
+        self.hole.filter(|_| !std::mem::replace(&mut self.is_rewound, true))
+    }
+
+    /// The client has everything before `offset`, which will not come again.
+    pub fn acknowledged(&mut self, offset: u64) {
+        self.acknowledged = self.acknowledged.max(offset);
+    }
+
+    /// The home has said itself from where it wants the stream.
+    pub fn resume(&mut self) {
+        self.hole = None;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,6 +190,26 @@ mod tests {
     }
 
     /// The runner says what it has before the client, or `ssi-init`, sends that again to a new daemon.
+    #[test]
+    fn pieces_that_cross_a_rewind_neither_pass_nor_move_the_hole() {
+        let mut relay = Relay::default();
+        assert!(relay.passes(0, false) && !relay.passes(10, true));
+        assert_eq!((relay.take_rewind(), relay.take_rewind()), (Some(10), None));
+        assert!(!relay.passes(20, false) && !relay.passes(30, true));
+        assert!(!relay.passes(10, true));
+        assert_eq!(relay.take_rewind(), Some(10));
+        assert!(relay.passes(10, false) && relay.passes(20, false));
+        assert_eq!(relay.take_rewind(), None);
+    }
+
+    #[test]
+    fn a_hole_in_what_the_client_has_already_is_not_waited_for() {
+        let mut relay = Relay::default();
+        relay.acknowledged(25);
+        assert!(!relay.passes(10, true) && !relay.passes(30, false));
+        assert!(relay.passes(25, false));
+    }
+
     #[test]
     fn what_was_accepted_and_comes_again_leaves_no_gap() {
         let mut input = Input::default();
