@@ -43,6 +43,7 @@ mod task;
 mod terminal;
 mod tracer;
 mod watch;
+mod wide;
 
 pub use children::TASKS_MAX;
 pub use config::InitConfig;

@@ -195,7 +195,7 @@ pub struct Started {
     /// Those of [`TaskSpec::on_null`] that are /dev/null there.
     #[prost(uint32, tag = "7")]
     pub on_null: u32,
-    /// [`TaskSpec::wide`] is understood, by all on the way: a daemon passes on only what it knows.
+    /// Those of its streams that carry much have a wide [`Window`]. Never at first: all this is told again when it becomes so.
     #[prost(bool, tag = "8")]
     pub wide: bool,
 }

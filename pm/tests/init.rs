@@ -8,6 +8,8 @@ mod node;
 mod shadows;
 #[path = "init/signals.rs"]
 mod signals;
+#[path = "init/streams.rs"]
+mod streams;
 #[path = "init/watches.rs"]
 mod watches;
 
@@ -153,21 +155,6 @@ fn bytes_go_through_a_task_whole_across_daemons() {
     drop(third);
     let mut fourth = node.daemon();
     assert_eq!(fourth.run(2, spec(&["true"])).0, 0);
-}
-
-#[test]
-fn a_task_that_nobody_listens_to_waits() {
-    let node = node_or_skip!(Wish::default());
-    let mut daemon = node.daemon();
-    daemon.spawn(1, shell("head -c 2000000 /dev/zero; echo done >&2")).unwrap();
-    let mut got = 0;
-    while got < pm::wire::Window::NARROW.bytes {
-        got += daemon.piece(1, STDOUT).data.len();
-    }
-    assert_eq!(got, pm::wire::Window::NARROW.bytes, "exactly one window without an acknowledgement");
-    daemon.ask(Some(task(1)), Request::Acknowledge(Mark { stream: STDOUT, offset: got as u64 }));
-    assert_eq!(daemon.output(1, STDOUT, got as u64).len() + got, 2_000_000);
-    assert_eq!(daemon.change(1).wait_status, 0);
 }
 
 #[test]

@@ -10,7 +10,8 @@ use crate::sys::vessel::place_descriptor;
 use crate::wire::kin::PARENT_DEATH;
 use crate::wire::{STDIN, Stdio, TaskSpec};
 use rustix::process::{Signal, set_parent_process_death_signal};
-use rustix::stdio::stdin;
+use rustix::stdio::{stdin, stdout};
+use rustix::termios::isatty;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 /// The same whoever finds it out: the command that starts the task, or the program that began it and the shadow that this becomes.
@@ -28,7 +29,8 @@ impl Front {
     /// Of this process, which is to be the task's shadow or not; `spec` says it to the task's node.
     pub fn here(spec: &mut TaskSpec, shadow: bool) -> Front {
         let pty = spec.stdio() == Stdio::Pty;
-        spec.wide = !pty;
+        // What a shadow's task writes to the terminal is a stream of its own.
+        spec.may_widen = !pty && (shadow || !isatty(stdout()));
         spec.keep_pid = if shadow { std::process::id() } else { 0 };
         if shadow {
             // `ssi-init` sees it; should there be none any more, the signal means nothing to us.

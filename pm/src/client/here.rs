@@ -73,7 +73,7 @@ impl TaskSpec {
             on_terminal: None,
             sips: false,
             on_null: 0,
-            wide: false,
+            may_widen: false,
             from_directory: false,
             modes: None,
             personality: session::personality(),

@@ -49,8 +49,6 @@ pub struct Input {
     state: State,
     /// How much was read.
     read: u64,
-    /// See [`Started::wide`].
-    wide: bool,
     /// It is a pipe that we take nothing from before the task has read something.
     sips: bool,
     /// How much of it the task was given, and is still in the pipe.
@@ -80,7 +78,6 @@ impl Input {
             pty,
             state,
             read: 0,
-            wide: false,
             sips: false,
             ahead: 0,
             buffer,
@@ -96,7 +93,6 @@ impl Input {
     /// The task has begun, and will say when it has read something, or not.
     pub fn begin(&mut self, started: &Started) {
         self.sips &= started.sips;
-        self.wide = started.wide;
         if self.stream == STDIN && !has(started.on_null, STDIN) {
             self.want();
         }
@@ -172,7 +168,7 @@ impl Input {
         if self.sips && self.read < pipe::SIP_BYTES as u64 {
             return self.look(room).into();
         }
-        let window = Window::of(self.wide, self.stream, self.read);
+        let window = if room > Window::NARROW.bytes { Window::WIDE } else { Window::NARROW };
         let room = room.min(window.batch);
         if self.buffer.capacity() != room {
             self.buffer = Vec::with_capacity(room);

@@ -272,11 +272,18 @@ impl Task {
 
     fn started(&mut self, started: Started) -> Vec<News> {
         self.spec = None;
-        if std::mem::replace(&mut self.runs, true) {
-            return Vec::new();
+        let widens = started.wide && !self.wide;
+        self.wide |= widens;
+        let mut news = Vec::new();
+        if !std::mem::replace(&mut self.runs, true) {
+            self.pid = started.pid;
+            news.push(News::Started(started));
         }
-        (self.pid, self.wide) = (started.pid, started.wide);
-        vec![News::Started(started)]
+        for (&stream, input) in self.inputs.iter_mut().filter(|_| widens) {
+            input.window = Window::of(true, stream, input.accepted);
+            news.push(News::InputRoom { stream });
+        }
+        news
     }
 
     fn changed(&mut self, change: Change) -> Vec<News> {

@@ -1,7 +1,7 @@
 //! The session as a pure core: no byte twice, none lost, no end told twice, whatever a daemon's restart sends again.
 
 use super::*;
-use crate::wire::TO_THE_END;
+use crate::wire::{TO_THE_END, WIDE_FROM};
 use proptest::prelude::*;
 
 fn running() -> Session {
@@ -68,6 +68,20 @@ fn a_task_not_known_to_run_is_asked_for_again() {
     let spec = TaskSpec { argv: vec!["true".into()], ..TaskSpec::default() };
     let (_, first) = session.spawn(NodeId(3), spec).unwrap();
     assert_eq!(session.resume(), [first]);
+}
+
+#[test]
+fn whoever_waits_for_room_hears_that_the_task_has_become_wide() {
+    let (mut session, window) = (running(), Bytes::from(vec![0; Window::NARROW.bytes]));
+    let told = |event| ToClient { index: 0, event: Some(event) };
+    for offset in (0..=WIDE_FROM).step_by(window.len()) {
+        session.receive(told(Event::Accepted(Mark { stream: 0, offset }))).unwrap();
+        session.input(0, 0, &window);
+        assert_eq!(session.input_room(0, 0), 0);
+    }
+    let events = session.receive(told(Event::Started(Started { wide: true, ..Started::default() })));
+    assert_eq!(events.unwrap(), [TaskEvent { index: 0, news: News::InputRoom { stream: 0 } }]);
+    assert_eq!(session.input_room(0, 0), Window::WIDE.bytes - window.len());
 }
 
 #[test]

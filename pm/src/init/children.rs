@@ -7,7 +7,7 @@ use super::task::{Launching, Task, Verdict};
 use crate::sys::memory;
 use crate::sys::wait::{self, CONTINUED, Waited};
 use crate::wire::init::Report;
-use crate::wire::{Failed, Started, TaskId, TaskSpec};
+use crate::wire::{Failed, Started, TaskId, TaskSpec, WIDE_FROM};
 use std::time::Instant;
 
 /// Tasks that one node may have, ended ones that nobody has forgotten included.
@@ -53,12 +53,12 @@ impl Server {
         let (node, on_terminal) = (self.config.node.0, launch.is_on_terminal());
         let unwatched =
             |error: std::io::Error| refused(error.raw_os_error().unwrap_or(libc::EIO), "watch it".into());
-        let (mut endpoints, error_pipe) = launch.attach(&mut self.poller, spec.wide).map_err(unwatched)?;
+        let (mut endpoints, error_pipe) = launch.attach(&mut self.poller).map_err(unwatched)?;
         let sips = spec.sips && endpoints.iter_mut().any(Endpoint::sip);
         let leads_at_home = spec.family.is_none_or(|family| family.group == pid);
         let alone = !leads_at_home && place.as_ref().is_some_and(|place| place.group() == pid);
-        let TaskSpec { on_null, wide, .. } = spec;
-        let started = Started { pid, start_time, node, on_terminal, sips, alone, on_null, wide };
+        let on_null = spec.on_null;
+        let started = Started { pid, start_time, node, on_terminal, sips, alone, on_null, wide: false };
         let launching = Launching { error_pipe, registration: self.poller.register(), spec };
         for endpoint in &endpoints {
             self.sources.insert(endpoint.registration().key(), Source::Endpoint(id));
@@ -108,7 +108,8 @@ impl Server {
         self.lingering.remove(&id);
         self.undelivered.remove(&id);
         task.close(&self.poller);
-        if task.endpoints.drain(..).any(|endpoint| endpoint.is_wide()) {
+        self.wide.remove(id);
+        if task.endpoints.drain(..).any(|endpoint| endpoint.carried() >= WIDE_FROM) {
             // Every task begins as a copy of this process.
             memory::give_back();
         }

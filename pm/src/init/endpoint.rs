@@ -331,10 +331,16 @@ impl Endpoint {
         let _ = self.watch(poller);
     }
 
-    /// True if bulk has passed here.
-    pub fn is_wide(&self) -> bool {
-        let windows = [self.input.as_ref().map(Input::window), self.output.as_ref().map(Output::window)];
-        windows.contains(&Some(Window::WIDE))
+    /// Bytes that have passed here, both ways.
+    pub fn carried(&self) -> u64 {
+        self.input.as_ref().map_or(0, Input::written) + self.output.as_ref().map_or(0, Output::length)
+    }
+
+    /// Its task is wide from now on.
+    pub fn widen(&mut self, poller: &Poller) {
+        self.input.iter_mut().for_each(Input::widen);
+        self.output.iter_mut().for_each(Output::widen);
+        let _ = self.watch(poller);
     }
 
     /// True for the wire-up channel of a job's rank.

@@ -1,5 +1,6 @@
 //! The streams of all tasks in the loop: when they are read, and when the daemon is told.
 
+use super::endpoint::Endpoint;
 use super::poller::{Key, Ready};
 use super::server::{Server, Speaker};
 use super::stream::{Input, Output};
@@ -67,6 +68,20 @@ impl Server {
         }
         if let Some(mark) = news {
             self.tell(id, Report::Accepted(mark));
+        }
+        self.count_carried(id);
+    }
+
+    /// Bytes of the task have moved. If that makes it wide, its client hears so with all else that new daemons tell again.
+    pub(super) fn count_carried(&mut self, id: TaskId) {
+        let Some(task) = self.tasks.get_mut(&id).filter(|task| task.may_widen && !task.has_ended()) else {
+            return;
+        };
+        if self.wide.carried(id, task.endpoints.iter().map(Endpoint::carried).sum(), Instant::now()) {
+            task.endpoints.iter_mut().for_each(|endpoint| endpoint.widen(&self.poller));
+            task.started.wide = true;
+            let started = task.started.clone();
+            self.tell(id, Report::Started(started));
         }
     }
 

@@ -92,14 +92,13 @@ impl Launch {
         self.ends.iter().any(|end| end.input == Some(TERMINAL))
     }
 
-    /// The process exists: drops what was the child's and gives back our ends, watched, and the error pipe. `wide`: see [`TaskSpec::wide`].
+    /// The process exists: drops what was the child's and gives back our ends, watched, and the error pipe.
     ///
     /// # Errors
     /// A descriptor cannot be watched.
-    pub fn attach(self, poller: &mut Poller, wide: bool) -> std::io::Result<(Vec<Endpoint>, OwnedFd)> {
+    pub fn attach(self, poller: &mut Poller) -> std::io::Result<(Vec<Endpoint>, OwnedFd)> {
         let attach = |end: End| {
-            let input = end.input.map(|stream| Input::new(stream, wide));
-            let output = end.output.map(|stream| Output::new(stream, wide));
+            let (input, output) = (end.input.map(Input::new), end.output.map(Output::new));
             Endpoint::new(poller, end.kind, end.fd, input, output)
         };
         let endpoints = self.ends.into_iter().map(attach).collect::<Result<_, _>>()?;

@@ -196,6 +196,7 @@ impl Server {
         if let Some(signal) = key {
             self.pressed(id, signal);
         }
+        self.count_carried(id);
     }
 
     fn acknowledge(&mut self, id: TaskId, mark: &Mark) {

@@ -16,6 +16,7 @@ use super::task::Task;
 use super::terminal::Terminal;
 use super::tracer::Tracer;
 use super::watch::Watches;
+use super::wide::WideTasks;
 use super::{Error, InitConfig};
 use crate::cgroup::Tree;
 use crate::sys::signal;
@@ -113,6 +114,7 @@ pub(super) struct Server {
     pub(super) closing: Deferred,
     /// Tasks whose output is left to gather in its pipe.
     pub(super) gathering: Deferred,
+    pub(super) wide: WideTasks,
     /// Tasks that could not take all signals of their shadows.
     pub(super) undelivered: BTreeSet<TaskId>,
     /// Limits that tasks get where their description names none.
@@ -173,6 +175,7 @@ impl Server {
             hear_out_due: Instant::now(),
             closing: Deferred::default(),
             gathering: Deferred::default(),
+            wide: WideTasks::default(),
             undelivered: BTreeSet::new(),
             limits,
             ending: false,

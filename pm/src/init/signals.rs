@@ -30,7 +30,7 @@ pub struct Outlet {
 
 impl Default for Outlet {
     fn default() -> Outlet {
-        Outlet { output: Output::new(SIGNALS, false), wanted: true }
+        Outlet { output: Output::new(SIGNALS), wanted: true }
     }
 }
 
@@ -83,7 +83,7 @@ pub struct Inlet(Input);
 
 impl Default for Inlet {
     fn default() -> Inlet {
-        Inlet(Input::new(SIGNALS, false))
+        Inlet(Input::new(SIGNALS))
     }
 }
 

@@ -24,11 +24,11 @@ pub struct Output {
 }
 
 impl Output {
-    /// An empty stream with this number; `wide`: see [`Window::of`].
-    pub fn new(stream: u32, wide: bool) -> Output {
+    /// An empty stream with this number.
+    pub fn new(stream: u32) -> Output {
         Output {
             stream,
-            wide,
+            wide: false,
             kept: Rope::default(),
             acknowledged: 0,
             sent: 0,
@@ -40,6 +40,11 @@ impl Output {
     /// Its number.
     pub fn number(&self) -> u32 {
         self.stream
+    }
+
+    /// Its task is wide from now on.
+    pub fn widen(&mut self) {
+        self.wide = true;
     }
 
     /// Its measures now.
@@ -122,11 +127,11 @@ pub struct Input {
 }
 
 impl Input {
-    /// An empty stream with this number; `wide`: see [`Window::of`].
-    pub fn new(stream: u32, wide: bool) -> Input {
+    /// An empty stream with this number.
+    pub fn new(stream: u32) -> Input {
         Input {
             stream,
-            wide,
+            wide: false,
             kept: Rope::default(),
             accepted: 0,
             written: 0,
@@ -136,6 +141,11 @@ impl Input {
             closed: false,
             broken: false,
         }
+    }
+
+    /// Its task is wide from now on.
+    pub fn widen(&mut self) {
+        self.wide = true;
     }
 
     /// Its measures now.
@@ -239,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_new_daemon_hears_everything_that_was_not_acknowledged_once_more() {
-        let mut output = Output::new(1, false);
+        let mut output = Output::new(1);
         output.push("hello world".into());
         assert_eq!(output.next_piece().unwrap().data, b"hello world"[..]);
         assert_eq!(output.next_piece(), None);
@@ -259,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_full_window_stops_reading_until_it_is_acknowledged() {
-        let mut output = Output::new(1, false);
+        let mut output = Output::new(1);
         output.push(vec![7; Window::NARROW.bytes].into());
         assert_eq!(output.room(), 0);
         output.acknowledge(10);
@@ -268,7 +278,7 @@ mod tests {
 
     #[test]
     fn input_with_a_gap_or_beyond_the_window_is_not_taken() {
-        let mut input = Input::new(0, false);
+        let mut input = Input::new(0);
         input.push(&Piece { stream: 0, offset: 5, data: Bytes::from_static(b"x"), end: true });
         assert_eq!(input.next_bytes(), b"");
         let much = vec![1; Window::NARROW.bytes + 9];
@@ -280,7 +290,7 @@ mod tests {
 
     #[test]
     fn what_is_accepted_is_told_when_it_is_worth_a_message_and_to_whoever_sends_it_again() {
-        let (mut input, credit) = (Input::new(0, false), Window::NARROW.credit);
+        let (mut input, credit) = (Input::new(0), Window::NARROW.credit);
         let piece = |offset: usize| Piece {
             stream: 0,
             offset: offset as u64,
@@ -298,7 +308,7 @@ mod tests {
 
     #[test]
     fn a_stream_that_nobody_reads_swallows_everything() {
-        let mut input = Input::new(0, false);
+        let mut input = Input::new(0);
         input.push(&Piece { stream: 0, offset: 0, data: Bytes::from_static(b"abc"), end: false });
         input.discard();
         input.push(&Piece { stream: 0, offset: 3, data: Bytes::from_static(b"de"), end: true });
@@ -309,7 +319,7 @@ mod tests {
     #[test]
     fn only_bulk_of_a_wide_task_gets_a_wide_window() {
         let room = |stream, wide, arrived: u64| {
-            let mut output = Output::new(stream, wide);
+            let mut output = Output { wide, ..Output::new(stream) };
             output.push(vec![0; arrived as usize].into());
             output.acknowledge(arrived);
             output.room()
@@ -321,49 +331,50 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn sender_and_receiver_never_wait_for_each_other_while_the_window_widens(
-            steps in prop::collection::vec((20_000usize..300_000, 20_000usize..300_000), 1..8),
-        ) {
-            let (mut sender, mut receiver) = (Output::new(0, true), Input::new(0, true));
-            let zeros = Bytes::from(vec![0; 300_000]);
-            for (offered, taken) in steps.into_iter().cycle().take(600) {
-                sender.push(zeros.slice(..offered.min(sender.room())));
-                std::iter::from_fn(|| sender.next_piece()).for_each(|piece| receiver.push(&piece));
-                prop_assert_eq!(receiver.received(), sender.length());
-                prop_assert!(!receiver.kept.is_empty());
-                receiver.wrote(taken.min(receiver.kept.len()));
-                receiver.take_news().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
+            #[test]
+            fn sender_and_receiver_never_wait_for_each_other_while_the_window_widens(
+                steps in prop::collection::vec((20_000usize..300_000, 20_000usize..300_000), 1..8),
+            ) {
+                let (mut sender, mut receiver) = (Output::new(0), Input::new(0));
+    sender.widen(); receiver.widen();
+    let zeros = Bytes::from(vec![0; 300_000]);
+                for (offered, taken) in steps.into_iter().cycle().take(600) {
+                    sender.push(zeros.slice(..offered.min(sender.room())));
+                    std::iter::from_fn(|| sender.next_piece()).for_each(|piece| receiver.push(&piece));
+                    prop_assert_eq!(receiver.received(), sender.length());
+                    prop_assert!(!receiver.kept.is_empty());
+                    receiver.wrote(taken.min(receiver.kept.len()));
+                    receiver.take_news().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
+                }
+                prop_assert_eq!(sender.window(), Window::WIDE);
             }
-            prop_assert_eq!(sender.window(), Window::WIDE);
-        }
 
-        #[test]
-        fn input_arrives_whole_however_often_it_is_repeated(
-            data in prop::collection::vec(any::<u8>(), 0..200),
-            cuts in prop::collection::vec((0usize..200, 0usize..60), 0..40),
-        ) {
-            let (mut input, mut written) = (Input::new(0, false), Vec::new());
-            let whole = Piece { stream: 0, offset: 0, data: data.clone().into(), end: true };
-            let pieces = cuts.into_iter().map(|(at, len)| {
-                let at = at.min(data.len());
-                let end = data.len().min(at + len);
-                Piece { stream: 0, offset: at as u64, data: Bytes::copy_from_slice(&data[at..end]), end: end == data.len() }
-            });
-            for piece in pieces.chain([whole]) {
-                input.push(&piece);
-                let n = input.next_bytes().len().div_ceil(2);
-                written.extend_from_slice(&input.next_bytes()[..n]);
-                input.wrote(n);
+            #[test]
+            fn input_arrives_whole_however_often_it_is_repeated(
+                data in prop::collection::vec(any::<u8>(), 0..200),
+                cuts in prop::collection::vec((0usize..200, 0usize..60), 0..40),
+            ) {
+                let (mut input, mut written) = (Input::new(0), Vec::new());
+                let whole = Piece { stream: 0, offset: 0, data: data.clone().into(), end: true };
+                let pieces = cuts.into_iter().map(|(at, len)| {
+                    let at = at.min(data.len());
+                    let end = data.len().min(at + len);
+                    Piece { stream: 0, offset: at as u64, data: Bytes::copy_from_slice(&data[at..end]), end: end == data.len() }
+                });
+                for piece in pieces.chain([whole]) {
+                    input.push(&piece);
+                    let n = input.next_bytes().len().div_ceil(2);
+                    written.extend_from_slice(&input.next_bytes()[..n]);
+                    input.wrote(n);
+                }
+                while !input.next_bytes().is_empty() {
+                    let n = input.next_bytes().len();
+                    written.extend_from_slice(input.next_bytes());
+                    input.wrote(n);
+                }
+                prop_assert_eq!(written, data.clone());
+                prop_assert!(input.take_end());
+                prop_assert_eq!(input.mark().offset, data.len() as u64 + 1);
             }
-            while !input.next_bytes().is_empty() {
-                let n = input.next_bytes().len();
-                written.extend_from_slice(input.next_bytes());
-                input.wrote(n);
-            }
-            prop_assert_eq!(written, data.clone());
-            prop_assert!(input.take_end());
-            prop_assert_eq!(input.mark().offset, data.len() as u64 + 1);
         }
-    }
 }

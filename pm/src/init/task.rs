@@ -60,6 +60,8 @@ pub struct Task {
     pub has_keys: bool,
     /// See [`TaskSpec::detached`].
     pub detached: bool,
+    /// See [`TaskSpec::may_widen`].
+    pub may_widen: bool,
     /// Somebody has sent it what a terminal sends to who wants to have it, and it stops for that.
     pub asked_to_stop: bool,
     /// See [`Change::key`].
@@ -82,6 +84,7 @@ impl Task {
         poller.watch(&mut launching.registration, &launching.error_pipe, Ready::READ)?;
         let (detached, has_keys) = (launching.spec.detached, launching.spec.has_keys());
         Ok(Task {
+            may_widen: launching.spec.may_widen,
             started,
             launching: Some(launching),
             change: None,

@@ -185,8 +185,9 @@ pub struct Request {
 
 impl Request {
     /// What the fabric carries. The bytes of a long piece are its bulk, so that they are not copied: only who has agreed to a wide window is sent one.
+    /// Never those of the last: should an earlier version be put back meanwhile, it must not see an end without them.
     pub fn into_message(mut self) -> fabric::Message {
-        let long = self.piece().filter(|piece| piece.data.len() > Window::NARROW.piece);
+        let long = self.piece().filter(|piece| piece.data.len() > Window::NARROW.piece && !piece.end);
         let bulk = long.map(|piece| std::mem::take(&mut piece.data)).unwrap_or_default();
         fabric::Message { head: self.encode_to_vec().into(), bulk }
     }

@@ -175,10 +175,10 @@ pub struct TaskSpec {
     /// personality(2).
     #[prost(uint32, tag = "28")]
     pub personality: u32,
-    /// Those of its streams that carry much get a wide [`Window`](super::Window). Not with a pty, and not for one of many tasks of a client, which would
-    /// have to hold that much for each.
+    /// It may become [wide](super::Started::wide). Where this arrives, all on the way know of that: a daemon passes on only what it understands. Not for
+    /// output to a terminal, nor for one of many tasks of a client, which would have to hold that much for each.
     #[prost(bool, tag = "29")]
-    pub wide: bool,
+    pub may_widen: bool,
 }
 
 impl TaskSpec {

@@ -5,10 +5,10 @@
 //! ```
 //!
 //! A narrow window reads little ahead of a command, and costs little for each of thousands of ranks. But it holds two pieces, and a stream passes
-//! four processes: they would work by turns. Both ends know the window from the offset alone, so no message changes it.
+//! four processes: they would work by turns. `ssi-init` decides which tasks are wide.
 //!
-//! Invariant: the receiver's credit is that of the offset which it told last, and the sender's window that of the offset which it heard last. So a
-//! sender never waits for an acknowledgement that is not due.
+//! Invariant: the receiver's credit is that of the offset which it told last, and the sender's window that of the offset which it heard last. Windows
+//! never shrink. So a sender who has heard all never waits for an acknowledgement that is not due.
 
 use super::CHANNEL;
 
@@ -38,7 +38,7 @@ impl Window {
         Window { bytes: 16 * piece, credit: 4 * piece, piece, batch: 4 * piece }
     };
 
-    /// That of a stream which is acknowledged up to `offset`; `wide`: see [`TaskSpec::wide`](super::TaskSpec::wide). Signals and the terminal stay narrow:
+    /// That of a stream which is acknowledged up to `offset`; `wide`: see [`Started::wide`](super::Started::wide). Signals and the terminal stay narrow:
     /// whatever is under way is still shown after ^C.
     pub fn of(wide: bool, stream: u32, offset: u64) -> Window {
         if wide && stream <= CHANNEL && offset >= WIDE_FROM { Window::WIDE } else { Window::NARROW }

@@ -1,0 +1,53 @@
+//! Which tasks get wide windows. Pure.
+//!
+//! A few streams need them to keep everybody busy. Many do that anyway, and would only hold memory and stand in the way of keys and lines.
+//!
+//! Invariant: a task gets them only while fewer than [`FLOWING_MAX`] others use theirs. It keeps them to its end.
+
+use crate::wire::{TaskId, WIDE_FROM};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Their windows fit into one lane between two daemons.
+const FLOWING_MAX: usize = 4;
+/// Who has carried less than [`WIDE_FROM`] in this time does not use its windows.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// The wide tasks of this node: how much each had carried when it was last seen to flow, and when that was.
+#[derive(Debug, Default)]
+pub struct WideTasks(BTreeMap<TaskId, (u64, Instant)>);
+
+impl WideTasks {
+    /// A task that may be wide has carried so many bytes by `now`. True, once, when it becomes so.
+    pub fn carried(&mut self, task: TaskId, bytes: u64, now: Instant) -> bool {
+        let before = self.0.get(&task).map(|(bytes, _)| *bytes);
+        let flowing = || self.0.values().filter(|(_, seen)| now < *seen + IDLE).count();
+        let flows = bytes >= before.unwrap_or(0) + WIDE_FROM && (before.is_some() || flowing() < FLOWING_MAX);
+        flows && self.0.insert(task, (bytes, now)).is_none()
+    }
+
+    /// The task is gone.
+    pub fn remove(&mut self, task: TaskId) {
+        self.0.remove(&task);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_become_wide_and_more_when_these_end_or_fall_idle() {
+        let (mut wide, now) = (WideTasks::default(), Instant::now());
+        let task = |index| TaskId { index, ..TaskId::default() };
+        let granted = |wide: &mut WideTasks, now| -> Vec<u32> {
+            (1..20).filter(|index| wide.carried(task(*index), WIDE_FROM, now)).collect()
+        };
+        assert!(!wide.carried(task(0), WIDE_FROM - 1, now) && wide.carried(task(0), WIDE_FROM, now));
+        assert_eq!(granted(&mut wide, now), [1, 2, 3]);
+        wide.remove(task(0));
+        assert_eq!(granted(&mut wide, now), [4]);
+        assert!(!wide.carried(task(1), 2 * WIDE_FROM, now + IDLE));
+        assert_eq!(granted(&mut wide, now + IDLE), [5, 6, 7]);
+    }
+}
