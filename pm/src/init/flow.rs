@@ -94,6 +94,13 @@ impl Server {
         }
     }
 
+    /// True if output was held back for a daemon that has taken the rest since: no event would tell of that.
+    pub(super) fn can_tell_output(&self) -> bool {
+        let mut daemons = self.daemons.values();
+        !self.talkative.is_empty()
+            && daemons.any(|d| d.speaker == Speaker::Control && d.connection.has_room())
+    }
+
     /// One piece of each stream in turn, as long as the daemon keeps up.
     pub(super) fn tell_output(&mut self) {
         let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) else { return };

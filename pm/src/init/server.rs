@@ -202,7 +202,7 @@ impl Server {
             let due = self.heart.due().map_or(self.tidy_due, |beat| beat.min(self.tidy_due));
             let due = self.leased_for().map_or(due, |left| due.min(now + left.min(TIDY_INTERVAL)));
             let due = self.closing.due_by(self.gathering.due_by(due));
-            let due = if self.unreaped { now } else { due };
+            let due = if self.unreaped || self.can_tell_output() { now } else { due };
             let events = self
                 .poller
                 .wait(due.saturating_duration_since(now))
