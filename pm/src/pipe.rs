@@ -41,6 +41,11 @@ pub(crate) fn ends_behind(end: BorrowedFd<'_>, length: usize) -> bool {
     is_left && rustix::io::ioctl_fionread(end) == Ok(length as u64)
 }
 
+/// True if a write to `end` would wait.
+pub(crate) fn is_full(end: BorrowedFd<'_>) -> bool {
+    poll(&mut [PollFd::new(&end, PollFlags::OUT)], Some(&Timespec::default())) == Ok(0)
+}
+
 /// Takes this much from the pipe at `end`, as far as it is there.
 pub(crate) fn skip(end: BorrowedFd<'_>, mut length: usize) {
     if length == 0 {
@@ -76,10 +81,7 @@ mod tests {
     fn a_narrow_pipe_is_writable_again_when_all_was_read() {
         let (read, write) = rustix::pipe::pipe().unwrap();
         assert!(narrow(&write));
-        let is_writable = || {
-            let mut fds = [PollFd::new(&write, PollFlags::OUT)];
-            poll(&mut fds, Some(&Timespec::default())).unwrap() == 1
-        };
+        let is_writable = || !is_full(write.as_fd());
         rustix::io::write(&write, b"piece").unwrap();
         for taken in [2, 3] {
             assert!(!is_writable());

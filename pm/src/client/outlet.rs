@@ -28,6 +28,7 @@ pub struct Credit {
 #[derive(Debug)]
 pub struct Outlet<Fd> {
     fd: Fd,
+    kind: FileType,
     queue: Rope,
     /// Bytes ever queued; a credit is due when the queue's front has passed its position.
     queued: u64,
@@ -38,7 +39,8 @@ pub struct Outlet<Fd> {
 impl<Fd: AsFd> Outlet<Fd> {
     /// An empty queue in front of `fd`.
     pub fn new(fd: Fd) -> Outlet<Fd> {
-        Outlet { fd, queue: Rope::default(), queued: 0, credits: VecDeque::new(), broken: false }
+        let kind = fstat(&fd).map_or(FileType::Unknown, |stat| FileType::from_raw_mode(stat.st_mode));
+        Outlet { fd, kind, queue: Rope::default(), queued: 0, credits: VecDeque::new(), broken: false }
     }
 
     /// Queues `data`; `credit` is given back by [`Outlet::write`] behind it.
@@ -87,10 +89,7 @@ impl<Fd: AsFd> Outlet<Fd> {
     fn write_some(&self) -> Result<usize, Errno> {
         let (fd, front) = (self.fd(), self.queue.front());
         let at_most = |bytes: usize| write(fd, &front[..front.len().min(bytes)]);
-        if front.len() <= PIPE_BUF {
-            return write(fd, front);
-        }
-        match FileType::from_raw_mode(fstat(fd)?.st_mode) {
+        match self.kind {
             FileType::RegularFile | FileType::BlockDevice => at_most(Window::WIDE.piece),
             FileType::Fifo | FileType::Socket => {
                 if front.len() >= pipe::USUAL_BYTES {
@@ -103,13 +102,15 @@ impl<Fd: AsFd> Outlet<Fd> {
                     Err(Errno::OPNOTSUPP | Errno::MSGSIZE) => {
                         match (fcntl_getpipe_size(fd), ioctl_fionread(fd)) {
                             (Ok(holds), Ok(0)) => at_most(holds),
+                            // Our other stream may have filled it since it was polled.
+                            _ if pipe::is_full(fd) => Err(Errno::AGAIN),
                             _ => at_most(PIPE_BUF),
                         }
                     }
                     written => written,
                 }
             }
-            _ if null::is_null(fd) => writev(fd, &self.queue.slices()),
+            _ if front.len() > PIPE_BUF && null::is_null(fd) => writev(fd, &self.queue.slices()),
             _ => at_most(PIPE_BUF),
         }
     }
@@ -164,6 +165,10 @@ mod tests {
             outlet.write().unwrap();
             assert!(outlet.is_waiting());
             assert!(outlet.queued as usize - outlet.queue.len() >= pipe::USUAL_BYTES, "{fd:?}");
+            let mut other = Outlet::new(fd);
+            other.push(vec![0; PIPE_BUF].into(), None);
+            other.write().unwrap();
+            assert!(other.is_waiting(), "{fd:?}");
         }
     }
 
