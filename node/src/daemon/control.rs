@@ -50,7 +50,6 @@ const NICE: i32 = -10;
 /// What could not be started.
 pub fn run(state: StateDir, harmless_ms: u64) -> Result<(), Error> {
     pm::sys::memory::share_heaps();
-    pm::sys::memory::keep_for_streams();
     // All threads inherit it. Where it is not permitted they run like any other.
     let _ = rustix::process::setpriority_process(None, NICE);
     super::run(state, c"ssid", WORKERS, move |state, config| serve(state, config, harmless_ms))

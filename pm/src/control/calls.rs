@@ -6,6 +6,8 @@ use super::lane::{Ticket, Track};
 use super::limits::{ATTEMPT, TABLE_LONGEST};
 use super::routes::Route;
 use super::shell::Shared;
+use crate::sys::memory::keep_for_streams;
+use crate::wire::Window;
 use crate::wire::peer::{Answer, Body, Request};
 use base::NodeId;
 use fabric::{Message, Peer, Priority, Reply, Role, Service, service};
@@ -94,6 +96,7 @@ impl Shared {
     ) -> Result<Answer, fabric::Error> {
         let peer = Peer { node, role: Role::Control };
         let message = request.into_message();
+        notice_bulk(&message);
         let reply = self.endpoint.call(peer, service::PROCESSES, priority, message, longest).await?;
         // A peer that answers nonsense is treated like one that refused.
         Ok(Answer::decode(reply.head).unwrap_or_else(|_| answer_of(Errno::PROTO)))
@@ -200,6 +203,7 @@ pub(super) struct Processes(pub(super) Arc<Shared>);
 impl Service for Processes {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         let shared = self.0.clone();
+        notice_bulk(&request);
         let request = match Request::from_message(request) {
             Ok(request) if from.role == Role::Control && from.node != NodeId(0) => request,
             _ => return ready(answer_of(Errno::INVAL)),
@@ -222,6 +226,13 @@ impl Service for Processes {
 
     fn all_started(&self) {
         self.0.send_frames();
+    }
+}
+
+/// A daemon keeps no memory for streams before it has seen one that carries much.
+fn notice_bulk(request: &Message) {
+    if request.head.len() + request.bulk.len() >= Window::NARROW.piece {
+        keep_for_streams();
     }
 }
 

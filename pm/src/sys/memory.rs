@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Lets all threads allocate from two heaps, not from one each: what each has freed serves the others. To be called before there are others.
 pub fn share_heaps() {
@@ -16,8 +17,12 @@ pub fn share_heaps() {
 
 /// Lets the allocator keep what a stream has freed, for its next pieces. Given back to the kernel each time, every page of a stream costs a fault.
 pub fn keep_for_streams() {
+    static IS_KEPT: AtomicBool = AtomicBool::new(false);
+    if IS_KEPT.swap(true, Ordering::Relaxed) {
+        return;
+    }
     #[cfg(target_env = "gnu")]
-    // SAFETY: mallopt(3) takes two numbers.
+    // SAFETY: mallopt(3) takes two numbers. These are the two that free(3) adjusts itself, from any thread.
     unsafe {
         let crate::wire::Window { bytes, batch, .. } = crate::wire::Window::WIDE;
         libc::mallopt(libc::M_MMAP_THRESHOLD, 2 * batch as libc::c_int);
