@@ -25,6 +25,11 @@ const HANG_UP_FIRST: Duration = Duration::from_millis(200);
 /// SIGCONT, which the tracer of a shadow keeps for the task.
 pub(super) const FOREGROUND_CHECK: Duration = Duration::from_millis(500);
 
+/// How long bulk gathers in its pipe when that had less than a piece: each read costs four processes a turn.
+const GATHER: Duration = Duration::from_micros(700);
+/// Who writes less at once may be waiting for an answer.
+const BULK_BYTES_MIN: usize = 16 << 10;
+
 /// What has become of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -53,6 +58,8 @@ pub struct Input {
     sips: bool,
     /// How much of it the task was given, and is still in the pipe.
     ahead: usize,
+    /// It is not read before this time.
+    gathers: Option<Instant>,
     buffer: Vec<u8>,
     /// It could not be read to its end.
     failure: Option<Errno>,
@@ -80,6 +87,7 @@ impl Input {
             read: 0,
             sips: false,
             ahead: 0,
+            gathers: None,
             buffer,
             failure: None,
         }
@@ -127,13 +135,17 @@ impl Input {
 
     /// To be watched while the task takes something of it, and we may read it without being stopped for that.
     pub fn watch(&self, tasks: &Tasks, index: u32) -> Option<Watch<'static>> {
-        let is_open = self.state == State::Open && self.ahead == 0 && !self.is_in_background();
+        let is_open = self.state == State::Open
+            && self.ahead == 0
+            && self.gathers.is_none()
+            && !self.is_in_background();
         (is_open && tasks.input_room(index, self.stream) > 0).then(|| Watch::new(self.fd, PollFlags::IN))
     }
 
     /// How long to wait for news of it at most.
     pub fn timeout(&self) -> Option<Duration> {
-        self.ends_in().or_else(|| self.is_in_background().then_some(FOREGROUND_CHECK))
+        let gathers = self.gathers.map(|until| until.saturating_duration_since(Instant::now()));
+        self.ends_in().or(gathers).or_else(|| self.is_in_background().then_some(FOREGROUND_CHECK))
     }
 
     /// It is a terminal that others have.
@@ -152,6 +164,7 @@ impl Input {
             self.read += self.ahead as u64;
             pipe::skip(self.fd, std::mem::take(&mut self.ahead));
         }
+        self.gathers.take_if(|until| *until <= Instant::now());
         let is_ready = self.state == State::Open && ready.contains(&self.fd.as_raw_fd());
         let bytes = if is_ready { self.read(room) } else { Bytes::new() };
         let taken = tasks.input(index, self.stream, &bytes);
@@ -185,8 +198,10 @@ impl Input {
                 0
             }
         };
-        if length >= pipe::USUAL_BYTES {
-            pipe::enlarge(self.fd, window);
+        let is_bulk = window == Window::WIDE && length >= BULK_BYTES_MIN;
+        let is_large = (is_bulk || length >= pipe::USUAL_BYTES) && pipe::enlarge(self.fd, window);
+        if is_bulk && is_large && length < window.piece {
+            self.gathers = Some(Instant::now() + GATHER);
         }
         self.read += length as u64;
         take_read(&mut self.buffer)
