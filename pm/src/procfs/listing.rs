@@ -315,7 +315,12 @@ mod tests {
                 pieces.extend_from_slice(piece.as_bytes());
                 offset = entry.cookie;
             }
-            assert_eq!(pieces, whole.as_bytes());
+            let mut whole = whole.as_bytes().to_vec();
+            if plus.is_some() {
+                // The times of a `fuse_direntplus` with a short name: the clock goes on between two readings.
+                pieces.chunks_mut(160).chain(whole.chunks_mut(160)).for_each(|entry| entry[64..100].fill(0));
+            }
+            assert_eq!(pieces, whole);
             assert!(root().fill(offset, 1 << 16, plus).is_empty());
         }
     }
