@@ -9,6 +9,7 @@ use base::Rope;
 use bytes::Bytes;
 use rustix::fs::{FileType, fstat};
 use rustix::io::{Errno, ReadWriteFlags, ioctl_fionread, pwritev2, write, writev};
+use rustix::net::{SendFlags, send};
 use rustix::pipe::{PIPE_BUF, fcntl_getpipe_size};
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -91,15 +92,20 @@ impl<Fd: AsFd> Outlet<Fd> {
         let at_most = |bytes: usize| write(fd, &front[..front.len().min(bytes)]);
         match self.kind {
             FileType::RegularFile | FileType::BlockDevice => at_most(Window::WIDE.piece),
-            FileType::Fifo | FileType::Socket => {
+            FileType::Socket => match send(fd, front, SendFlags::DONTWAIT) {
+                // It is for datagrams, or /dev/null has taken its place.
+                Err(Errno::MSGSIZE | Errno::NOTSOCK) => at_most(PIPE_BUF),
+                sent => sent,
+            },
+            FileType::Fifo => {
                 if front.len() >= pipe::USUAL_BYTES {
                     // No larger: a user's pipes have 64 MiB together, pipe(7).
                     pipe::enlarge(fd, Window::NARROW);
                 }
                 // No offset: as writev(2).
                 match pwritev2(fd, &self.queue.slices(), u64::MAX, ReadWriteFlags::NOWAIT) {
-                    // A named pipe, any pipe before Linux 6.4, a socket for datagrams. A pipe that is empty takes all that it holds.
-                    Err(Errno::OPNOTSUPP | Errno::MSGSIZE) => {
+                    // A named pipe, or any before Linux 6.4. One that is empty takes all that it holds.
+                    Err(Errno::OPNOTSUPP) => {
                         match (fcntl_getpipe_size(fd), ioctl_fionread(fd)) {
                             (Ok(holds), Ok(0)) => at_most(holds),
                             // Our other stream may have filled it since it was polled.
