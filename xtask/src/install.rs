@@ -35,7 +35,7 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     let built = match given.value("from") {
         Some(from) => absolute(from)?,
         None => {
-            place::build("build --quiet --release -p node -p libssi -p libdlm -p libdlm_lt")?;
+            place::build("build --release -p node -p libssi -p libdlm -p libdlm_lt")?;
             place::target()?.join("release")
         }
     };
@@ -56,7 +56,7 @@ fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     }
     link("libssi.so.1", &prefix.join("lib/libssi.so"))?;
     for header in HEADERS {
-        let source = place::root().join("libssi/include").join(header);
+        let source = place::root().join("capi/libssi/include").join(header);
         put(&source, &prefix.join("include").join(header), 0o644)?;
     }
     let ssi = prefix.join("bin/ssi");

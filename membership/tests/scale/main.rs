@@ -1,6 +1,6 @@
 //! Watching at scale, with the production machines of every node: one thread, seeded, virtual time.
 //!
-//! `SCALE_NODES=10000 SCALE_SEED=1 cargo nextest run --release -p membership --test scale --no-capture` runs the large one.
+//! `cargo xtask sim membership --nodes 10000` runs the large one.
 //! Every test prints what it has seen. A seed that fails is in the message: the same seed gives the same run.
 
 mod agenda;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 macro_rules! pages {
     ($($name:literal)*) => {
-        [$(($name, include_str!(concat!("../../../libssi/man/", $name)))),*]
+        [$(($name, include_str!(concat!("../../../capi/libssi/man/", $name)))),*]
     };
 }
 
@@ -32,7 +32,7 @@ mod tests {
     fn every_page_of_libssi_is_written() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path()).unwrap();
-        let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../libssi/man");
+        let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../capi/libssi/man");
         for page in std::fs::read_dir(sources).unwrap() {
             let page = page.unwrap();
             let written = std::fs::read(dir.path().join(page.file_name())).unwrap();

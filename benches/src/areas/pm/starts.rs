@@ -61,7 +61,7 @@ fn gcc(dir: &Path, name: &str, flags: &[&str]) -> Result<Option<String>, Error> 
     let mut gcc = Command::new("gcc");
     gcc.arg("-O2")
         .arg("-I")
-        .arg(here.join("../libssi/include"))
+        .arg(here.join("../capi/libssi/include"))
         .arg(here.join(format!("src/areas/pm/{name}.c")));
     gcc.arg("-o").arg(&program).arg("-L").arg(dir).args(flags);
     match gcc.status() {

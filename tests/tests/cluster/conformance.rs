@@ -33,7 +33,7 @@ fn linked(flags: &[&str]) -> Option<(TempDir, PathBuf)> {
         println!("skipped: gcc is not there");
         return None;
     }
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance");
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/conformance");
     let files = std::fs::read_dir(sources).unwrap().map(|entry| entry.unwrap().path());
     let dir = tempfile::Builder::new().prefix("ssi-call").tempdir().unwrap();
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();

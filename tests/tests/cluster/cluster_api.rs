@@ -23,8 +23,8 @@ fn program() -> Option<tempfile::TempDir> {
     }
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut gcc = Command::new("gcc");
-    gcc.args(["-Wall", "-Werror", "-I"]).arg(here.join("../libssi/include"));
-    gcc.arg(here.join("tests/cluster_api/look.c")).arg("-o").arg(dir.path().join("look"));
+    gcc.args(["-Wall", "-Werror", "-I"]).arg(here.join("../capi/libssi/include"));
+    gcc.arg(here.join("tests/cluster/cluster_api/look.c")).arg("-o").arg(dir.path().join("look"));
     let made = gcc.arg("-L").arg(dir.path()).arg("-lssi").output().unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     Some(dir)

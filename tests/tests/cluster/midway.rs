@@ -19,7 +19,7 @@ fn kill_daemon(cluster: &Cluster, node: u32, daemon: &str) {
 fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
     let cluster = cluster!(3);
     let (source, busy) =
-        (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/midway/busy.c"), cluster.dir.join("busy"));
+        (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/midway/busy.c"), cluster.dir.join("busy"));
     let busy = busy.to_str().unwrap();
     cluster.ok(1, &format!("gcc -Wall -Wextra -Werror -o '{busy}' '{source}'"));
     let other = cluster.ok(2, "sleep 1000 > /dev/null 2>&1 & echo $!");

@@ -28,8 +28,8 @@ fn programs(names: &[&str]) -> Option<tempfile::TempDir> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in names {
         let mut gcc = Command::new("gcc");
-        gcc.args(["-Wall", "-Wextra", "-Werror", "-pthread", "-I"]).arg(here.join("../libssi/include"));
-        gcc.arg(here.join(format!("tests/remote/{name}.c"))).arg("-o").arg(dir.path().join(name));
+        gcc.args(["-Wall", "-Wextra", "-Werror", "-pthread", "-I"]).arg(here.join("../capi/libssi/include"));
+        gcc.arg(here.join(format!("tests/cluster/remote/{name}.c"))).arg("-o").arg(dir.path().join(name));
         gcc.arg("-L").arg(dir.path()).arg("-Wl,-rpath,$ORIGIN").args(["-lssi", "-lm"]);
         let made = gcc.output().unwrap();
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));

@@ -1,7 +1,7 @@
 //! Nobody answers: without a quorum, or while the daemon of whoever holds a lock is stopped, `ssi lock` ends in time and says why.
 
+use super::cut::stops;
 use super::{PATIENCE, Program, Running};
-use crate::cut::stops;
 use dlm::client::status;
 use dlm::{Flags, Mode};
 use rustix::process::Signal;

@@ -24,28 +24,28 @@
 //! `CLUSTER_NODES=N` sets the size.
 #![cfg(test)]
 
-#[path = "../../membership/tests/sim/agenda.rs"]
+#[path = "../../../membership/tests/sim/agenda.rs"]
 mod agenda;
 #[allow(dead_code, reason = "of delays and cuts this world has those of the fabric")]
-#[path = "../../membership/tests/sim/network.rs"]
+#[path = "../../../membership/tests/sim/network.rs"]
 mod air;
 #[allow(dead_code, reason = "here a circle need only be known, not timed")]
-#[path = "../../dlm/tests/sim/circles.rs"]
+#[path = "../../../dlm/tests/sim/circles.rs"]
 mod circles;
 #[allow(dead_code, reason = "replog damages it, too")]
-#[path = "../../replog/tests/sim/disk.rs"]
+#[path = "../../../replog/tests/sim/disk.rs"]
 mod disk;
-#[path = "../../membership/tests/sim/ground.rs"]
+#[path = "../../../membership/tests/sim/ground.rs"]
 mod ground;
-#[path = "../../dlm/tests/sim/oracle.rs"]
+#[path = "../../../dlm/tests/sim/oracle.rs"]
 mod locks;
 mod scenes;
 mod storm;
 #[allow(dead_code, reason = "here programs have fewer habits")]
-#[path = "../../dlm/tests/sim/users.rs"]
+#[path = "../../../dlm/tests/sim/users.rs"]
 mod users;
 #[allow(dead_code, reason = "membership's own world counts more")]
-#[path = "../../membership/tests/sim/oracle.rs"]
+#[path = "../../../membership/tests/sim/oracle.rs"]
 mod views;
 mod world;
 

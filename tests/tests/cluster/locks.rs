@@ -1,14 +1,9 @@
 //! Locks of the cluster on real nodes: whoever holds, waits, dies or is killed, and on which node.
 
-#[path = "locks/away.rs"]
 mod away;
-#[path = "locks/cut.rs"]
 mod cut;
-#[path = "locks/dlm_tool.rs"]
 mod dlm_tool;
-#[path = "locks/restarts.rs"]
 mod restarts;
-#[path = "locks/stuck.rs"]
 mod stuck;
 
 use dlm::client::status;
@@ -340,7 +335,8 @@ fn libraries(cluster: &Cluster) -> Option<std::path::PathBuf> {
 
 /// A C program, linked to Debian's stub of libdlm.
 fn compiled(cluster: &Cluster, name: &str) -> std::path::PathBuf {
-    let source = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/locks/{name}.c"));
+    let source =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cluster/locks/{name}.c"));
     let program = cluster.dir.join(name);
     let mut gcc = std::process::Command::new("gcc");
     gcc.args(["-Wall", "-O1", "-D_REENTRANT", "-pthread", "-o"]).arg(&program).arg(source);

@@ -37,7 +37,7 @@ if [ "$7" = true ]; then
 fi
 chown "$6:$6" "$1/home" && cd "$1/home"
 exec setpriv "--reuid=$6" "--regid=$6" --clear-groups $rights \
-    env "HOME=$1/home" "TMPDIR=$1/home" "SSI_TEST_SOURCE=$1/source/tests" "$1/built/$4" --exact "$5" --nocapture
+    env "HOME=$1/home" "TMPDIR=$1/home" "SSI_TEST_SOURCE=$1/source/tests" "$1/built/$4" --exact "ordinary::$5" --nocapture
 "#;
 
 #[test]
@@ -182,7 +182,7 @@ fn programs(cluster: &Cluster) {
     }
     let look = dir.path().join("look");
     let mut gcc = Command::new("gcc");
-    gcc.arg("-I").arg(here.join("../libssi/include")).arg(here.join("tests/cluster_api/look.c"));
+    gcc.arg("-I").arg(here.join("../capi/libssi/include")).arg(here.join("tests/cluster/cluster_api/look.c"));
     gcc.arg("-o").arg(&look).arg("-L").arg(dir.path()).arg("-lssi");
     let made = run(gcc);
     assert_eq!(made.code, 0, "{}", made.err);

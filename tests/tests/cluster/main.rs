@@ -1,0 +1,37 @@
+//! End-to-end tests on real local clusters, one module per area. They form one binary to save link time.
+
+mod cleanliness;
+mod cluster_api;
+mod commands;
+mod conformance;
+mod fabric;
+mod faults;
+mod fencing;
+mod files;
+mod groups;
+mod jobs;
+mod join;
+mod limits;
+mod locks;
+mod machines;
+mod many;
+mod membership;
+mod midway;
+mod ordinary;
+mod origins;
+mod permissions;
+mod pipelines;
+mod proc;
+mod processes;
+mod proofs;
+mod remote;
+mod restarts;
+mod shadows;
+mod shells;
+mod storms;
+mod streams;
+mod terminals;
+mod tracing;
+mod upgrade;
+mod users;
+mod watching;
