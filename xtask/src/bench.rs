@@ -13,7 +13,7 @@ const AREAS: [&str; 6] = ["launch", "pm", "fs", "membership", "dlm", "fabric"];
 pub fn verb(given: &Given) -> Result<(), Error> {
     let areas = chosen(&given.operands)?;
     setup::ready_for(Purpose::Bench)?;
-    let took = place::build("build --quiet --release --package node --package ssi-benches")?;
+    let took = place::build("build --release --package node --package ssi-benches")?;
     println!("build {:.1} s", took.as_secs_f32());
     for area in areas {
         place::cargo("run --quiet --release --package ssi-benches --").args([area]).on_terminal()?;

@@ -43,8 +43,8 @@ pub fn verb(given: &Given) -> Result<(), Error> {
         Some(dir) => std::path::absolute(dir).map_err(Error::io("find the directory"))?,
         None => std::env::temp_dir().join(format!("ssi-demo-{}", std::process::id())),
     };
-    setup::ready_for(Purpose::Run)?;
-    let built = place::build("build --quiet --package node")?;
+    setup::ready_for(Purpose::Demo)?;
+    let built = place::build("build --package node")?;
     run::stop_if_interrupted()?;
     let out = place::root().join("demo-out");
     fs::create_dir_all(&out).map_err(Error::io(format!("create {}", out.display())))?;

@@ -1,32 +1,35 @@
-//! The formatter and the linter, with warnings as errors.
-//!
-//! Invariant: what they need beyond cargo itself is named when it is missing.
+//! `cargo xtask lint`: the layer check, rustfmt and clippy, with warnings as errors.
 
 use crate::args::Given;
 use crate::error::Error;
+use crate::layers;
 use crate::place::cargo;
+use crate::run::Run;
 
-const CHECKS: [(&str, &str); 2] =
-    [("rustfmt", "fmt --all --check"), ("clippy", "clippy --quiet --workspace --all-targets -- -D warnings")];
+/// The rustup component, its cargo subcommand and the arguments.
+const CHECKS: [(&str, &str, &str); 2] =
+    [("rustfmt", "fmt", "--all --check"), ("clippy", "clippy", "--workspace --all-targets -- -D warnings")];
 
-/// The verb `lint`.
+/// Runs all checks, installing a missing tool through rustup.
 pub fn verb(_given: &Given) -> Result<(), Error> {
-    for (tool, words) in CHECKS {
-        if !is_there(tool) {
-            return Err(Error::Missing(format!("{tool} is missing: rustup component add {tool}")));
+    layers::check()?;
+    for (component, subcommand, arguments) in CHECKS {
+        if cargo(subcommand).args(["--version"]).checked().is_err() {
+            install(component)?;
         }
-        println!("lint: $ cargo {words}");
-        cargo(words).on_terminal()?;
+        println!("lint: $ cargo {subcommand} {arguments}");
+        cargo(&format!("{subcommand} {arguments}")).on_terminal()?;
     }
     Ok(())
 }
 
-/// True if the formatter and the linter are both installed.
-pub fn is_possible() -> bool {
-    CHECKS.iter().all(|(tool, _)| is_there(tool))
-}
-
-fn is_there(tool: &str) -> bool {
-    let words = if tool == "rustfmt" { "fmt --version" } else { "clippy --version" };
-    cargo(words).checked().is_ok()
+fn install(component: &str) -> Result<(), Error> {
+    let rustup = Run::new(["rustup", "component", "add", component]);
+    println!("setup: $ {}", rustup.shown());
+    rustup.on_terminal().map_err(|error| match error {
+        Error::Interrupted => error,
+        _ => {
+            Error::Missing(format!("{component} is missing: install it, or run `cargo xtask test --no-lint`"))
+        }
+    })
 }

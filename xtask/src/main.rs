@@ -12,6 +12,7 @@ mod cluster;
 mod demo;
 mod error;
 mod install;
+mod layers;
 mod leftovers;
 mod lint;
 mod package;
@@ -25,6 +26,7 @@ mod tally;
 mod test;
 mod verbs;
 mod vm;
+mod workspace;
 
 use std::process::ExitCode;
 
@@ -47,12 +49,16 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "test",
-        summary: "sets up, lints, builds, runs all tests, within 40 minutes",
-        operands: "[filter..]",
-        details: "The last line is `N passed, N failed, N skipped`. Filters choose tests by a part of their name.",
+        summary: "set up, lint, build and run the tests",
+        operands: "[FILTER..]",
+        details: "A filter selects the tests whose `PACKAGE NAME` contains it. No test is retried.\n\
+                  The last line is `N passed, N failed, N skipped`. Durations go to target/test-times.",
         flags: &[
-            Flag { name: "long", value: None, help: "storms and soaks too, and every test 20 times" },
-            Flag { name: "no-lint", value: None, help: "without formatter and linter" },
+            Flag { name: "changed", value: None, help: "only what uncommitted changes can affect" },
+            Flag { name: "since", value: Some("COMMIT"), help: "as --changed, for all changes since COMMIT" },
+            Flag { name: "long", value: None, help: "add soak tests and a sweep of fresh seeds" },
+            Flag { name: "rounds", value: Some("N"), help: "run each test N times (default 1; --long: 20)" },
+            Flag { name: "no-lint", value: None, help: "skip the layer check, rustfmt and clippy" },
         ],
         run: test::verb,
     },

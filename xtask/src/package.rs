@@ -57,3 +57,22 @@ pub fn unpacked(packages: &[&str], directory: &Path) -> Result<(), Error> {
     fs::remove_dir_all(&stage).map_err(Error::io(format!("remove {}", stage.display())))?;
     made
 }
+
+/// As [`unpacked`], with those dependencies of the packages that are not installed.
+pub fn unpacked_with_dependencies(packages: &[&str], directory: &Path) -> Result<(), Error> {
+    if directory.exists() {
+        return Ok(());
+    }
+    let simulate = Run::line("apt-get install --simulate --reinstall --no-install-recommends").args(packages);
+    let simulate = simulate.limit(UNPACK_LIMIT);
+    let plan = with_index(|| simulate.checked())?.text();
+    let needed: Vec<&str> =
+        plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next()).collect();
+    println!(
+        "setup: unpacking {} in {} ({} packages)",
+        packages.join(", "),
+        directory.display(),
+        needed.len()
+    );
+    unpacked(&needed, directory)
+}

@@ -1,7 +1,7 @@
-//! What this machine must have, and getting it.
+//! Finds and installs the prerequisites of each task.
 //!
-//! Invariant: nothing is installed that was not printed before, and where we may not or cannot install, the error
-//! names every missing thing and what would bring it.
+//! Set-up prints what it installs, never removes a package and installs no recommended ones. Where it cannot install,
+//! the error names each missing program and its package.
 
 use std::fs;
 use std::io::IsTerminal as _;
@@ -18,10 +18,23 @@ use crate::sys;
 /// Long enough for a package index and a few hundred megabytes on a slow line.
 const APT_LIMIT: Duration = Duration::from_secs(1_800);
 
+/// `--no-remove` makes apt-get fail on a conflict instead of resolving it.
+const INSTALL: &[&str] = &[
+    "install",
+    "-y",
+    "-q",
+    "--no-install-recommends",
+    "--no-remove",
+    "--no-upgrade",
+    "-oDPkg::Lock::Timeout=600",
+];
+
 /// What the machine is wanted for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Building, and running the demo and the tests.
+    /// Building and running the demo.
+    Demo,
+    /// Running the tests.
     Run,
     /// Measuring beside peers.
     Bench,
@@ -30,9 +43,9 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// Every purpose stands on the first; the others know nothing of each other.
+    /// Every purpose needs the demo's packages besides its own.
     fn includes(self, other: Self) -> bool {
-        other == self || other == Self::Run
+        other == self || other == Self::Demo
     }
 }
 
@@ -47,32 +60,32 @@ struct Need {
 }
 
 const NEEDS: &[Need] = &[
-    Need { what: "gcc", package: "gcc", purpose: Purpose::Run },
-    Need { what: "/usr/include/stdio.h", package: "libc6-dev", purpose: Purpose::Run },
+    Need { what: "gcc", package: "gcc", purpose: Purpose::Demo },
+    Need { what: "/usr/include/stdio.h", package: "libc6-dev", purpose: Purpose::Demo },
     Need { what: "git", package: "git", purpose: Purpose::Run },
-    Need { what: "ip", package: "iproute2", purpose: Purpose::Run },
-    Need { what: "ps", package: "procps", purpose: Purpose::Run },
-    Need { what: "kill", package: "procps", purpose: Purpose::Run },
+    Need { what: "ip", package: "iproute2", purpose: Purpose::Demo },
+    Need { what: "ps", package: "procps", purpose: Purpose::Demo },
+    Need { what: "kill", package: "procps", purpose: Purpose::Demo },
     Need { what: "fuser", package: "psmisc", purpose: Purpose::Run },
     Need { what: "htop", package: "htop", purpose: Purpose::Run },
     Need { what: "lsof", package: "lsof", purpose: Purpose::Run },
     Need { what: "gdb", package: "gdb", purpose: Purpose::Run },
     Need { what: "strace", package: "strace", purpose: Purpose::Run },
     Need { what: "busybox", package: "busybox", purpose: Purpose::Run },
+    Need { what: "/usr/bin/python3", package: "python3", purpose: Purpose::Run },
     Need { what: "zsh", package: "zsh", purpose: Purpose::Run },
     Need { what: "script", package: "bsdutils", purpose: Purpose::Run },
     Need { what: "newuidmap", package: "uidmap", purpose: Purpose::Run },
-    Need { what: "unshare", package: "util-linux", purpose: Purpose::Run },
+    Need { what: "unshare", package: "util-linux", purpose: Purpose::Demo },
     Need { what: "/usr/include/libdlm.h", package: "libdlm-dev", purpose: Purpose::Run },
-    Need { what: "mpicc.mpich", package: "libmpich-dev", purpose: Purpose::Run },
-    Need { what: "mpiexec.hydra", package: "mpich", purpose: Purpose::Run },
+    Need { what: "mpicc.mpich", package: "libmpich-dev", purpose: Purpose::Demo },
+    Need { what: "mpiexec.hydra", package: "mpich", purpose: Purpose::Demo },
     Need { what: "ssh", package: "openssh-client", purpose: Purpose::Bench },
     Need { what: "sshd", package: "openssh-server", purpose: Purpose::Bench },
     Need { what: "iperf3", package: "iperf3", purpose: Purpose::Bench },
     Need { what: "etcd", package: "etcd-server", purpose: Purpose::Bench },
     Need { what: "corosync", package: "corosync", purpose: Purpose::Bench },
     Need { what: "setpriv", package: "util-linux", purpose: Purpose::Bench },
-    Need { what: "qemu-system-x86_64", package: "qemu-system-x86", purpose: Purpose::Verbs },
     Need { what: "setpriv", package: "util-linux", purpose: Purpose::Verbs },
     Need { what: "apt-get", package: "apt", purpose: Purpose::Verbs },
     Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Verbs },
@@ -87,12 +100,13 @@ const NEEDS: &[Need] = &[
 
 /// The verb `setup`.
 pub fn verb(_given: &Given) -> Result<(), Error> {
-    ready_for(Purpose::Bench)?;
+    ready_for(Purpose::Run)?;
     if cfg!(target_arch = "x86_64") {
         packages_for(Purpose::Verbs)?;
+        crate::vm::qemu()?;
     }
     stock_programs()?;
-    println!("setup: everything is there");
+    println!("setup: ready for the demo and the tests");
     Ok(())
 }
 
@@ -114,7 +128,7 @@ pub fn stock_programs() -> Result<(), Error> {
         }
         match package::unpacked(packages, &place::target()?.join(directory)) {
             Err(Error::Interrupted) => return Err(Error::Interrupted),
-            Err(error) => println!("setup: Debian's {name} is not to be had: {error}"),
+            Err(error) => println!("setup: cannot download {name}: {error}"),
             Ok(()) => {}
         }
     }
@@ -136,7 +150,7 @@ pub fn packages_for(purpose: Purpose) -> Result<(), Error> {
         install(&missing, knows_apt(&os_release))?;
         let still = missing_packages(purpose, &found);
         if !still.is_empty() {
-            return Err(Error::Missing(format!("apt-get brought no {}", told(&still))));
+            return Err(Error::Missing(format!("still missing after apt-get: {}", told(&still))));
         }
     }
     Ok(())
@@ -184,13 +198,17 @@ fn install(missing: &[(&str, &str)], apt: bool) -> Result<(), Error> {
     packages.sort_unstable();
     packages.dedup();
     println!("setup: missing {}", told(missing));
-    let by_hand = format!("apt-get install -y {}", packages.join(" "));
-    for words in [vec!["update", "-q"], [&["install", "-y", "-q"], &packages[..]].concat()] {
+    let by_hand = format!("apt-get install --no-install-recommends {}", packages.join(" "));
+    for words in [vec!["update", "-q"], [INSTALL, &packages[..]].concat()] {
         let run = apt_get(&words, sys::is_root(), std::io::stdin().is_terminal());
         println!("setup: $ {}", run.shown());
         run.limit(APT_LIMIT).on_terminal().map_err(|error| match error {
             Error::Interrupted => error,
-            error => Error::Missing(format!("{error}\nmissing: {}\nas root: {by_hand}", told(missing))),
+            error => Error::Missing(format!(
+                "{error}\nmissing: {}\nSet-up needs root, and stops if an installed package would be removed. \
+                 To review the changes yourself, run as root: {by_hand}",
+                told(missing)
+            )),
         })?;
     }
     Ok(())
@@ -288,8 +306,9 @@ mod tests {
         let found = |what: &str| !what.starts_with("ssh") && what != "iperf3";
         assert!(missing_packages(Purpose::Run, &found).is_empty());
         assert_eq!(missing_packages(Purpose::Bench, &found).len(), 3);
-        assert!(missing_packages(Purpose::Bench, &|what| what != "qemu-system-x86_64").is_empty());
-        assert_eq!(missing_packages(Purpose::Verbs, &|what| what != "qemu-system-x86_64").len(), 1);
+        assert!(missing_packages(Purpose::Demo, &|what| what != "gdb").is_empty());
+        assert!(missing_packages(Purpose::Bench, &|what| what != "depmod").is_empty());
+        assert_eq!(missing_packages(Purpose::Verbs, &|what| what != "depmod").len(), 1);
     }
 
     #[test]

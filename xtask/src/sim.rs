@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use crate::args::Given;
 use crate::error::Error;
 use crate::place::cargo;
-use crate::setup::{self, Purpose};
 use crate::tally::Tally;
 
 /// How long one crate's simulations may take.
@@ -113,7 +112,6 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     let seeds = number("seeds", 1..=10_000_000)?;
     let nodes = number("nodes", 3..=100_000)?;
     let seed = number("seed", 0..=u32::MAX)?;
-    setup::ready_for(Purpose::Run)?;
     let mut failed = false;
     for simulated in crates {
         for run in simulated.runs(seeds, nodes, seed) {

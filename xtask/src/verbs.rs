@@ -16,8 +16,8 @@ use crate::tally::Tally;
 use crate::vm::{Machine, Outcome, Part, quoted};
 use suite::Suite;
 
-/// How long the machine may run for the tests.
-const TESTS_LIMIT: Duration = Duration::from_secs(240);
+/// Only a hung machine takes this long for the tests, even on a slow host.
+const TESTS_LIMIT: Duration = Duration::from_secs(20 * 60);
 /// How long it may run for storms and soaks.
 const LONG_LIMIT: Duration = Duration::from_secs(45 * 60);
 /// Of a limit: what booting and ending may take, so that what hangs inside is ended, and told, inside.
@@ -59,13 +59,7 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     if given.has("bench") {
         all += figures::measured(&machine, FIGURES_LIMIT)?;
     }
-    for (name, reason) in &all.reasons {
-        println!("skipped: {name}: {reason}");
-    }
-    for (name, output) in &all.failures {
-        println!("FAILED {name}");
-        output.lines().for_each(|line| println!("    {line}"));
-    }
+    print!("{}", all.report());
     println!("all {:.1} s ({})", begin.elapsed().as_secs_f32(), machine.accelerator());
     println!("{}", all.line());
     if all.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
@@ -76,16 +70,12 @@ pub fn conformance(filters: &[String], long: bool, limit: Duration) -> Result<Ta
     if !filters.is_empty() && Suite::built(filters, long)?.is_empty() {
         return Ok(Tally::default());
     }
+    println!("test: running the RDMA tests in a virtual machine");
     match machine(NODES) {
         Ok(Ok(machine)) => tests(&machine, filters, long, limit, &mut |_| {}),
         Ok(Err(why)) => Ok(skipped(WHOLE, &why)),
         Err(error) => broken(error),
     }
-}
-
-/// True if there is something of the fabric to test.
-pub fn is_there() -> bool {
-    suite::is_there()
 }
 
 /// A machine, or why there can be none here.

@@ -9,6 +9,8 @@ mod cpio;
 mod guest;
 mod kernel;
 mod machine;
+mod qemu;
 
 pub use guest::{Outcome, Part, quoted};
 pub use machine::Machine;
+pub use qemu::qemu;

@@ -11,7 +11,7 @@ use crate::tally::Tally;
 use crate::vm::{Machine, Part, quoted};
 
 /// How what is optimised is built: as for `bench`, or cargo would build again.
-pub const BUILD: &str = "build --quiet --release --package node --package ssi-benches";
+pub const BUILD: &str = "build --release --package node --package ssi-benches";
 
 /// Measures and prints a line a figure: in time, where both ends look without pause, and in instructions, where they sleep (on one
 /// processor who looks without pause looks for a whole slice of time).

@@ -15,7 +15,7 @@ pub const TITLE: &str = "vm the main job over verbs: files, processes, an MPI jo
 const SCRIPT: &str = include_str!("main_job.sh");
 /// A minute on an idle machine.
 const LIMIT: Duration = Duration::from_secs(480);
-const ONE_NODE_LIMIT: Duration = Duration::from_secs(150);
+const ONE_NODE_LIMIT: Duration = Duration::from_secs(600);
 
 /// Builds `ssi` and, on the host, the MPI program.
 ///
@@ -35,7 +35,7 @@ pub fn part() -> Result<Part, Error> {
 
 /// What there is time for in every run: one node under the distribution's kernel.
 pub fn one_node() -> Result<Part, Error> {
-    place::build("build --quiet --workspace --all-targets")?;
+    place::build(crate::test::BUILD)?;
     let line = format!("SSI={}\n{}", quoted(place::built("ssi")?), include_str!("one_node.sh"));
     Ok(Part {
         title: "vm a node runs under the distribution's kernel".to_owned(),

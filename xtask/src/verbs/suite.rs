@@ -76,7 +76,7 @@ impl MainJob {
 }
 
 /// True if the fabric has a test program for verbs.
-pub fn is_there() -> bool {
+fn is_there() -> bool {
     program_names().iter().any(|name| name == PROGRAM)
 }
 
@@ -100,7 +100,7 @@ impl Suite {
         }
         // Always the whole workspace: with `-p` cargo would build again, with other features.
         let names: String = program_names().iter().map(|name| format!(" --test {name}")).collect();
-        let words = format!("test --quiet --workspace --no-run{names}");
+        let words = format!("build --workspace{names}");
         place::build(&words)?;
         let told = cargo(&words).args(["--message-format=json"]).limit(BUILD_LIMIT).checked()?.text();
         let folder = root().join(PACKAGE);

@@ -37,6 +37,7 @@ const COUNTING: &str = "tcg,thread=single,tb-size=512";
 /// A machine that can be booted.
 #[derive(Clone)]
 pub struct Machine {
+    qemu: Vec<String>,
     kernel: PathBuf,
     cache: PathBuf,
     accelerator: &'static str,
@@ -50,7 +51,7 @@ impl Machine {
         fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
         remove_leftovers(&cache);
         let kernel = kernel::ready(&cache)?;
-        let mut machine = Self { kernel, cache, accelerator: EMULATED, nodes };
+        let mut machine = Self { qemu: super::qemu()?, kernel, cache, accelerator: EMULATED, nodes };
         machine.accelerator = machine.probed()?;
         Ok(machine)
     }
@@ -144,11 +145,6 @@ impl Machine {
         let inside = |name: &str| place.join(name).display().to_string();
         let counts = self.accelerator == COUNTING;
         let words = [
-            // It is killed if we are.
-            "setpriv",
-            "--pdeathsig",
-            "KILL",
-            "qemu-system-x86_64",
             "-accel",
             self.accelerator,
             "-machine",
@@ -183,7 +179,8 @@ impl Machine {
         ]
         .map(str::to_owned);
         let clock: &[&str] = if counts { &["-icount", "shift=0"] } else { &[] };
-        Run::new(words).args(clock)
+        // QEMU is killed if this process dies.
+        Run::line("setpriv --pdeathsig KILL").args(&self.qemu).args(words).args(clock)
     }
 }
 
@@ -256,13 +253,19 @@ mod tests {
     use super::*;
 
     fn machine(cache: &Path) -> Machine {
-        Machine { kernel: cache.join("kernel"), cache: cache.to_owned(), accelerator: EMULATED, nodes: 2 }
+        Machine {
+            qemu: vec!["qemu".into()],
+            kernel: cache.join("kernel"),
+            cache: cache.to_owned(),
+            accelerator: EMULATED,
+            nodes: 2,
+        }
     }
 
     #[test]
     fn the_emulator_dies_with_us_and_reads_only() {
         let line = machine(Path::new("/c")).command(Path::new("/c/run.1")).shown();
-        assert!(line.starts_with("setpriv --pdeathsig KILL qemu-system-x86_64 -accel tcg"), "{line}");
+        assert!(line.starts_with("setpriv --pdeathsig KILL qemu -accel tcg"), "{line}");
         assert!(line.contains("readonly=on") && line.contains("-initrd /c/run.1/first-files"), "{line}");
     }
 

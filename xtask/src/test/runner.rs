@@ -1,0 +1,223 @@
+//! Lists and schedules tests. Each runs once, in a process of its own, with a timeout.
+//!
+//! Cluster tests mostly wait and simulations only compute, so the simulations run beside them at the lowest priority.
+
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::error::Error;
+use crate::run::{self, Run};
+use crate::tally::Tally;
+
+/// Prefixes of `PACKAGE TEST` for tests that time failure detection or saturate the machine.
+const ALONE: &[&str] =
+    &["ssi-tests membership::", "ssi-tests faults::", "ssi-tests storms::", "ssi-tests many::"];
+/// The same for tests in virtual time, which no delay can disturb.
+const BACKGROUND: &[&str] = &["ssi-sim ", "replog sim::", "membership sim::", "dlm sim::"];
+/// Only a hung test takes this long, even on a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The timeout of tests that run at full length or at the lowest priority.
+const LONG_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
+const PROGRESS_EVERY: Duration = Duration::from_secs(15);
+/// More clusters at once would reach per-user kernel limits, such as inotify instances.
+const WORKERS_MAX: usize = 8;
+
+/// One test of a test binary.
+pub struct Test {
+    package: String,
+    name: String,
+    program: PathBuf,
+    directory: PathBuf,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Ordinary,
+    Alone,
+    Background,
+}
+
+/// How much each test does.
+#[derive(Clone, Copy)]
+pub enum Length {
+    /// A few fixed seeds and rounds.
+    Quick,
+    /// Soak tests and seed sweeps.
+    Long {
+        /// Where the sweeps start.
+        first_seed: u32,
+    },
+}
+
+/// Lists a binary's tests. Those marked `#[ignore]` belong to the long run.
+pub fn list(package: &str, directory: &Path, program: &Path, length: Length) -> Result<Vec<Test>, Error> {
+    let list = Run::new([program]).args(["--list", "--format=terse"]).directory(directory);
+    let all = list.checked()?.text();
+    let omitted = match length {
+        Length::Quick => list.args(["--ignored"]).checked()?.text(),
+        Length::Long { .. } => String::new(),
+    };
+    let lines = all.lines().filter(|line| !omitted.lines().any(|other| other == *line));
+    let test = |name: &str| Test {
+        package: package.into(),
+        name: name.into(),
+        program: program.into(),
+        directory: directory.into(),
+    };
+    Ok(lines.filter_map(|line| line.strip_suffix(": test")).map(test).collect())
+}
+
+impl Test {
+    /// `PACKAGE TEST`, as filters and reports use it.
+    pub fn title(&self) -> String {
+        format!("{} {}", self.package, self.name)
+    }
+
+    fn class(&self) -> Class {
+        let title = self.title();
+        let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| title.starts_with(prefix));
+        match (is_in(ALONE), is_in(BACKGROUND)) {
+            (true, _) => Class::Alone,
+            (_, true) => Class::Background,
+            _ => Class::Ordinary,
+        }
+    }
+
+    fn run(&self, length: Length) -> Result<Tally, Error> {
+        let (run, timeout) = match self.class() {
+            Class::Background => (Run::line("nice -n 19").args([&self.program]), LONG_TIMEOUT),
+            _ => (Run::new([&self.program]), TIMEOUT),
+        };
+        let run = run.args(["--exact", &self.name, "--include-ignored", "--nocapture", "--quiet"]);
+        let run = run.directory(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
+        match length {
+            Length::Quick => outcome(&self.title(), &run, timeout),
+            Length::Long { first_seed } => {
+                let run = run.env("SSI_TEST_LONG", "1").env("PROPTEST_CASES", "20000");
+                outcome(&self.title(), &run.env("SSI_TEST_FIRST_SEED", first_seed.to_string()), LONG_TIMEOUT)
+            }
+        }
+    }
+}
+
+/// Runs a test command and counts its result. A crash, a timeout or a missing result is a failure.
+pub fn outcome(title: &str, run: &Run, timeout: Duration) -> Result<Tally, Error> {
+    let mut running = run.start()?;
+    let status = match running.wait(timeout) {
+        Err(error @ Error::Command { .. }) => return Ok(Tally::broken(title, &error.to_string())),
+        other => other?,
+    };
+    let text = running.text();
+    match Tally::of_libtest(&text) {
+        Some(mut tally) if status.success() && tally.failed == 0 => {
+            tally.note(title, &text, false);
+            Ok(tally)
+        }
+        _ => Ok(Tally::broken(title, &format!("{text}{}", run::ended(status)))),
+    }
+}
+
+/// The results so far.
+struct Progress {
+    tally: Tally,
+    times: Vec<(Duration, String)>,
+    total: usize,
+    printed: Instant,
+}
+
+impl Progress {
+    fn record(&mut self, title: String, took: Duration, tally: Tally) {
+        if tally.failed > 0 {
+            println!("test: FAILED {title}");
+        }
+        self.tally += tally;
+        self.times.push((took, title));
+        if self.printed.elapsed() >= PROGRESS_EVERY {
+            println!("test: {} of {} done", self.times.len(), self.total);
+            self.printed = Instant::now();
+        }
+    }
+}
+
+/// Runs the tests. Returns their tally and the duration of each.
+pub fn run(tests: &[Test], length: Length) -> Result<(Tally, Vec<(Duration, String)>), Error> {
+    let workers = thread::available_parallelism().map_or(1, usize::from).min(WORKERS_MAX);
+    let progress =
+        Progress { tally: Tally::default(), times: Vec::new(), total: tests.len(), printed: Instant::now() };
+    let progress = Mutex::new(progress);
+    let run_class = |class: Class, workers: usize| {
+        in_parallel(tests.iter().filter(|test| test.class() == class), workers, |test| {
+            let begin = Instant::now();
+            let tally = test.run(length)?;
+            progress.lock().expect("no worker panics").record(test.title(), begin.elapsed(), tally);
+            Ok(())
+        })
+    };
+    in_parallel([Class::Background, Class::Ordinary].into_iter(), 2, |class| run_class(class, workers))?;
+    run_class(Class::Alone, 1)?;
+    let Progress { tally, times, .. } = progress.into_inner().expect("no worker panics");
+    Ok((tally, times))
+}
+
+fn in_parallel<T>(
+    items: impl Iterator<Item = T> + Send,
+    workers: usize,
+    work: impl Fn(T) -> Result<(), Error> + Sync,
+) -> Result<(), Error> {
+    let queue = Mutex::new(items);
+    let worker = || std::iter::from_fn(|| queue.lock().expect("no worker panics").next()).try_for_each(&work);
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..workers).map(|_| scope.spawn(worker)).collect();
+        workers.into_iter().try_for_each(|worker| worker.join().expect("no worker panics"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PASS: &str = "echo 'test result: ok. 1 passed; 0 failed; 0 ignored'";
+
+    fn count(script: &str) -> String {
+        outcome("t", &Run::new(["sh", "-c", script]), TIMEOUT).unwrap().line()
+    }
+
+    #[test]
+    fn a_test_passes_only_with_a_result_and_exit_code_0() {
+        assert_eq!(count(PASS), "1 passed, 0 failed, 0 skipped");
+        assert_eq!(count(&format!("echo skipped: no gcc >&2; {PASS}")), "0 passed, 0 failed, 1 skipped");
+        for script in ["true", "echo skipped: no gcc; exit 101", &format!("{PASS}; kill -9 $$")] {
+            assert_eq!(count(script), "0 passed, 1 failed, 0 skipped", "{script}");
+        }
+    }
+
+    #[test]
+    fn a_hung_test_fails() {
+        let tally = outcome("t", &Run::line("sleep 100"), Duration::from_millis(100)).unwrap();
+        assert!(tally.failures[0].1.contains("not finished"), "{:?}", tally.failures);
+    }
+
+    #[test]
+    fn every_class_runs_once_and_long_tests_get_their_seed() {
+        let directory = tempfile::tempdir().unwrap();
+        let script =
+            format!("#!/bin/sh\necho $2 $SSI_TEST_LONG $SSI_TEST_FIRST_SEED >> log\n[ $2 != bad ] && {PASS}");
+        let write = Run::new(["sh", "-c", "printf %s \"$0\" > program && chmod +x program", &script]);
+        write.directory(directory.path()).checked().unwrap();
+        let tests =
+            [("ssi-tests", "storms::a"), ("dlm", "sim::b"), ("pm", "bad")].map(|(package, name)| Test {
+                package: package.into(),
+                name: name.into(),
+                program: directory.path().join("program"),
+                directory: directory.path().into(),
+            });
+        let (tally, _) = run(&tests, Length::Long { first_seed: 7 }).unwrap();
+        assert_eq!(tally.line(), "2 passed, 1 failed, 0 skipped");
+        let log = std::fs::read_to_string(directory.path().join("log")).unwrap();
+        let mut lines: Vec<&str> = log.lines().collect();
+        lines.sort_unstable();
+        assert_eq!(lines, ["bad 1 7", "sim::b 1 7", "storms::a 1 7"]);
+    }
+}
