@@ -42,8 +42,20 @@ pub(crate) fn ends_behind(end: BorrowedFd<'_>, length: usize) -> bool {
 }
 
 /// True if a write to `end` would wait.
-pub(crate) fn is_full(end: BorrowedFd<'_>) -> bool {
+fn is_full(end: BorrowedFd<'_>) -> bool {
     poll(&mut [PollFd::new(&end, PollFlags::OUT)], Some(&Timespec::default())) == Ok(0)
+}
+
+/// How much the pipe at `end` is sure to take without a wait: all that it holds only if it is empty.
+///
+/// # Errors
+/// `AGAIN`: it is full. Another stream may have filled it since it was polled.
+pub(crate) fn room(end: BorrowedFd<'_>) -> Result<usize, Errno> {
+    match (fcntl_getpipe_size(end), rustix::io::ioctl_fionread(end)) {
+        (Ok(holds), Ok(0)) => Ok(holds),
+        _ if is_full(end) => Err(Errno::AGAIN),
+        _ => Ok(rustix::pipe::PIPE_BUF),
+    }
 }
 
 /// Takes this much from the pipe at `end`, as far as it is there.

@@ -8,9 +8,9 @@ use crate::{null, pipe};
 use base::Rope;
 use bytes::Bytes;
 use rustix::fs::{FileType, fstat};
-use rustix::io::{Errno, ReadWriteFlags, ioctl_fionread, pwritev2, write, writev};
+use rustix::io::{Errno, ReadWriteFlags, pwritev2, write, writev};
 use rustix::net::{SendFlags, send};
-use rustix::pipe::{PIPE_BUF, fcntl_getpipe_size};
+use rustix::pipe::PIPE_BUF;
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -104,15 +104,8 @@ impl<Fd: AsFd> Outlet<Fd> {
                 }
                 // No offset: as writev(2).
                 match pwritev2(fd, &self.queue.slices(), u64::MAX, ReadWriteFlags::NOWAIT) {
-                    // A named pipe, or any before Linux 6.4. One that is empty takes all that it holds.
-                    Err(Errno::OPNOTSUPP) => {
-                        match (fcntl_getpipe_size(fd), ioctl_fionread(fd)) {
-                            (Ok(holds), Ok(0)) => at_most(holds),
-                            // Our other stream may have filled it since it was polled.
-                            _ if pipe::is_full(fd) => Err(Errno::AGAIN),
-                            _ => at_most(PIPE_BUF),
-                        }
-                    }
+                    // A named pipe, or any before Linux 6.4.
+                    Err(Errno::OPNOTSUPP) => pipe::room(fd).and_then(at_most),
                     written => written,
                 }
             }

@@ -69,7 +69,6 @@ impl Output {
 #[derive(Debug, Default)]
 struct Input {
     accepted: u64,
-    window: Window,
     kept: Rope,
     ended: bool,
 }
@@ -128,11 +127,11 @@ impl Session {
 
     /// How many bytes of input the task takes at the moment.
     pub fn input_room(&self, index: u32, stream: u32) -> usize {
-        match self.tasks.get(&index).map(|task| task.inputs.get(&stream)) {
-            None => 0,
-            Some(None) => Window::NARROW.bytes,
-            Some(Some(input)) if input.ended => 0,
-            Some(Some(input)) => input.window.bytes - input.kept.len(),
+        let Some(task) = self.tasks.get(&index) else { return 0 };
+        match task.inputs.get(&stream) {
+            None => Window::NARROW.bytes,
+            Some(input) if input.ended => 0,
+            Some(input) => Window::of(task.wide, stream, input.accepted).bytes - input.kept.len(),
         }
     }
 
@@ -143,7 +142,7 @@ impl Session {
         let input = task.inputs.entry(stream).or_default();
         let from = input.accepted + input.kept.len() as u64;
         input.kept.push(data.slice(..taken));
-        (taken, input.pieces(index, stream, from))
+        (taken, input.pieces(index, stream, task.wide, from))
     }
 
     /// No more input on this stream.
@@ -153,7 +152,7 @@ impl Session {
         if std::mem::replace(&mut input.ended, true) {
             return Vec::new();
         }
-        input.pieces(index, stream, input.accepted + input.kept.len() as u64)
+        input.pieces(index, stream, task.wide, input.accepted + input.kept.len() as u64)
     }
 
     /// The caller has written `bytes` more of what it was told of this stream. Acknowledged when it is worth a message: what is left at the
@@ -205,7 +204,7 @@ impl Session {
         for (&index, task) in &self.tasks {
             messages.push(if task.spec.is_some() { task.spawn(index) } else { task.resume(index) });
             for (&stream, input) in &task.inputs {
-                messages.extend(input.pieces(index, stream, input.accepted));
+                messages.extend(input.pieces(index, stream, task.wide, input.accepted));
             }
         }
         messages
@@ -279,9 +278,8 @@ impl Task {
             self.pid = started.pid;
             news.push(News::Started(started));
         }
-        for (&stream, input) in self.inputs.iter_mut().filter(|_| widens) {
-            input.window = Window::of(true, stream, input.accepted);
-            news.push(News::InputRoom { stream });
+        if widens {
+            news.extend(self.inputs.keys().map(|&stream| News::InputRoom { stream }));
         }
         news
     }
@@ -345,10 +343,11 @@ impl Task {
             ));
         }
         let accepted = mark.offset.min(sent);
-        let (before, was_full) = (input.kept.len(), input.kept.len() == input.window.bytes);
+        let before = input.kept.len();
+        let was_full = before == Window::of(self.wide, mark.stream, input.accepted).bytes;
         if accepted > input.accepted {
             input.kept.advance((accepted - input.accepted) as usize);
-            (input.accepted, input.window) = (accepted, Window::of(self.wide, mark.stream, accepted));
+            input.accepted = accepted;
         }
         // Whoever stopped reading because nothing fitted waits for this, or until the first piece was read.
         let is_awaited = was_full || input.kept.is_empty();
@@ -359,11 +358,12 @@ impl Task {
 
 impl Input {
     /// The pieces that carry what is kept from offset `from` on, and the end.
-    fn pieces(&self, index: u32, stream: u32, from: u64) -> Vec<ToDaemon> {
+    fn pieces(&self, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
+        let window = Window::of(wide, stream, self.accepted);
         let mut pieces: Vec<Piece> = Vec::new();
         let mut offset = from;
         loop {
-            let data = self.kept.piece((offset - self.accepted) as usize, self.window.piece);
+            let data = self.kept.piece((offset - self.accepted) as usize, window.piece);
             if data.is_empty() {
                 break;
             }

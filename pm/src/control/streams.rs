@@ -189,7 +189,6 @@ mod tests {
         Piece { stream: 1, offset, data: Bytes::copy_from_slice(data), end }
     }
 
-    /// The runner says what it has before the client, or `ssi-init`, sends that again to a new daemon.
     #[test]
     fn pieces_that_cross_a_rewind_neither_pass_nor_move_the_hole() {
         let mut relay = Relay::default();
@@ -210,6 +209,7 @@ mod tests {
         assert!(relay.passes(25, false));
     }
 
+    /// The runner says what it has before the client, or `ssi-init`, sends that again to a new daemon.
     #[test]
     fn what_was_accepted_and_comes_again_leaves_no_gap() {
         let mut input = Input::default();

@@ -331,50 +331,51 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn sender_and_receiver_never_wait_for_each_other_while_the_window_widens(
-                steps in prop::collection::vec((20_000usize..300_000, 20_000usize..300_000), 1..8),
-            ) {
-                let (mut sender, mut receiver) = (Output::new(0), Input::new(0));
-    sender.widen(); receiver.widen();
-    let zeros = Bytes::from(vec![0; 300_000]);
-                for (offered, taken) in steps.into_iter().cycle().take(600) {
-                    sender.push(zeros.slice(..offered.min(sender.room())));
-                    std::iter::from_fn(|| sender.next_piece()).for_each(|piece| receiver.push(&piece));
-                    prop_assert_eq!(receiver.received(), sender.length());
-                    prop_assert!(!receiver.kept.is_empty());
-                    receiver.wrote(taken.min(receiver.kept.len()));
-                    receiver.take_news().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
-                }
-                prop_assert_eq!(sender.window(), Window::WIDE);
+        #[test]
+        fn sender_and_receiver_never_wait_for_each_other_while_the_window_widens(
+            steps in prop::collection::vec((20_000usize..300_000, 20_000usize..300_000), 1..8),
+        ) {
+            let (mut sender, mut receiver) = (Output::new(0), Input::new(0));
+            sender.widen();
+            receiver.widen();
+            let zeros = Bytes::from(vec![0; 300_000]);
+            for (offered, taken) in steps.into_iter().cycle().take(600) {
+                sender.push(zeros.slice(..offered.min(sender.room())));
+                std::iter::from_fn(|| sender.next_piece()).for_each(|piece| receiver.push(&piece));
+                prop_assert_eq!(receiver.received(), sender.length());
+                prop_assert!(!receiver.kept.is_empty());
+                receiver.wrote(taken.min(receiver.kept.len()));
+                receiver.take_news().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
             }
-
-            #[test]
-            fn input_arrives_whole_however_often_it_is_repeated(
-                data in prop::collection::vec(any::<u8>(), 0..200),
-                cuts in prop::collection::vec((0usize..200, 0usize..60), 0..40),
-            ) {
-                let (mut input, mut written) = (Input::new(0), Vec::new());
-                let whole = Piece { stream: 0, offset: 0, data: data.clone().into(), end: true };
-                let pieces = cuts.into_iter().map(|(at, len)| {
-                    let at = at.min(data.len());
-                    let end = data.len().min(at + len);
-                    Piece { stream: 0, offset: at as u64, data: Bytes::copy_from_slice(&data[at..end]), end: end == data.len() }
-                });
-                for piece in pieces.chain([whole]) {
-                    input.push(&piece);
-                    let n = input.next_bytes().len().div_ceil(2);
-                    written.extend_from_slice(&input.next_bytes()[..n]);
-                    input.wrote(n);
-                }
-                while !input.next_bytes().is_empty() {
-                    let n = input.next_bytes().len();
-                    written.extend_from_slice(input.next_bytes());
-                    input.wrote(n);
-                }
-                prop_assert_eq!(written, data.clone());
-                prop_assert!(input.take_end());
-                prop_assert_eq!(input.mark().offset, data.len() as u64 + 1);
-            }
+            prop_assert_eq!(sender.window(), Window::WIDE);
         }
+
+        #[test]
+        fn input_arrives_whole_however_often_it_is_repeated(
+            data in prop::collection::vec(any::<u8>(), 0..200),
+            cuts in prop::collection::vec((0usize..200, 0usize..60), 0..40),
+        ) {
+            let (mut input, mut written) = (Input::new(0), Vec::new());
+            let whole = Piece { stream: 0, offset: 0, data: data.clone().into(), end: true };
+            let pieces = cuts.into_iter().map(|(at, len)| {
+                let at = at.min(data.len());
+                let end = data.len().min(at + len);
+                Piece { stream: 0, offset: at as u64, data: Bytes::copy_from_slice(&data[at..end]), end: end == data.len() }
+            });
+            for piece in pieces.chain([whole]) {
+                input.push(&piece);
+                let n = input.next_bytes().len().div_ceil(2);
+                written.extend_from_slice(&input.next_bytes()[..n]);
+                input.wrote(n);
+            }
+            while !input.next_bytes().is_empty() {
+                let n = input.next_bytes().len();
+                written.extend_from_slice(input.next_bytes());
+                input.wrote(n);
+            }
+            prop_assert_eq!(written, data.clone());
+            prop_assert!(input.take_end());
+            prop_assert_eq!(input.mark().offset, data.len() as u64 + 1);
+        }
+    }
 }

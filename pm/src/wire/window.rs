@@ -44,9 +44,3 @@ impl Window {
         if wide && stream <= CHANNEL && offset >= WIDE_FROM { Window::WIDE } else { Window::NARROW }
     }
 }
-
-impl Default for Window {
-    fn default() -> Window {
-        Window::NARROW
-    }
-}

@@ -39,7 +39,7 @@ fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
     assert!(child.wait().unwrap().success());
 }
 
-/// Before the window widens, while it does, and when megabytes are under way each way. dd(1) writes in short pieces, which gather.
+/// Before the window widens, while it does, and when megabytes are under way each way. dd(1) writes in short pieces.
 #[test]
 fn bulk_there_and_back_is_whole_whenever_a_daemon_is_killed() {
     let cluster = cluster!(2);
