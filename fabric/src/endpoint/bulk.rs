@@ -81,6 +81,16 @@ impl Drop for Region {
 }
 
 impl Endpoint {
+    /// As [`Endpoint::register`], for memory that the caller supplies, such as a part of a file ([`Memory::in_file`]).
+    ///
+    /// # Errors
+    /// [`Error::NoMemory`]: there are too many regions.
+    pub fn register_memory(&self, memory: Arc<Memory>) -> Result<Region, Error> {
+        let (shared, length) = (self.shared().clone(), memory.length());
+        let id = shared.with(|engine, _| engine.register_memory(memory.clone(), length));
+        Ok(Region { id: id.map_err(|error| Error::NoMemory(Arc::new(error)))?, shared, memory, length })
+    }
+
     /// Writes pieces of this end's memory, one behind the other, into a remote region. When it is through, all of it is there.
     ///
     /// # Errors

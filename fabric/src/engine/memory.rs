@@ -23,11 +23,15 @@ impl Engine {
     /// There is none, or there are too many regions.
     pub fn register(&mut self, length: usize) -> io::Result<(RegionId, Arc<Memory>)> {
         let memory = self.registrations.obtain(length)?;
-        let id = self
-            .regions
-            .register(memory.clone(), length)
-            .ok_or_else(|| io::Error::other("too many regions"))?;
-        Ok((id, memory))
+        Ok((self.register_memory(memory.clone(), length)?, memory))
+    }
+
+    /// A region of the first `length` bytes of `memory`.
+    ///
+    /// # Errors
+    /// There are too many regions.
+    pub fn register_memory(&mut self, memory: Arc<Memory>, length: usize) -> io::Result<RegionId> {
+        self.regions.register(memory, length).ok_or_else(|| io::Error::other("too many regions"))
     }
 
     /// The region is no more: nobody reaches its memory when this returns.

@@ -55,7 +55,7 @@ impl Registrations {
         let length = memory.length();
         let class = class(length).filter(|class| CLASS_BYTES_MIN << class == length);
         let Some(class) = class.filter(|_| length <= self.bytes_max) else { return };
-        if !memory.conceal() {
+        if !memory.conceal() || memory.file_offset().is_some() {
             return;
         }
         self.comings += 1;

@@ -16,6 +16,8 @@ pub struct Memory {
     start: NonNull<u8>,
     length: usize,
     file: OwnedFd,
+    /// Where the mapping starts in a file that the caller supplied; `None` in a file of its own.
+    file_offset: Option<u64>,
     attachments: Attachments,
 }
 
@@ -39,18 +41,42 @@ impl Memory {
     pub fn new(length: usize) -> io::Result<Arc<Memory>> {
         let file = memfd_create("ssi-region", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
         ftruncate(&file, length as u64)?;
-        let memory = Memory::map(file, length)?;
+        let memory = Memory::map(file, None, length)?;
         // Another process that maps the file relies on its length, and shall only read it.
         fcntl_add_seals(&memory.file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::FUTURE_WRITE)?;
         Ok(memory)
     }
 
-    fn map(file: OwnedFd, length: usize) -> io::Result<Arc<Memory>> {
+    /// A part of an existing memory file, from a page boundary on. The file must be sealed against shrinking. While the memory
+    /// is registered, punch no hole into that part: a device would keep using the old pages.
+    ///
+    /// # Errors
+    /// The file is not sealed, is too short, or cannot be mapped.
+    pub fn in_file(file: OwnedFd, offset: u64, length: usize) -> io::Result<Arc<Memory>> {
+        let sealed = rustix::fs::fcntl_get_seals(&file)?.contains(SealFlags::SHRINK);
+        let size = rustix::fs::fstat(&file)?.st_size.unsigned_abs();
+        if !sealed || offset.saturating_add(length as u64) > size {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the memory file is too short or may shrink",
+            ));
+        }
+        Memory::map(file, Some(offset), length)
+    }
+
+    /// Where it starts in the file given to [`Memory::in_file`].
+    pub(crate) fn file_offset(&self) -> Option<u64> {
+        self.file_offset
+    }
+
+    fn map(file: OwnedFd, file_offset: Option<u64>, length: usize) -> io::Result<Arc<Memory>> {
+        let offset = file_offset.unwrap_or(0);
         let protection = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: a fresh shared mapping at an address that the kernel chooses; it is unmapped once, in drop.
-        let start = unsafe { mmap(std::ptr::null_mut(), length, protection, MapFlags::SHARED, &file, 0) }?;
+        let start =
+            unsafe { mmap(std::ptr::null_mut(), length, protection, MapFlags::SHARED, &file, offset) }?;
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("mmap gave the null page"))?;
-        Ok(Arc::new(Memory { start, length, file, attachments: Attachments::default() }))
+        Ok(Arc::new(Memory { start, length, file, file_offset, attachments: Attachments::default() }))
     }
 
     /// Its length in bytes.
@@ -180,6 +206,19 @@ mod tests {
         assert!(Span::of(&memory, 5, 6).is_none());
         assert!(span.part(6, 1).is_none());
         assert!(Span::of(&memory, usize::MAX, 2).is_none());
+    }
+
+    #[test]
+    fn a_part_of_a_file_is_mapped_only_if_it_cannot_vanish() {
+        let file = memfd_create("test", MemfdFlags::ALLOW_SEALING).unwrap();
+        rustix::io::pwrite(&file, b"abc", 1 << 16).unwrap();
+        let part = |length| Memory::in_file(file.try_clone().unwrap(), 1 << 16, length);
+        assert!(part(3).is_err());
+        fcntl_add_seals(&file, SealFlags::SHRINK).unwrap();
+        assert!(part(4).is_err());
+        let mut out = [0; 3];
+        Span::of(&part(3).unwrap(), 0, 3).unwrap().copy_to(&mut out);
+        assert_eq!(&out, b"abc");
     }
 
     struct Registered(AtomicBool, AtomicBool);

@@ -49,7 +49,9 @@ impl Lender {
     fn pass(&mut self, memory: &Arc<Memory>, socket: impl AsFd) -> Option<usize> {
         let mut message = [0; MESSAGE_BYTES];
         message[..8].copy_from_slice(&self.next.to_le_bytes());
-        message[8..].copy_from_slice(&(memory.length() as u64).to_le_bytes());
+        // The other end maps the file from its start.
+        let end = memory.file_offset().unwrap_or(0) + memory.length() as u64;
+        message[8..].copy_from_slice(&end.to_le_bytes());
         // A socket that is full or broken: the bytes go through the ring, and the link's end is found by whoever receives.
         passing::send(socket, &message, &[memory.file()]).ok()?;
         let index = (self.next % LENT_MAX as u64) as usize;

@@ -299,7 +299,9 @@ impl Outgoing {
         let mut record = [0; LENT_RECORD_BYTES];
         record[..PREFIX_BYTES].copy_from_slice(&load.prefix);
         record[PREFIX_BYTES..PREFIX_BYTES + 8].copy_from_slice(&number.to_le_bytes());
-        record[PREFIX_BYTES + 8..].copy_from_slice(&(span.memory().1 as u64).to_le_bytes());
+        let (memory, offset) = span.memory();
+        let in_file = memory.file_offset().unwrap_or(0) + offset as u64;
+        record[PREFIX_BYTES + 8..].copy_from_slice(&in_file.to_le_bytes());
         self.ring.write(0, &record);
         self.publish(Form::Lent, LENT_RECORD_BYTES);
         load.done = load.length;
