@@ -20,6 +20,7 @@ pub mod mode;
 mod name;
 pub mod node;
 mod policy;
+pub mod posix;
 mod queue;
 mod resource;
 pub mod server;
