@@ -209,6 +209,8 @@ pub mod open_flags {
     pub const PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
 }
 
+/// `WriteIn.write_flags`: the writer lacks CAP_FSETID.
+pub const WRITE_KILL_SUIDGID: u32 = 1 << 2;
 /// Notification: deliver every request again that was read and not answered.
 pub const NOTIFY_RESEND: i32 = 7;
 /// `InHeader.unique` of a request that is delivered again. The answer must bear it too.

@@ -14,8 +14,9 @@ use crate::error::Error;
 use bytes::Bytes;
 use memmap2::{MmapMut, MmapOptions};
 use parking_lot::{Condvar, Mutex};
-use rustix::fd::OwnedFd;
-use rustix::fs::{FallocateFlags, MemfdFlags};
+use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
+use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags};
+use std::any::Any;
 use std::io;
 use std::sync::Arc;
 
@@ -33,8 +34,13 @@ const COPIED_BYTES_MAX: usize = 16 << 10;
 /// # Errors
 /// memfd_create(2) failed.
 pub fn new_journal() -> io::Result<OwnedFd> {
-    Ok(rustix::fs::memfd_create("fuse-journal", MemfdFlags::CLOEXEC)?)
+    let memory = rustix::fs::memfd_create("fuse-journal", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
+    // Other processes can then map a slot without risking SIGBUS.
+    rustix::fs::fcntl_add_seals(&memory, SealFlags::SHRINK)?;
+    Ok(memory)
 }
+
+type Attachment = Arc<dyn Any + Send + Sync>;
 
 /// The slots, as one session has them.
 #[derive(Debug)]
@@ -48,7 +54,7 @@ pub(crate) struct Journal {
 #[derive(Debug, Default)]
 struct Stock {
     /// Unused and mapped, the last used at the end.
-    warm: Vec<(u64, MmapMut)>,
+    warm: Vec<(u64, MmapMut, Option<Attachment>)>,
     /// Unused, and holes.
     cold: Vec<u64>,
     /// All that there are.
@@ -73,8 +79,13 @@ impl Journal {
     pub(crate) fn lease(self: &Arc<Self>) -> Result<Lease, Error> {
         let mut stock = self.stock.lock();
         loop {
-            if let Some((slot, buffer)) = stock.warm.pop() {
-                return Ok(Lease { slot, buffer: Some(buffer), journal: self.clone() });
+            if let Some((slot, buffer, attachment)) = stock.warm.pop() {
+                return Ok(Lease {
+                    slot,
+                    buffer: Some(buffer),
+                    attachment: Mutex::new(attachment),
+                    journal: self.clone(),
+                });
             }
             if let Some(slot) = stock.cold.pop() {
                 return self.map(slot);
@@ -93,7 +104,12 @@ impl Journal {
         // SAFETY: these bytes are the lease's alone. A slot is in the stock or has one lease, the file never shrinks, and whoever holds the mount gives
         // its journal to one session at a time.
         let mapped = unsafe { place.offset(slot * SLOT_BYTES).len(self.buffer_bytes).map_mut(&*self.memory) };
-        Ok(Lease { slot, buffer: Some(mapped.map_err(failed)?), journal: self.clone() })
+        Ok(Lease {
+            slot,
+            buffer: Some(mapped.map_err(failed)?),
+            attachment: Mutex::default(),
+            journal: self.clone(),
+        })
     }
 }
 
@@ -107,15 +123,68 @@ pub(crate) struct Lease {
     slot: u64,
     /// There until it is dropped.
     buffer: Option<MmapMut>,
+    attachment: Mutex<Option<Attachment>>,
     journal: Arc<Journal>,
 }
 
 impl Lease {
     /// The bytes `start..end`, and what keeps the slot as it is.
-    pub(crate) fn hand_on(self, start: usize, end: usize) -> (Bytes, Bytes) {
-        let whole = Bytes::from_owner(self);
-        let is_short = end - start <= COPIED_BYTES_MAX;
-        (if is_short { Bytes::copy_from_slice(&whole[start..end]) } else { whole.slice(start..end) }, whole)
+    pub(crate) fn hand_on(self, start: usize, end: usize) -> (Bytes, Slot) {
+        let slot = Slot { lease: Arc::new(self), length: end };
+        let body = match end - start <= COPIED_BYTES_MAX {
+            true => Bytes::copy_from_slice(&slot.as_ref()[start..]),
+            false => Bytes::from_owner(slot.clone()).slice(start..),
+        };
+        (body, slot)
+    }
+
+    /// Drops the attachment and frees the pages from `offset` on.
+    fn free_from(&self, offset: u64) {
+        let attachment = self.attachment.lock().take();
+        drop(attachment);
+        let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        // On failure the slot only keeps its memory.
+        let _ = rustix::fs::fallocate(
+            &self.journal.memory,
+            hole,
+            self.slot * SLOT_BYTES + offset,
+            SLOT_BYTES - offset,
+        );
+    }
+}
+
+/// The journal slot that holds one request, header included. The data of a WRITE is its last bytes.
+#[derive(Clone, Debug)]
+pub struct Slot {
+    lease: Arc<Lease>,
+    length: usize,
+}
+
+impl Slot {
+    /// A value that stays with the slot from request to request until its pages are freed, such as a registration with an
+    /// RDMA device. If there is none, `create` gets the journal's file and the slot's offset and capacity.
+    pub fn attachment<T: Any + Send + Sync>(
+        &self,
+        create: impl FnOnce(BorrowedFd<'_>, u64, usize) -> Option<T>,
+    ) -> Option<Arc<T>> {
+        let Lease { slot, journal, attachment, .. } = &*self.lease;
+        let mut attachment = attachment.lock();
+        if attachment.is_none() {
+            *attachment =
+                Some(Arc::new(create(journal.memory.as_fd(), slot * SLOT_BYTES, journal.buffer_bytes)?));
+        }
+        attachment.clone()?.downcast().ok()
+    }
+
+    /// Drops the attachment and frees the pages behind the request. For requests that wait long.
+    pub fn shrink(&self) {
+        self.lease.free_from(self.length as u64);
+    }
+}
+
+impl AsRef<[u8]> for Slot {
+    fn as_ref(&self) -> &[u8] {
+        &Lease::as_ref(&self.lease)[..self.length]
     }
 }
 
@@ -133,14 +202,13 @@ impl AsMut<[u8]> for Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Journal { memory, stock, returned, .. } = &*self.journal;
+        let Journal { stock, returned, .. } = &*self.journal;
         let mut stock = stock.lock();
         if let Some(buffer) = self.buffer.take().filter(|_| stock.warm.len() < WARM_MAX) {
-            stock.warm.push((self.slot, buffer));
+            stock.warm.push((self.slot, buffer, self.attachment.get_mut().take()));
         } else {
-            let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // Otherwise it only keeps its memory.
-            let _ = rustix::fs::fallocate(memory, hole, self.slot * SLOT_BYTES, SLOT_BYTES);
+            // Dropping the attachment runs the filesystem's code, which may return other slots.
+            parking_lot::MutexGuard::unlocked(&mut stock, || self.free_from(0));
             stock.cold.push(self.slot);
         }
         returned.notify_one();
@@ -162,13 +230,27 @@ mod tests {
         for (length, holds) in [(10, false), (50 << 10, true)] {
             let journal = journal();
             let (payload, request) = journal.lease().unwrap().hand_on(0, length);
-            assert_eq!((payload.len(), payload.as_ptr() == request.as_ptr()), (length, holds));
+            assert_eq!((payload.len(), payload.as_ptr() == request.as_ref().as_ptr()), (length, holds));
             assert_ne!(journal.lease().unwrap().slot, 0);
             drop(request);
             assert_eq!(journal.lease().unwrap().slot != 0, holds);
             drop(payload);
             assert_eq!(journal.lease().unwrap().slot, 0);
         }
+    }
+
+    #[test]
+    fn an_attachment_lasts_as_long_as_the_pages_of_its_slot() {
+        let journal = journal();
+        let attach = |slot: &Slot, value: u8| *slot.attachment(|_, _, _| Some(value)).unwrap();
+        let mut lease = journal.lease().unwrap();
+        lease.as_mut().fill(7);
+        assert_eq!(attach(&lease.hand_on(0, BYTES).1, 1), 1);
+        let (_, slot) = journal.lease().unwrap().hand_on(0, 100);
+        assert_eq!(attach(&slot, 2), 1);
+        slot.shrink();
+        assert_eq!((attach(&slot, 3), slot.as_ref()), (3, &[7; 100][..]));
+        assert!((rustix::fs::fstat(&journal.memory).unwrap().st_blocks as usize) < BYTES / 512);
     }
 
     #[test]

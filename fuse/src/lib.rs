@@ -29,12 +29,12 @@ pub use abi::{init_flags, open_flags};
 pub use directory::{DirBuffer, FileType};
 pub use error::Error;
 pub use handshake::{Agreed, Config};
-pub use journal::new_journal;
+pub use journal::{Slot, new_journal};
 pub use mounting::{MountOptions, mount};
 pub use operation::{Forgotten, Header, Lock, Operation, SetAttr, SetTime, Timestamp};
 pub use reply::{Attr, EntryOut, Reply, StatFs};
 pub use rustix::io::Errno;
-pub use session::{Filesystem, Request, Session, Stopper};
+pub use session::{Filesystem, Received, Request, Session, Stopper};
 
 /// The node id of the root of every mount.
 pub const ROOT_ID: u64 = 1;

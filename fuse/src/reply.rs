@@ -2,8 +2,8 @@
 
 use crate::abi;
 use crate::directory::DirBuffer;
+use crate::journal::Slot;
 use crate::operation::{Lock, Timestamp};
-use bytes::Bytes;
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::io::Errno;
 use std::io::IoSlice;
@@ -120,7 +120,7 @@ pub struct Reply {
     /// True while the kernel still waits for an answer.
     owed: bool,
     /// Keeps the request in the journal.
-    _request: Bytes,
+    slot: Slot,
 }
 
 impl std::fmt::Debug for Reply {
@@ -130,8 +130,13 @@ impl std::fmt::Debug for Reply {
 }
 
 impl Reply {
-    pub(crate) fn new(device: Arc<OwnedFd>, unique: u64, owed: bool, request: Bytes) -> Reply {
-        Reply { device, unique, owed, _request: request }
+    pub(crate) fn new(device: Arc<OwnedFd>, unique: u64, owed: bool, slot: Slot) -> Reply {
+        Reply { device, unique, owed, slot }
+    }
+
+    /// Where the request lies in the journal.
+    pub fn slot(&self) -> &Slot {
+        &self.slot
     }
 
     /// It failed.

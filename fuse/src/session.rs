@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
-use zerocopy::IntoBytes;
+use zerocopy::{FromBytes, IntoBytes};
 
 /// A served request: who asks, what, and the means to answer.
 #[derive(Debug)]
@@ -34,6 +34,27 @@ pub struct Request {
     pub operation: Operation,
     /// Answers it, once.
     pub reply: Reply,
+}
+
+impl Request {
+    /// Whether this is a WRITE that must clear the file's set-user-id and set-group-id bits.
+    pub fn clears_set_id(&self) -> bool {
+        let arguments = &self.reply.slot().as_ref()[size_of::<abi::InHeader>()..];
+        matches!(self.operation, Operation::Write { .. })
+            && abi::WriteIn::read_from_prefix(arguments)
+                .is_ok_and(|(write, _)| write.write_flags & abi::WRITE_KILL_SUIDGID != 0)
+    }
+}
+
+/// The result of [`Session::receive`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// One request was passed on.
+    Request,
+    /// None is queued: wait until the device is readable.
+    Nothing,
+    /// The mount is gone.
+    Unmounted,
 }
 
 /// What a mount shows.
@@ -132,10 +153,7 @@ impl Session {
         epoll::add(&poll, &*self.device, EventData::new_u64(DEVICE), exclusive).map_err(call("epoll_ctl"))?;
         epoll::add(&poll, &*self.stop, EventData::new_u64(STOP), EventFlags::IN)
             .map_err(call("epoll_ctl"))?;
-        for (header, lease) in std::iter::from_fn(|| self.inherited.lock().pop()) {
-            self.take(lease, header.len as usize)?;
-        }
-        let mut lease = self.journal.lease()?;
+        while self.replay()? {}
         loop {
             if must_stop(poll.as_fd())? {
                 return Ok(());
@@ -144,24 +162,48 @@ impl Session {
             // stop would go unheard.
             let (mut last, mut reads) = (Instant::now(), 0);
             while reads < READS_PER_WAIT {
-                match rustix::io::read(&*self.device, lease.as_mut()) {
-                    Ok(length) => {
-                        self.take(lease, length)?;
-                        lease = self.journal.lease()?;
-                        (last, reads) = (Instant::now(), reads + 1);
-                    }
+                match self.receive()? {
+                    Received::Request => (last, reads) = (Instant::now(), reads + 1),
                     // Who reads a directory of small files asks again in a moment: to be woken for that takes longer than the answer.
-                    Err(Errno::AGAIN) if reads > 0 && last.elapsed() < self.config.linger => {
+                    Received::Nothing if reads > 0 && last.elapsed() < self.config.linger => {
                         thread::yield_now()
                     }
-                    Err(Errno::AGAIN) => break,
-                    // The request was taken back, or a signal came: the next one then.
-                    Err(Errno::INTR | Errno::NOENT) => {}
-                    Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(()),
-                    Err(errno) => return Err(Error::Call { call: "read", errno }),
+                    Received::Nothing => break,
+                    Received::Unmounted => return Ok(()),
                 }
             }
         }
+    }
+
+    /// Passes the next request to the filesystem, for a caller with an event loop of its own in place of
+    /// [`Session::run`]. It blocks only while 16,384 requests are unanswered.
+    ///
+    /// # Errors
+    /// As [`Session::run`].
+    pub fn receive(&self) -> Result<Received, Error> {
+        if self.replay()? {
+            return Ok(Received::Request);
+        }
+        let mut lease = self.journal.lease()?;
+        loop {
+            match rustix::io::read(&*self.device, lease.as_mut()) {
+                Ok(length) => return self.take(lease, length).map(|()| Received::Request),
+                Err(Errno::AGAIN) => return Ok(Received::Nothing),
+                // The request was taken back, or a signal came: the next one then.
+                Err(Errno::INTR | Errno::NOENT) => {}
+                Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(Received::Unmounted),
+                Err(errno) => return Err(Error::Call { call: "read", errno }),
+            }
+        }
+    }
+
+    /// Passes on the oldest request that the last session left; false if there is none.
+    fn replay(&self) -> Result<bool, Error> {
+        let Some((header, lease)) = self.inherited.lock().pop() else { return Ok(false) };
+        self.take(lease, header.len as usize)?;
+        // The last session may have consumed its INTERRUPT. EAGAIN makes the kernel repeat one, and fails if there was none.
+        let _ = tell(&self.device, header.unique | UNIQUE_INTERRUPT, -Errno::AGAIN.raw_os_error());
+        Ok(true)
     }
 
     /// One message of the kernel, in the first `length` bytes of `lease`.
