@@ -127,6 +127,8 @@ fn check_mount_point(config: &ViewConfig) -> Result<(), Error> {
             Some(_) => Err(in_use(io::ErrorKind::DirectoryNotEmpty)),
             None => Ok(()),
         },
+        // The host's mount of this filesystem from before the node restarted.
+        Err(error) if error.kind() == io::ErrorKind::NotConnected && is_top_level(point) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound && is_top_level(point) => Ok(()),
         Err(error) => Err(failed(step(), MOUNT_POINT, error)),
     }

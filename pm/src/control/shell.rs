@@ -347,6 +347,12 @@ impl Handle {
         self.shared.where_pid(pid.0).await.ok()
     }
 
+    /// Makes the pid of a process on another node exist in this node's pid namespace for at least ten seconds, as
+    /// pidfd_open(2) does. The kernel replaces an unknown pid by 0, for example in the result of `F_GETLK`.
+    pub async fn represent(&self, pid: Pid) -> bool {
+        self.shared.open_pidfd(pid.0, 0).await.is_ok()
+    }
+
     /// kill(2) of any process of the cluster: 0 or the errno that a local kill would give; ESTALE if nobody could say in time. `signal`
     /// carries the sender's credentials.
     pub async fn kill(&self, signal: Signal) -> u32 {
