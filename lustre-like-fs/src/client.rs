@@ -1,36 +1,35 @@
-//! The client: what a program asks of a file becomes requests to the metadata server and to the object servers.
+//! The client: file operations as RPCs to the metadata server and the object servers.
 //!
-//! It keeps nothing that could go stale: layouts of files, which never change, and which file a name stood for when it was
-//! last looked up, which is only a guess whose objects to ask before the answer is there. It may die at any time and
-//! begin anew under a mount that stays.
-//!
-//! **Size and time of a file** are on its objects. `stat` asks the metadata server for the rest and every object server of
-//! the layout for its object: the size is the furthest end; the mtime is the latest of those objects whose time differs
-//! from the one in the inode. Whoever sets the time, or cuts the file, first sets it in the inode and then on every
-//! object, so an object whose time differs was written to since. No two clocks are compared.
+//! It caches only where a file's objects are, and checks that whenever a read comes back short. So it may be killed at any
+//! time and start again under the same mount.
 
 pub mod attributes;
-pub mod data;
+mod file;
+pub(crate) mod locks;
+mod read;
 pub mod stripes;
+mod write;
 
+use crate::buffers::Pool;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::layout::Layout;
+use crate::options::Options;
 use crate::peers::Peers;
-use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation, Place};
+use crate::rpc::{MetadataCall, MetadataResponse};
+use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
 use base::Incarnation;
 use fabric::Endpoint;
+use file::{File, FileCache};
 use membership::View;
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use rustix::io::Errno;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
 
-/// Layouts kept; they are found again on the metadata server.
-const LAYOUTS_MAX: usize = 16_384;
-/// Names kept, likewise.
-const GUESSES_MAX: usize = 16_384;
+/// The pause between attempts at a release or an unlock, which must not be lost.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Who asks, and under which name of change.
 #[derive(Clone, Copy, Debug)]
@@ -46,32 +45,48 @@ pub struct Caller {
 /// The filesystem as this node sees it. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) peers: Peers,
-    pub(crate) incarnation: Incarnation,
+    pub(crate) peers: Arc<Peers>,
+    /// The size of each buffer pool.
+    pub(crate) buffers_per_pool: usize,
     sequence: Arc<AtomicU64>,
-    layouts: Arc<Mutex<HashMap<u64, Arc<Layout>>>>,
-    guesses: Arc<Mutex<HashMap<Place, u64>>>,
+    files: Arc<FileCache>,
+    read_buffers: Arc<Pool>,
 }
 
 impl Client {
-    /// A client that asks through `endpoint` (of role Data). `incarnation` is this life of the node: files that are
-    /// open here stay open until it ends. Must be called inside a tokio runtime.
+    /// A client that uses `endpoint` (of role Data). Its open files stay open until this `incarnation` of the node ends.
+    /// Must be called inside a tokio runtime.
     pub fn new(endpoint: Endpoint, incarnation: Incarnation, view: watch::Receiver<Arc<View>>) -> Client {
-        let peers = Peers::new(endpoint, view);
+        Client::with_options(endpoint, incarnation, view, &Options::default())
+    }
+
+    /// The same with options.
+    pub fn with_options(
+        endpoint: Endpoint,
+        incarnation: Incarnation,
+        view: watch::Receiver<Arc<View>>,
+        options: &Options,
+    ) -> Client {
+        let peers = Peers::new(endpoint, Some(incarnation), view, options.io_timeout);
         tokio::spawn(peers.clone().follow());
+        Client::over(peers, options)
+    }
+
+    pub(crate) fn over(peers: Peers, options: &Options) -> Client {
         Client {
-            peers,
-            incarnation,
-            // A daemon of the same life that was here before used smaller ones.
+            read_buffers: Arc::new(Pool::new(peers.endpoint.clone(), options.buffers_per_pool())),
+            peers: Arc::new(peers),
+            buffers_per_pool: options.buffers_per_pool(),
+            // An earlier daemon of the same incarnation used smaller numbers.
             sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs())),
-            layouts: Arc::default(),
-            guesses: Arc::default(),
+            files: Arc::default(),
         }
     }
 
-    /// The same, on a node that asks nothing of the servers, its own among them, while it has no lease. What waits meanwhile goes on with it.
-    pub fn under(self, lease: membership::Lease) -> Client {
-        Client { peers: self.peers.under(lease), ..self }
+    /// The same client, sending nothing while its node has no lease, not even to its own servers. Requests wait meanwhile.
+    pub fn under(mut self, lease: membership::Lease) -> Client {
+        Arc::make_mut(&mut self.peers).lease = Some(lease);
+        self
     }
 
     /// What a FUSE session serves. Must be called inside the tokio runtime that shall do the work.
@@ -83,72 +98,57 @@ impl Client {
     /// delivered again after a restart of this daemon is known again.
     pub(crate) fn mounted(&self, header: &fuse::Header) -> Caller {
         let sequence = header.unique & !fuse::abi::UNIQUE_RESEND;
-        let operation = Operation { node: self.peers.local().0, source: self.incarnation.0, sequence };
+        let operation = Operation { node: self.peers.local().0, source: self.peers.incarnation(), sequence };
         Caller { uid: header.uid, gid: header.gid, operation }
     }
 
     /// A caller of the daemon's own.
     pub fn caller(&self, uid: u32, gid: u32) -> Caller {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        let operation = Operation { node: self.peers.local().0, source: !self.incarnation.0, sequence };
+        let operation = Operation { node: self.peers.local().0, source: !self.peers.incarnation(), sequence };
         Caller { uid, gid, operation }
     }
 
     /// The name of an open file at the metadata server.
     pub fn handle(&self, ino: u64, handle: u64) -> Handle {
-        Handle { ino, node: self.peers.local().0, incarnation: self.incarnation.0, handle }
+        Handle { ino, node: self.peers.local().0, incarnation: self.peers.incarnation(), handle }
     }
 
-    /// Asks the metadata server something that changes nothing, or the same however often it is asked.
+    /// Sends the metadata server an idempotent request.
     ///
     /// # Errors
-    /// What the server says, or that it does not.
+    /// The server's errno, or it cannot be reached.
     pub async fn ask(&self, verb: MetaVerb) -> Result<MetaReply, Error> {
-        self.remember(self.peers.meta(&MetaRequest { verb: Some(verb), ..MetaRequest::default() }).await?)
+        Ok(self.call(idempotent(verb)).await?.reply)
     }
 
-    /// Asks the metadata server for a change, which happens once.
+    /// Sends the metadata server a change, which happens once.
     ///
     /// # Errors
-    /// What the server says, or that it does not.
+    /// The server's errno, or it cannot be reached.
     pub async fn change(&self, caller: Caller, verb: MetaVerb) -> Result<MetaReply, Error> {
-        let Caller { uid, gid, operation } = caller;
-        let request = MetaRequest { operation: Some(operation), uid, gid, verb: Some(verb) };
-        self.remember(self.peers.meta(&request).await?)
+        Ok(self.call(once(caller, verb)).await?.reply)
     }
 
-    fn remember(&self, reply: MetaReply) -> Result<MetaReply, Error> {
-        if let (Some(attr), Some(layout)) = (&reply.attr, &reply.layout) {
-            if !layout.is_valid() {
-                return Err(rustix::io::Errno::IO.into());
-            }
-            let mut layouts = self.layouts.lock();
-            if layouts.len() >= LAYOUTS_MAX {
-                layouts.clear();
-            }
-            layouts.entry(attr.ino).or_insert_with(|| Arc::new(layout.clone()));
+    pub(crate) async fn call(&self, call: MetadataCall) -> Result<MetadataResponse, Error> {
+        let response = self.peers.metadata(call).await?;
+        if response.objects.is_some() {
+            self.files.insert(File::of(&response)?);
         }
-        Ok(reply)
+        Ok(response)
     }
 
-    /// The regular file that `place` stood for when it was last looked up, and its layout.
-    fn guess(&self, place: &Place) -> Option<(u64, Arc<Layout>)> {
-        let ino = *self.guesses.lock().get(place)?;
-        Some((ino, self.known_layout(ino)?))
-    }
-
-    /// `place` stands for `ino` now.
-    fn remember_name(&self, place: Place, ino: u64) {
-        let mut guesses = self.guesses.lock();
-        if guesses.len() >= GUESSES_MAX {
-            guesses.clear();
+    /// The regular file `ino` as it was last seen.
+    async fn file(&self, ino: u64) -> Result<Arc<File>, Error> {
+        match self.files.get(ino) {
+            Some(file) => Ok(file),
+            None => self.fetch(ino).await.map(Arc::new),
         }
-        guesses.insert(place, ino);
     }
 
-    /// The layout of a file that was met before.
-    fn known_layout(&self, ino: u64) -> Option<Arc<Layout>> {
-        self.layouts.lock().get(&ino).cloned()
+    /// The regular file `ino` as the metadata server has it now.
+    async fn fetch(&self, ino: u64) -> Result<File, Error> {
+        File::of(&self.call(idempotent(MetaVerb::Getattr(ino))).await?)
     }
 
     /// Where the bytes of the regular file `ino` lie.
@@ -156,12 +156,57 @@ impl Client {
     /// # Errors
     /// EINVAL if it is none.
     pub async fn layout(&self, ino: u64) -> Result<Arc<Layout>, Error> {
-        match self.known_layout(ino) {
-            Some(layout) => Ok(layout),
-            None => {
-                let reply = self.ask(MetaVerb::Getattr(ino)).await?;
-                reply.layout.map(Arc::new).ok_or(Error::Errno(rustix::io::Errno::INVAL))
-            }
+        Ok(Arc::new(self.fetch(ino).await?.layout))
+    }
+
+    /// Runs `work` with the file open for writing, under the number of the caller's operation.
+    async fn while_open<T>(
+        &self,
+        caller: Caller,
+        ino: u64,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let handle = self.handle(ino, caller.operation.sequence);
+        let mut guard = ReleaseOnDrop { client: self, handle: Some(handle.clone()) };
+        self.call(MetadataCall::OpenForWriting(handle.clone())).await?;
+        let result = work.await;
+        if self.ask(MetaVerb::Release(handle)).await.is_ok() {
+            guard.handle = None;
+        }
+        result
+    }
+}
+
+struct ReleaseOnDrop<'a> {
+    client: &'a Client,
+    handle: Option<Handle>,
+}
+
+impl Drop for ReleaseOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(handle) = self.handle.take() {
+            let client = self.client.clone();
+            self.client.peers.endpoint.spawn(async move {
+                while must_retry(&client.ask(MetaVerb::Release(handle.clone())).await).await {}
+            });
         }
     }
+}
+
+/// Whether the metadata server did not execute a request. If so, it returns after a pause.
+async fn must_retry<T>(result: &Result<T, Error>) -> bool {
+    let failed =
+        matches!(result, Err(Error::Down { .. } | Error::Unreachable { .. } | Error::Errno(Errno::IO)));
+    if failed {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    failed
+}
+
+pub(crate) fn idempotent(verb: MetaVerb) -> MetadataCall {
+    MetadataCall::Namespace(MetaRequest { verb: Some(verb), ..MetaRequest::default() })
+}
+
+pub(crate) fn once(Caller { uid, gid, operation }: Caller, verb: MetaVerb) -> MetadataCall {
+    MetadataCall::Namespace(MetaRequest { operation: Some(operation), uid, gid, verb: Some(verb) })
 }

@@ -9,7 +9,7 @@
 //!  object 2| 2 | 5 |
 //! ```
 //!
-//! Invariant: a layout never changes once its file exists, so whoever holds one need not ask again.
+//! Stripe size and count never change. An object exists only once the file reaches it; until then its server may change.
 
 use base::NodeId;
 use std::ops::Range;

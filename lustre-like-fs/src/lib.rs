@@ -1,29 +1,37 @@
-//! The parallel filesystem: one metadata server, an object server on every node, files striped over them, one mount.
+//! The parallel filesystem: one metadata server, object servers on the storage nodes, and a FUSE client on every node.
 //!
 //! ```text
-//!  program --write(2)--> kernel --FUSE--> mount -> client --stripes--> object servers -> disks
-//!                                                    '---- names ----> metadata server -> fjall
+//!  program --write(2)--> kernel --FUSE--> mount -> client --stripes-------> object servers -> disks
+//!                                                    '---- names, locks --> metadata server -> fjall
 //! ```
 //!
-//! Owns the namespace ([`mds`]), the bytes ([`ost`]), where they lie ([`layout`]), what is said between them
-//! ([`wire`]), and what programs see ([`client`], [`mount`]). Invariant: every operation goes to the servers and nothing is
-//! cached, so all nodes agree at every moment; each change of the namespace is one atomic batch and happens once,
-//! however often it is asked for. See README.md.
+//! Start a node's [`Servers`], then use a [`Client`] directly or through a [`mount::Mount`]. Clients cache no names,
+//! attributes or data. Each change of the namespace is one atomic batch and happens once, however often it is sent.
+//! docs/design/filesystem.md describes the protocols and the on-disk format.
 
+mod buffers;
+mod checksum;
 pub mod client;
 mod clock;
 pub mod error;
+mod file_mutex;
+mod identity;
 pub mod layout;
 pub mod mds;
 pub mod mount;
-pub mod ost;
-pub mod peers;
+mod options;
+mod ost;
+mod peers;
+mod rpc;
 pub mod servers;
 pub mod wire;
 
 pub use client::Client;
 pub use client::stripes::{Figures, ServerSpace, Striping};
 pub use error::Error;
+pub use identity::forbid_new_metadata_store;
 pub use layout::{Layout, Pattern};
 pub use mount::{fuse_config, mount_options};
+pub use options::Options;
+pub use ost::Traffic;
 pub use servers::{Config, Servers};

@@ -1,21 +1,25 @@
-//! The metadata server: the namespace of the whole cluster, on one node.
+//! The metadata server: the namespace and the file locks of the whole cluster, on one node.
 //!
-//! [`Namespace`] is the core: it reads and changes records of a [`store::Store`], knows no clock, socket or thread, and
-//! makes each request one atomic batch. [`server`] runs it: one thread executes requests in the order of their arrival,
-//! so the order of the batches is the order in which all nodes see them. [`purge`] destroys the objects of files that
-//! are gone.
+//! [`Namespace`] is the core. It reads and changes records of a [`store::Store`], uses no clock, socket or thread, and makes
+//! each request one atomic batch. `server` runs requests one at a time, and `background` does the work that involves object
+//! servers.
 
-pub mod change;
+pub(crate) mod background;
+pub(crate) mod change;
 pub mod namespace;
-pub mod purge;
+mod queue;
 pub mod record;
-pub mod server;
+pub(crate) mod server;
 pub mod store;
+mod upgrade;
+mod waiters;
 
 mod ops {
     mod attributes;
     mod create;
+    pub mod locks;
     mod lookup;
+    mod objects;
     mod open;
     mod remove;
     mod rename;

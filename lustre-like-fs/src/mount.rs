@@ -1,21 +1,40 @@
 //! The mount: requests of the kernel become operations of the client.
 //!
 //! A node id is an inode number, a file handle is the number of the request that opened it, and both are all that the
-//! kernel brings back: a daemon that has just begun can answer any request. Each request runs as a task of its own, the
-//! session's threads only start them. Attributes and names are valid for no time at all, files are open for direct
+//! kernel brings back: a daemon that has just begun can answer any request. Each request runs as a task of its own.
+//! Attributes and names are valid for no time at all, files are open for direct
 //! I/O (which may be mapped), so the kernel asks every time.
 
+mod locks;
 mod names;
 mod open;
+mod pending;
+mod processes;
 
+pub use processes::Processes;
+
+use crate::buffers::ONE_SIDED_BYTES_MIN;
+use crate::client::locks::Locks;
 use crate::client::{Caller, Client};
 use crate::error::Error;
 use crate::wire::{Attr, Setattr};
-use fuse::{Filesystem, Header, Operation, Reply, Request, init_flags};
+use fuse::{Filesystem, Header, Operation, Received, Reply, Request, init_flags};
+use futures_util::future::BoxFuture;
+use pending::{Pending, Requests};
 use rustix::io::Errno;
-use std::time::Duration;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::io::Interest;
+use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 
+const LOCK_FLAGS: u64 = init_flags::POSIX_LOCKS | init_flags::FLOCK_LOCKS;
+/// How often a slow request checks whether its caller is being killed.
+const KILL_CHECK: Duration = Duration::from_millis(200);
+/// After this, any signal interrupts a caller that cannot be seen. It is longer than a restart of a daemon.
+const UNSEEN_CALLER_WAIT: Duration = Duration::from_secs(3);
 /// Nothing may be believed without asking.
 const NO_TIME: Duration = Duration::ZERO;
 /// What reads and writes best have: one stripe.
@@ -27,7 +46,8 @@ pub fn fuse_config() -> fuse::Config {
     fuse::Config {
         // The kernel cuts a file opened with O_TRUNC by a request of its own, and takes the umask off itself.
         flags: fuse::Config::FLAGS & !(init_flags::ATOMIC_O_TRUNC | init_flags::DONT_MASK)
-            | init_flags::AUTO_INVAL_DATA,
+            | init_flags::AUTO_INVAL_DATA
+            | LOCK_FLAGS,
         max_write: BLOCK_BYTES,
         ..fuse::Config::default()
     }
@@ -38,36 +58,97 @@ pub fn mount_options() -> fuse::MountOptions {
     fuse::MountOptions { allow_other: true, default_permissions: true, ..fuse::MountOptions::default() }
 }
 
-/// What a FUSE session serves.
+/// Whether a mount with this agreement can be served. One from format 1 keeps its file locks in the kernel.
+pub fn can_serve(agreed: &fuse::Agreed) -> bool {
+    agreed.flags & LOCK_FLAGS == LOCK_FLAGS
+}
+
+/// What a FUSE session serves. A node has one.
 pub struct Mount {
-    client: Client,
+    shared: Arc<Shared>,
     runtime: Handle,
+    reclaimer: JoinHandle<()>,
+}
+
+struct Shared {
+    client: Client,
+    locks: Arc<Locks>,
+    requests: Arc<Requests>,
+    processes: Arc<dyn Processes>,
 }
 
 impl Mount {
     /// Serves `client`'s files with tasks on `runtime`.
     pub fn new(client: Client, runtime: Handle) -> Mount {
-        Mount { client, runtime }
+        Mount::with_processes(client, runtime, Arc::new(processes::SameNamespace))
+    }
+
+    /// The same for a mount that was made in another pid namespace.
+    pub fn with_processes(client: Client, runtime: Handle, processes: Arc<dyn Processes>) -> Mount {
+        let (locks, requests) =
+            (Arc::new(Locks::new(client.clone())), Requests::new(client.buffers_per_pool));
+        let reclaimer = runtime.spawn(locks.clone().follow_server());
+        Mount { shared: Arc::new(Shared { client, locks, requests, processes }), runtime, reclaimer }
+    }
+
+    /// Reads the requests of a session of this mount until it is unmounted; `device` is a copy of its descriptor. Unlike
+    /// [`fuse::Session::run`], this hands no request from one thread to another, and keeps to the bound on buffers.
+    ///
+    /// # Errors
+    /// The device cannot be read.
+    pub async fn serve(&self, session: &fuse::Session, device: OwnedFd) -> std::io::Result<()> {
+        #[expect(
+            deprecated,
+            reason = "its replacement is unsafe for descriptors that may be closed, which an OwnedFd is not"
+        )]
+        let device = AsyncFd::with_interest(device, Interest::READABLE)?;
+        // The journal may hold requests of the last daemon.
+        let mut ready: Option<AsyncFdReadyGuard<'_, OwnedFd>> = None;
+        loop {
+            self.shared.requests.room().await;
+            match session.receive().map_err(std::io::Error::other)? {
+                Received::Request => tokio::task::coop::consume_budget().await,
+                Received::Unmounted => return Ok(()),
+                Received::Nothing => {
+                    ready.take().iter_mut().for_each(AsyncFdReadyGuard::clear_ready);
+                    ready = Some(device.ready(Interest::READABLE | Interest::ERROR).await?);
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        self.reclaimer.abort();
     }
 }
 
 impl Filesystem for Mount {
     fn handle(&self, request: Request) {
-        let Request { header, operation, reply } = request;
+        let clears_set_id = request.clears_set_id();
+        let (Request { header, operation, reply }, mount) = (request, &self.shared);
         match operation {
-            Operation::Forget { .. } | Operation::Interrupt { .. } => reply.none(),
-            // Nothing is held back that a close would have to send: the kernel need not ask again.
-            Operation::Flush { .. } => reply.error(Errno::NOSYS),
+            Operation::Forget { .. } => reply.none(),
+            Operation::Interrupt { unique } => mount.requests.interrupt(unique),
+            Operation::Flush { .. } if !mount.locks.may_hold(header.nodeid) => reply.empty(),
             // Directories need no opening.
             Operation::ReleaseDir { .. } | Operation::Destroy => reply.empty(),
             Operation::OpenDir { .. } => reply.opened(0, 0),
             operation => {
-                let client = self.client.clone();
-                let owed = Owed(Some(reply));
-                self.runtime.spawn(async move {
-                    let task = Task { caller: client.mounted(&header), client, header };
-                    task.run(operation, owed).await;
-                });
+                let slot = reply.slot().clone();
+                let pending = mount.requests.add(header.unique, slot.as_ref().len() >= ONE_SIDED_BYTES_MIN);
+                let caller = mount.client.mounted(&header);
+                let task = Task {
+                    mount: mount.clone(),
+                    caller,
+                    header,
+                    slot,
+                    pending,
+                    clears_set_id,
+                    opened: OnceLock::new(),
+                };
+                self.runtime.spawn(task.run(operation, Owed(Some(reply))));
             }
         }
     }
@@ -93,50 +174,114 @@ impl Drop for Owed {
 
 /// One request being answered.
 struct Task {
-    client: Client,
+    mount: Arc<Shared>,
     caller: Caller,
     header: Header,
+    slot: fuse::Slot,
+    pending: Pending,
+    clears_set_id: bool,
+    /// The inode on which it has opened a handle.
+    opened: OnceLock<u64>,
 }
 
 /// What an operation ends with: the answer is sent, or an error is to be.
 type Answer = Result<Box<dyn FnOnce(Reply) + Send>, Error>;
 
 impl Task {
+    fn client(&self) -> &Client {
+        &self.mount.client
+    }
+
     async fn run(self, operation: Operation, owed: Owed) {
-        let answer = self.answer(operation).await;
-        if matches!(answer, Err(Error::Stopped)) {
+        // Nobody waits for these, or they end by themselves.
+        let has_no_caller = matches!(
+            operation,
+            Operation::Release { .. } | Operation::Flush { .. } | Operation::Write { cached: true, .. }
+        );
+        let leaves_state = matches!(
+            operation,
+            Operation::Open { .. } | Operation::Create { .. } | Operation::SetLock { .. }
+        );
+        let mut work = self.start(operation);
+        let answer = tokio::select! {
+            biased;
+            answer = &mut work => Some(answer),
+            () = self.caller_gone(), if !has_no_caller => None,
+        };
+        if matches!(answer, Some(Err(Error::Stopped))) {
             return;
         }
         let Some(reply) = owed.take() else { return };
         match answer {
-            Ok(send) => send(reply),
-            Err(error) => {
+            Some(Ok(send)) => send(reply),
+            Some(Err(error)) => {
                 if !matches!(error, Error::Errno(_) | Error::Down { .. }) {
                     tracing::error!(ino = self.header.nodeid, %error, "a file operation failed");
                 }
                 reply.error(error.errno());
             }
+            None => {
+                reply.error(Errno::INTR);
+                // The kernel will not release a handle that it never got. A lock goes when its file is closed.
+                if leaves_state
+                    && work.await.is_ok()
+                    && let Some(&ino) = self.opened.get()
+                {
+                    let _ = Box::pin(self.mount.locks.release(ino, self.caller.operation.sequence)).await;
+                }
+            }
         }
     }
 
-    async fn answer(&self, operation: Operation) -> Answer {
+    /// Ends when the caller of a slow request is being killed. Other signals do not interrupt file operations, as on a local
+    /// disk; but for a process outside the mount's pid namespace they cannot be told apart.
+    async fn caller_gone(&self) {
+        let started = Instant::now();
+        tokio::time::sleep(KILL_CHECK).await;
+        if !self.pending.is_large {
+            self.slot.shrink();
+        }
+        loop {
+            // While the bound on buffers is reached no interrupts are read.
+            if self.pending.is_interrupted() || self.mount.requests.is_full() {
+                let unseen = self.pending.is_interrupted() && started.elapsed() >= UNSEEN_CALLER_WAIT;
+                if processes::is_dying(&*self.mount.processes, self.header.pid).unwrap_or(unseen) {
+                    return;
+                }
+            }
+            tokio::time::sleep(KILL_CHECK).await;
+        }
+    }
+
+    fn start(&self, operation: Operation) -> BoxFuture<'_, Answer> {
         match operation {
-            Operation::GetAttr { .. } => attr_answer(&self.client.getattr(self.header.nodeid).await?),
-            Operation::SetAttr(set) => self.setattr(set).await,
-            Operation::StatFs => self.statfs().await,
+            Operation::Read { offset, size, .. } => Box::pin(self.read(offset, size)),
+            Operation::Write { offset, data, flags, cached, .. } => {
+                Box::pin(self.write(offset, data, if cached { 0 } else { flags.cast_signed() }))
+            }
+            Operation::GetAttr { .. } => Box::pin(async {
+                attr_answer(&self.client().getattr(self.header.nodeid).await.map_err(stale_if_gone)?)
+            }),
+            Operation::SetAttr(set) => Box::pin(self.setattr(set)),
+            Operation::StatFs => Box::pin(self.statfs()),
+            Operation::GetLock { fh, owner, lock, flock } => {
+                Box::pin(self.get_lock(self.file_lock(fh, owner, lock, flock)))
+            }
+            Operation::SetLock { fh, owner, lock, flock, wait } => {
+                Box::pin(self.set_lock(self.file_lock(fh, owner, lock, flock), lock.kind, wait))
+            }
+            Operation::Flush { fh, lock_owner } => Box::pin(self.flush(fh, lock_owner)),
             Operation::SetXattr { .. }
             | Operation::GetXattr { .. }
             | Operation::ListXattr { .. }
-            | Operation::RemoveXattr { .. } => self.xattr(operation).await,
+            | Operation::RemoveXattr { .. } => Box::pin(self.xattr(operation)),
             Operation::Open { .. }
             | Operation::Release { .. }
-            | Operation::Read { .. }
-            | Operation::Write { .. }
             | Operation::Fsync { .. }
             | Operation::FsyncDir { .. }
             | Operation::Fallocate { .. }
-            | Operation::Lseek { .. } => self.file(operation).await,
-            other => self.name(other).await,
+            | Operation::Lseek { .. } => Box::pin(self.file(operation)),
+            other => Box::pin(self.name(other)),
         }
     }
 
@@ -157,12 +302,12 @@ impl Task {
             mtime: set.mtime.map(time),
             resized: false,
         };
-        attr_answer(&self.client.setattr(self.caller, change, set.size).await?)
+        attr_answer(&self.client().setattr(self.caller, change, set.size).await?)
     }
 
     async fn statfs(&self) -> Answer {
         const BLOCK: u64 = 4_096;
-        let figures = self.client.statfs().await?;
+        let figures = self.client().statfs().await?;
         let statfs = fuse::StatFs {
             blocks: figures.space.total / BLOCK,
             bfree: figures.space.free / BLOCK,
@@ -175,6 +320,11 @@ impl Task {
         };
         Ok(Box::new(move |reply| reply.statfs(&statfs)))
     }
+}
+
+/// For an inode that was removed after the kernel looked it up. ESTALE makes the kernel walk the path again.
+fn stale_if_gone(error: Error) -> Error {
+    if error.errno() == Errno::NOENT { Errno::STALE.into() } else { error }
 }
 
 fn attr_answer(attr: &Attr) -> Answer {

@@ -1,11 +1,13 @@
-//! Asking the servers, with patience: a server that restarts is waited for, one that is DOWN is not.
-//!
-//! Every request may be sent again (see [`crate::wire`]), so a broken connection is no answer: the request is repeated
-//! until the caller's patience ends, or the view says that the node is DOWN.
+//! Sends RPCs and retries them. A server that is restarting is waited for until the I/O timeout; one whose node is DOWN is
+//! not. A node without its lease sends nothing and waits without limit.
 
+use crate::buffers::Exposure;
 use crate::error::Error;
-use crate::wire::{MetaReply, MetaRequest, MetaVerb, ObjectReply, ObjectRequest, ObjectVerb};
-use base::NodeId;
+use crate::rpc::{
+    self, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall, ObjectRef, ObjectRequest,
+    ObjectResponse, PROTOCOL, Response, Sender,
+};
+use base::{Incarnation, NodeId};
 use bytes::Bytes;
 use fabric::{Endpoint, Message, Peer, Priority, Refusal, Role, ServiceId, service};
 use membership::{Lease, View};
@@ -18,91 +20,66 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a request waits for a server that is being restarted.
-pub const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a request waits that makes a disk write what it holds back.
-pub const PATIENCE_SYNC: Duration = Duration::from_secs(120);
-/// The first pause before a request is sent again; it doubles.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The least timeout of a request that waits for a disk to write back its cache, or for a scan.
+const SLOW_TIMEOUT: Duration = Duration::from_secs(120);
+/// The pause before a retry doubles from the first to the second.
+const BACKOFF: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 
-/// The life of a node to which a source of changes belongs: the mount's source is the incarnation itself, the
-/// daemon's own source its complement (incarnations keep clear of the topmost bit).
-pub fn incarnation_of(source: u64) -> u64 {
-    if source >> 63 == 1 { !source } else { source }
-}
-
-/// A reply that says whether something failed.
-trait Answer: prost::Message + Default {
-    /// 0, or why not.
-    fn errno(&self) -> u32;
-}
-
-impl Answer for MetaReply {
-    fn errno(&self) -> u32 {
-        self.errno
-    }
-}
-
-impl Answer for ObjectReply {
-    fn errno(&self) -> u32 {
-        self.errno
-    }
-}
-
-/// The other ends of one endpoint.
+/// The filesystem's daemons as one endpoint reaches them.
 #[derive(Clone)]
 pub struct Peers {
-    endpoint: Endpoint,
+    pub endpoint: Endpoint,
+    pub lease: Option<Lease>,
     view: watch::Receiver<Arc<View>>,
-    /// Nothing is asked without it.
-    lease: Option<Lease>,
-    /// Servers whose absence has been logged.
-    missed: Arc<Mutex<HashSet<(NodeId, u16)>>>,
+    sender: Sender,
+    timeout: Duration,
+    /// Nodes whose failure is in the log already.
+    logged: Arc<Mutex<HashSet<NodeId>>>,
+}
+
+struct Call {
+    node: NodeId,
+    service: ServiceId,
+    priority: Priority,
+    message: Message,
+    slow: bool,
 }
 
 impl Peers {
-    /// Asks through `endpoint` the servers that `view` names.
-    pub fn new(endpoint: Endpoint, view: watch::Receiver<Arc<View>>) -> Peers {
-        Peers { endpoint, view, lease: None, missed: Arc::default() }
+    /// `incarnation` is that of a client; servers have none.
+    pub fn new(
+        endpoint: Endpoint,
+        incarnation: Option<Incarnation>,
+        view: watch::Receiver<Arc<View>>,
+        timeout: Duration,
+    ) -> Peers {
+        let sender =
+            Sender { protocol: PROTOCOL, incarnation: incarnation.map_or(0, |incarnation| incarnation.0) };
+        Peers { endpoint, view, sender, timeout, lease: None, logged: Arc::default() }
     }
 
-    /// The same, for a node that asks nothing while it has no lease: what it does not say nobody carries out after it was given up.
-    pub fn under(self, lease: Lease) -> Peers {
-        Peers { lease: Some(lease), ..self }
-    }
-
-    /// This node.
     pub fn local(&self) -> NodeId {
         self.endpoint.local().node
     }
 
-    /// The cluster as it is now.
+    pub fn incarnation(&self) -> u64 {
+        self.sender.incarnation
+    }
+
     pub fn view(&self) -> Arc<View> {
         self.view.borrow().clone()
     }
 
-    /// The changing cluster.
     pub fn watch(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }
 
-    /// The nodes whose object servers can be used, by number.
-    pub fn servers(&self) -> Vec<NodeId> {
-        servers(&self.view.borrow())
-    }
-
-    /// Tells the endpoint where the data daemons are and which are down, now and at every new view, until the view's
-    /// sender is gone.
+    /// Keeps the endpoint's addresses and DOWN marks in step with the membership view.
     pub async fn follow(mut self) {
         loop {
             let view = self.view.borrow_and_update().clone();
-            for node in &view.nodes {
+            for node in view.nodes.iter().filter(|node| node.node_id() != self.local()) {
                 let peer = Peer { node: node.node_id(), role: Role::Data };
-                if peer == self.endpoint.local() {
-                    continue;
-                }
                 if let Some(address) = node.data_addr() {
                     self.endpoint.set_address(peer, address);
                 }
@@ -114,170 +91,165 @@ impl Peers {
         }
     }
 
-    /// Asks the metadata server. A reply with an errno is an error.
-    ///
-    /// # Errors
-    /// What the server says, or that it does not.
-    pub async fn meta(&self, request: &MetaRequest) -> Result<MetaReply, Error> {
-        let node = NodeId(self.view.borrow().mds);
-        let patience =
-            if matches!(request.verb, Some(MetaVerb::Sync(()))) { PATIENCE_SYNC } else { PATIENCE };
-        let message = Message { head: request.encode_to_vec().into(), bulk: Bytes::new() };
-        let asked = self.ask::<MetaReply>(node, service::METADATA, Priority::Meta, message, patience);
-        let (reply, _) = asked.await?;
-        match reply.errno {
-            0 => Ok(reply),
-            errno => Err(errno_of(errno).into()),
+    /// A server's check of a request. It fences clients that were declared DOWN, whose locks others may hold by now.
+    pub fn admit(&self, from: NodeId, sender: Sender) -> Result<(), Errno> {
+        if sender.protocol != PROTOCOL {
+            return Err(self.other_protocol(from));
+        }
+        match sender.incarnation != 0 && rpc::has_ended(&self.view.borrow(), from, sender.incarnation) {
+            // The client retries: this view may be the older one.
+            true => Err(Error::Stopped.errno()),
+            false => Ok(()),
         }
     }
 
-    /// Asks the object server on `node`. The reply's errno is the caller's to look at.
-    ///
-    /// # Errors
-    /// There is no reply.
+    /// Calls the metadata server. An errno in the response is an error.
+    pub async fn metadata(&self, call: MetadataCall) -> Result<MetadataResponse, Error> {
+        let node = NodeId(self.view.borrow().mds);
+        let slow = matches!(call, MetadataCall::SyncFile(_) | MetadataCall::FilesOn(_));
+        // Waiters must not use up the slots that an unlock needs.
+        let waits = matches!(&call, MetadataCall::Lock(request) if request.action() == LockAction::Wait);
+        let priority = if waits { Priority::Lock } else { Priority::Meta };
+        let head = MetadataRequest { sender: self.sender, call: Some(call) }.encode_to_vec().into();
+        let call = Call {
+            node,
+            service: service::METADATA,
+            priority,
+            message: Message { head, bulk: Bytes::new() },
+            slow,
+        };
+        checked(self.call(call, &Exposure::default()).await?.0)
+    }
+
+    /// Calls an object server about a list of objects or its whole store. An errno in the response is an error.
+    pub async fn store(&self, node: NodeId, call: ObjectCall) -> Result<ObjectResponse, Error> {
+        let request = ObjectRequest::new(ObjectRef::default(), call);
+        let (response, _) = self.object(node, request, Bytes::new(), &Exposure::default()).await?;
+        match response.cause.is_empty() {
+            true => checked(response),
+            false => Err(Error::Directory {
+                path: format!("node {node}"),
+                source: std::io::Error::other(response.cause),
+            }),
+        }
+    }
+
+    /// Calls an object server. The caller checks the errno.
     pub async fn object(
         &self,
         node: NodeId,
-        request: &ObjectRequest,
+        mut request: ObjectRequest,
         bulk: Bytes,
-    ) -> Result<(ObjectReply, Bytes), Error> {
-        let patience = match request.verb {
-            Some(ObjectVerb::Sync(()) | ObjectVerb::Append(_)) => PATIENCE_SYNC,
-            _ => PATIENCE,
-        };
+        exposure: &Exposure<'_>,
+    ) -> Result<(ObjectResponse, Bytes), Error> {
+        use ObjectCall::{Append, Destroy, Sync, SyncAndStat, SyncStore};
+        let slow =
+            matches!(request.call, Some(Sync(()) | SyncAndStat(_) | SyncStore(()) | Append(_) | Destroy(_)));
+        request.sender = self.sender;
         let message = Message { head: request.encode_to_vec().into(), bulk };
-        self.ask(node, service::OBJECTS, Priority::Data, message, patience).await
+        self.call(Call { node, service: service::OBJECTS, priority: Priority::Data, message, slow }, exposure)
+            .await
     }
 
-    async fn ask<R: Answer>(
-        &self,
-        node: NodeId,
-        service: ServiceId,
-        priority: Priority,
-        message: Message,
-        patience: Duration,
-    ) -> Result<(R, Bytes), Error> {
-        let until = Instant::now() + patience;
-        let peer = Peer { node, role: Role::Data };
-        let mut pause = PAUSE_MIN;
+    async fn call<R: Response>(&self, call: Call, exposure: &Exposure<'_>) -> Result<(R, Bytes), Error> {
+        let Call { node, priority, message, .. } = call;
+        let service = if call.service == service::METADATA { "metadata server" } else { "object server" };
+        let timeout = if call.slow { self.timeout.max(SLOW_TIMEOUT) } else { self.timeout };
+        let (mut deadline, mut backoff) = (Instant::now() + timeout, BACKOFF[0]);
         loop {
-            if !self.is_alive(node) {
-                return Err(self.missing(node, service));
+            while self.lacks_lease() {
+                self.pause(&mut backoff).await;
+                deadline = Instant::now() + timeout;
             }
-            let left = until.saturating_duration_since(Instant::now());
-            let failed = match self.call(peer, service, priority, message.clone(), left).await {
-                None => Error::NoLease,
-                Some(Ok(reply)) => match self.understood::<R>(node, service, reply)? {
-                    Some(answer) => return Ok(answer),
-                    None => Error::Stopped,
-                },
-                Some(Err(fabric::Error::NodeDown(_))) => return Err(self.missing(node, service)),
-                Some(Err(fabric::Error::Closed)) => return Err(Error::Stopped),
-                Some(Err(source)) if may_come_back(&source) => unreachable(node, service, source),
-                Some(Err(source)) => return Err(unreachable(node, service, source)),
+            if !self.view.borrow().node(node).is_some_and(membership::Node::is_alive) {
+                return Err(self.down(node, service));
+            }
+            let (peer, left) =
+                (Peer { node, role: Role::Data }, deadline.saturating_duration_since(Instant::now()));
+            exposure.request_sent();
+            let failure = match self.endpoint.call(peer, call.service, priority, message.clone(), left).await
+            {
+                Ok(reply) => {
+                    let malformed = |error: prost::DecodeError| Error::Malformed {
+                        node,
+                        service,
+                        what: error.to_string(),
+                    };
+                    let response = R::decode(reply.head).map_err(malformed)?;
+                    if response.errno() == rpc::code(&Error::Stopped) {
+                        Errno::IO.into()
+                    } else if response.protocol() != PROTOCOL {
+                        return Err(self.other_protocol(node).into());
+                    } else {
+                        if !response.transfer_failed() {
+                            exposure.transfer_ended();
+                        }
+                        if self.logged.lock().remove(&node) {
+                            tracing::info!(%node, "the {service} is back");
+                        }
+                        return Ok((response, reply.bulk));
+                    }
+                }
+                Err(fabric::Error::Closed) => return Err(Error::Stopped),
+                Err(source) if is_transient(&source) => Error::Unreachable { node, service, source },
+                Err(source) => return Err(Error::Unreachable { node, service, source }),
             };
-            if Instant::now() + pause >= until {
-                return Err(failed);
+            if Instant::now() + backoff >= deadline && !self.lacks_lease() {
+                return Err(failure);
             }
-            self.pause(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            self.pause(&mut backoff).await;
         }
     }
 
-    /// One call; `None` while this node has no lease.
-    async fn call(
-        &self,
-        peer: Peer,
-        service: ServiceId,
-        priority: Priority,
-        message: Message,
-        left: Duration,
-    ) -> Option<Result<Message, fabric::Error>> {
-        if self.lease.as_ref().is_some_and(|lease| !lease.is_held()) {
-            return None;
-        }
-        Some(self.endpoint.call(peer, service, priority, message, left).await)
+    fn lacks_lease(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| !lease.is_held())
     }
 
-    /// The decoded reply; `None` if the server is being stopped and its successor is to be asked.
-    fn understood<R: Answer>(
-        &self,
-        node: NodeId,
-        service: ServiceId,
-        reply: Message,
-    ) -> Result<Option<(R, Bytes)>, Error> {
-        let answer = R::decode(reply.head).map_err(|error| malformed(node, service, &error.to_string()))?;
-        if answer.errno() == Error::Stopped.errno().raw_os_error().unsigned_abs() {
-            return Ok(None);
-        }
-        self.found(node, service);
-        Ok(Some((answer, reply.bulk)))
-    }
-
-    /// Waits a moment, or until the view changes.
-    async fn pause(&self, pause: Duration) {
+    /// Waits for `backoff`, which it doubles, or until the view changes.
+    async fn pause(&self, backoff: &mut Duration) {
         let mut view = self.view.clone();
         view.mark_unchanged();
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(*backoff) => {}
             Ok(()) = view.changed() => {}
         }
+        *backoff = (*backoff * 2).min(BACKOFF[1]);
     }
 
-    fn is_alive(&self, node: NodeId) -> bool {
-        self.view.borrow().node(node).is_some_and(membership::Node::is_alive)
-    }
-
-    fn missing(&self, node: NodeId, service: ServiceId) -> Error {
-        let error = Error::Down { node, service: name(service) };
-        if self.missed.lock().insert((node, service.0)) {
+    fn down(&self, node: NodeId, service: &'static str) -> Error {
+        let error = Error::Down { node, service };
+        if self.sender.incarnation != 0 && self.logged.lock().insert(node) {
             tracing::error!(%error, "files that need it cannot be used until the node is back");
         }
         error
     }
 
-    fn found(&self, node: NodeId, service: ServiceId) {
-        if self.missed.lock().remove(&(node, service.0)) {
-            tracing::info!(%node, service = name(service), "the server is back");
+    fn other_protocol(&self, node: NodeId) -> Errno {
+        if self.logged.lock().insert(node) {
+            tracing::error!(
+                "node {node} runs a build with another filesystem protocol than {PROTOCOL}, so no file requests are exchanged \
+                 with it; install the same build on all nodes and restart them"
+            );
         }
+        Errno::PROTO
     }
 }
 
-/// The nodes of `view` whose object servers can be used, by number.
-pub fn servers(view: &View) -> Vec<NodeId> {
-    let mut nodes: Vec<NodeId> =
-        view.nodes.iter().filter(|node| node.is_alive()).map(|node| node.node_id()).collect();
-    nodes.sort_unstable();
-    nodes
-}
-
-/// The errno that travelled as `errno`; EIO for a number that is none.
-pub fn errno_of(errno: u32) -> Errno {
-    match i32::try_from(errno) {
-        Ok(raw @ 1..4096) => Errno::from_raw_os_error(raw),
-        _ => Errno::IO,
+fn checked<R: Response>(response: R) -> Result<R, Error> {
+    match response.errno() {
+        0 => Ok(response),
+        code => Err(rpc::errno_of(code).into()),
     }
 }
 
-/// Whether the request shall be sent again.
-fn may_come_back(error: &fabric::Error) -> bool {
+fn is_transient(error: &fabric::Error) -> bool {
+    use fabric::Error::{Busy, Deadline, NodeDown, Refused, Unreachable};
     match error {
-        fabric::Error::Unreachable { .. } => true,
-        fabric::Error::Refused { why, .. } => {
+        // The view decides whether a node is DOWN; the endpoint learns it a moment later.
+        Unreachable { .. } | NodeDown(_) | Deadline { .. } | Busy { .. } => true,
+        Refused { why, .. } => {
             matches!(why, Refusal::NoService | Refusal::TooSlow | Refusal::Crowded | Refusal::WrongPeer)
         }
         _ => false,
     }
-}
-
-fn name(service: ServiceId) -> &'static str {
-    if service == service::METADATA { "metadata server" } else { "object server" }
-}
-
-fn unreachable(node: NodeId, service: ServiceId, source: fabric::Error) -> Error {
-    Error::Unreachable { node, service: name(service), source }
-}
-
-fn malformed(node: NodeId, service: ServiceId, what: &str) -> Error {
-    Error::Malformed { node, service: name(service), what: what.to_owned() }
 }

@@ -1,16 +1,10 @@
-//! What the filesystem's client and servers say to each other: tagged messages in the head of a fabric message, file
-//! data in its bulk.
+//! The requests and replies of the namespace, as [`crate::Client`] takes and returns them.
 //!
-//! The client asks the metadata server ([`MetaRequest`] -> [`MetaReply`], service METADATA) and the object servers
-//! ([`ObjectRequest`] -> [`ObjectReply`], service OBJECTS). Every request may be sent twice: a read changes nothing, an
-//! object request names absolute offsets, and a change of the namespace carries an [`Operation`] by which the server
-//! knows it again.
+//! Every request may be sent twice: a change carries an [`Operation`] by which the server recognises it.
 
 mod metadata;
-mod objects;
 
 pub use metadata::*;
-pub use objects::*;
 
 /// The name of one change: the same for every attempt at it, also after a restart of the daemon that asks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Message)]
@@ -26,19 +20,16 @@ pub struct Operation {
     pub sequence: u64,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-    use prost::Message;
-
-    proptest! {
-        #[test]
-        fn garbage_is_refused_or_decoded_but_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = MetaRequest::decode(&bytes[..]);
-            let _ = MetaReply::decode(&bytes[..]);
-            let _ = ObjectRequest::decode(&bytes[..]);
-            let _ = ObjectReply::decode(&bytes[..]);
-        }
-    }
+/// Space on an object server's disk.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Space {
+    /// Bytes in all.
+    #[prost(uint64, tag = "1")]
+    pub total: u64,
+    /// Bytes free.
+    #[prost(uint64, tag = "2")]
+    pub free: u64,
+    /// Bytes free to ordinary users.
+    #[prost(uint64, tag = "3")]
+    pub available: u64,
 }

@@ -86,6 +86,11 @@ pub enum Verb {
     /// The parallel filesystem: layouts and space.
     #[command(subcommand)]
     Fs(verb::fs::Fs),
+    /// Mount the parallel filesystem on this host, for programs outside the cluster.
+    Mount(verb::mount::Mount),
+    /// The helper that mount(8) runs for the type ssi.
+    #[command(name = verb::mount::HELPER, hide = true)]
+    MountHelper(verb::mount::Helper),
     /// The fabric: links, rates, refused connections.
     #[command(subcommand)]
     Fabric(verb::fabric::Fabric),
@@ -215,6 +220,8 @@ impl Cli {
             Verb::ClusternodeSetinfo(verb) => verb.run(dir),
             Verb::Node(verb) => verb.run(dir),
             Verb::Fs(verb) => verb.run(dir),
+            Verb::Mount(verb) => verb.run(dir),
+            Verb::MountHelper(verb) => verb.run(dir),
             Verb::Fabric(verb) => verb.run(dir),
             Verb::Lock(verb) => verb.run(dir),
             Verb::Locks(verb) => verb.run(dir),

@@ -55,6 +55,12 @@ pub struct NodeConfig {
     /// Directory of the metadata store. Default `mdt` in the state directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mdt_dir: Option<PathBuf>,
+    /// Whether file data is placed on this node; `false` for login and diskless nodes. Default `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<bool>,
+    /// The bound on the filesystem's I/O buffers, MiB, from 32 to 65536. Default 256.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub buffer_mib: Option<usize>,
     /// Further addresses of this node, one for each further network that leads to it: its rails. The daemons listen there with the
     /// same ports, bulk goes over all of them, and one that fails loses nothing. At most 7. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -168,6 +174,12 @@ impl NodeConfig {
         if !self.mount.is_absolute() || self.mount.parent() != Some(Path::new("/")) {
             return wrong(format!("mount = {:?}: a directory directly below / is needed", self.mount));
         }
+        if let Some(mib) = self.buffer_mib.filter(|mib| !(32..=65_536).contains(mib)) {
+            return wrong(format!("buffer_mib = {mib}: must be from 32 to 65536"));
+        }
+        if self.ost_dir.is_some() && self.ost_dir == self.mdt_dir {
+            return wrong("ost_dir and mdt_dir are the same: each store needs a directory of its own".into());
+        }
         fences::check(&self.fence, self.watchdog.as_ref())?;
         self.check_links()
     }
@@ -231,6 +243,10 @@ impl StateDir {
     /// Logs of the node's processes.
     pub fn log_file(&self, process: &str) -> PathBuf {
         self.0.join(format!("{process}.log"))
+    }
+    /// The identities of the node's stores.
+    pub fn stores_file(&self) -> PathBuf {
+        self.0.join("stores")
     }
     /// The metadata store.
     pub fn mdt_dir(&self, config: &NodeConfig) -> PathBuf {

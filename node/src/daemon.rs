@@ -4,11 +4,13 @@ mod changes;
 pub mod control;
 pub mod data;
 mod desk;
+mod files;
 mod history;
 mod keyholder;
 mod lease;
 mod locks;
 pub mod membership;
+mod pids;
 mod rekeying;
 mod report;
 mod table;
@@ -126,39 +128,59 @@ struct Mount {
     journal: Option<OwnedFd>,
 }
 
-/// Serves a mount whose descriptor ssi-init holds, on threads of its own, until the mount is gone. What is agreed
-/// with the kernel goes to `store`, for this daemon's next life.
+impl Mount {
+    /// Takes it over from the kernel or from the last daemon. What is agreed with the kernel goes to `store`, for the next.
+    fn adopt(
+        self,
+        agreed: &[u8],
+        filesystem: Arc<dyn fuse::Filesystem>,
+        config: fuse::Config,
+        store: impl Fn(Vec<u8>) + Send + Sync + 'static,
+    ) -> Result<fuse::Session, Error> {
+        let agreed = match agreed {
+            [] => None,
+            bytes => Some(fuse::Agreed::from_bytes(bytes).map_err(Error::said)?),
+        };
+        let on_agreed: Arc<dyn Fn(&fuse::Agreed) + Send + Sync> =
+            Arc::new(move |agreed: &fuse::Agreed| store(agreed.to_bytes()));
+        let config =
+            fuse::Config { on_agreed: Some(on_agreed), journal: self.journal.map(Arc::new), ..config };
+        fuse::Session::adopt(self.device, agreed, filesystem, config).map_err(Error::said)
+    }
+}
+
+/// Serves a mount on threads of its own until it is gone.
 ///
 /// # Errors
 /// The descriptor cannot be served.
 fn serve_fuse(
-    Mount { device, journal }: Mount,
+    mount: Mount,
     agreed: &[u8],
     filesystem: Arc<dyn fuse::Filesystem>,
     (config, threads): (fuse::Config, usize),
     store: impl Fn(Vec<u8>) + Send + Sync + 'static,
 ) -> Result<(), Error> {
-    let agreed = match agreed {
-        [] => None,
-        bytes => Some(fuse::Agreed::from_bytes(bytes).map_err(Error::said)?),
-    };
-    let on_agreed: Arc<dyn Fn(&fuse::Agreed) + Send + Sync> =
-        Arc::new(move |agreed: &fuse::Agreed| store(agreed.to_bytes()));
-    let config = fuse::Config { on_agreed: Some(on_agreed), journal: journal.map(Arc::new), ..config };
-    let session = fuse::Session::adopt(device, agreed, filesystem, config).map_err(Error::said)?;
-    // Without its mount the daemon is for nothing: the keeper, if one is there, decides how to go on.
-    let serve = move || {
-        match session.run(threads) {
-            Ok(()) => tracing::info!("the mount is gone"),
-            Err(error) => tracing::error!(%error, "the mount is served no more"),
-        }
-        std::process::exit(1)
-    };
+    let session = mount.adopt(agreed, filesystem, config, store)?;
     std::thread::Builder::new()
         .name("fuse".into())
-        .spawn(serve)
+        .spawn(move || exit_with_mount(session.run(threads)))
         .map(drop)
         .map_err(Error::step("start a thread"))
+}
+
+/// A daemon is useless without its mount. The supervisor decides how to go on.
+fn exit_with_mount(served: Result<(), impl std::fmt::Display>) {
+    match served {
+        Ok(()) => tracing::info!("the mount is gone"),
+        Err(error) => tracing::error!(%error, "cannot serve the mount any longer"),
+    }
+    std::process::exit(1)
+}
+
+/// The pid of the node's ssi-init in the caller's pid namespace.
+pub(crate) fn init_pid(state: &StateDir) -> std::io::Result<rustix::process::Pid> {
+    let socket = std::os::unix::net::UnixStream::connect(state.init_socket())?;
+    Ok(rustix::net::sockopt::socket_peercred(socket)?.pid)
 }
 
 /// A connection to ssi-init, what it said, and the descriptors that it holds for this daemon.

@@ -169,6 +169,9 @@ impl Keeper {
             let born = Instant::now();
             self.start_init()?;
             let end = self.live(signals);
+            if matches!(end, End::Told) {
+                crate::admin::files::sync_node(&self.state);
+            }
             self.end_life();
             self.feed(Event::Ended);
             match end {

@@ -18,6 +18,7 @@ pub mod locks;
 pub mod manual;
 pub mod membership;
 pub mod migrate;
+pub mod mount;
 pub mod node;
 pub mod nodes;
 pub mod onall;

@@ -4,10 +4,15 @@ use super::Client;
 use crate::error::Error;
 use crate::layout::{Layout, Pattern};
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
+use crate::rpc::{MetadataCall, ObjectCall};
 use crate::wire::{Attr, Create, MetaReply, MetaVerb, Place, SetPattern, Space};
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
+use std::time::Duration;
+
+/// `df` reports a server that does not respond instead of waiting for it.
+const STATFS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How something is striped.
 #[derive(Clone, Debug, PartialEq)]
@@ -102,15 +107,58 @@ impl Client {
         self.change(self.caller(uid, gid), MetaVerb::Create(create)).await.map(|_| ())
     }
 
-    /// Room on each object server in the cluster, by node, DOWN ones included.
+    /// Space on the object server of `node`.
+    ///
+    /// # Errors
+    /// ENODEV if the node stores nothing; its store was refused, or it cannot be reached.
+    pub async fn space(&self, node: NodeId) -> Result<Space, Error> {
+        let response =
+            tokio::time::timeout(STATFS_TIMEOUT, self.peers.store(node, ObjectCall::Statfs(()))).await;
+        Ok(response.map_err(|_| Errno::TIMEDOUT)??.space.unwrap_or_default())
+    }
+
+    /// Space on each object server in the cluster, by node, DOWN ones included.
     pub async fn df(&self) -> Vec<ServerSpace> {
-        let view = self.peers.view();
-        let mut nodes: Vec<NodeId> = view.nodes.iter().map(|node| node.node_id()).collect();
+        let mut nodes: Vec<NodeId> = self.peers.view().nodes.iter().map(|node| node.node_id()).collect();
         nodes.sort_unstable();
-        join_all(
+        let mut all = join_all(
             nodes.into_iter().map(|node| async move { ServerSpace { node, space: self.space(node).await } }),
         )
-        .await
+        .await;
+        all.retain(|server| !matches!(server.space, Err(Error::Errno(Errno::NODEV))));
+        all
+    }
+
+    /// The live nodes that accept new objects, in the order that [`Pattern::start`] refers to.
+    ///
+    /// # Errors
+    /// The metadata server cannot be reached.
+    pub async fn object_servers(&self) -> Result<Vec<NodeId>, Error> {
+        Ok(self.call(MetadataCall::Servers(())).await?.servers.into_iter().map(NodeId).collect())
+    }
+
+    /// How many files have data on `node`, which may be DOWN. The metadata server scans all inodes for this.
+    ///
+    /// # Errors
+    /// The metadata server cannot be reached.
+    pub async fn files_on(&self, node: NodeId) -> Result<u64, Error> {
+        Ok(self.call(MetadataCall::FilesOn(node.0)).await?.reply.inodes)
+    }
+
+    /// Makes the metadata and the data on all live nodes durable.
+    ///
+    /// # Errors
+    /// A disk failed, or a server cannot be reached.
+    pub async fn sync_all(&self) -> Result<(), Error> {
+        let nodes: Vec<NodeId> = self.peers.view().lives().map(|(node, ..)| node).collect();
+        let results =
+            join_all(nodes.into_iter().map(|node| self.peers.store(node, ObjectCall::SyncStore(())))).await;
+        self.sync_metadata().await?;
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .find(|error| error.errno() != Errno::NODEV)
+            .map_or(Ok(()), Err)
     }
 
     /// Room and inodes of the whole filesystem, as far as its servers answer.
@@ -118,11 +166,9 @@ impl Client {
     /// # Errors
     /// What the metadata server says, or that it does not.
     pub async fn statfs(&self) -> Result<Figures, Error> {
-        let servers = self.peers.servers();
-        let spaces = join_all(servers.into_iter().map(|node| self.space(node)));
-        let (spaces, inodes) = tokio::join!(spaces, self.ask(MetaVerb::Statfs(())));
+        let (spaces, inodes) = tokio::join!(self.df(), self.ask(MetaVerb::Statfs(())));
         let mut figures = Figures { inodes: inodes?.inodes, ..Figures::default() };
-        for space in spaces.into_iter().flatten() {
+        for space in spaces.into_iter().flat_map(|server| server.space) {
             figures.space.total += space.total;
             figures.space.free += space.free;
             figures.space.available += space.available;

@@ -24,12 +24,22 @@ pub struct Change<'a, S> {
     pub gid: u32,
     /// Where objects of new files may go.
     pub servers: &'a [NodeId],
+    /// See [`super::Namespace::keep_replaced_files`].
+    pub keeps_replaced: bool,
 }
 
 impl<'a, S: Store> Change<'a, S> {
     /// A request without writes yet.
     pub fn new(store: &'a S, now: i64, caller: (u32, u32), servers: &'a [NodeId]) -> Change<'a, S> {
-        Change { store, writes: Batch::new(), now, uid: caller.0, gid: caller.1, servers }
+        Change {
+            store,
+            writes: Batch::new(),
+            now,
+            uid: caller.0,
+            gid: caller.1,
+            servers,
+            keeps_replaced: false,
+        }
     }
 
     /// What the request wrote.
@@ -92,7 +102,7 @@ impl<'a, S: Store> Change<'a, S> {
     }
 
     pub(super) fn counters(&self) -> Result<Counters, Error> {
-        Ok(self.record(COUNTERS)?.unwrap_or(Counters { next_ino: record::ROOT + 1, inodes: 1 }))
+        Ok(self.record(COUNTERS)?.unwrap_or(Counters { next_ino: record::ROOT + 1, inodes: 1, reserved: 0 }))
     }
 
     /// Puts a name into `directory` and stamps the directory (in memory: the caller puts it).
@@ -133,20 +143,11 @@ impl<'a, S: Store> Change<'a, S> {
     pub(super) fn drop_link(&mut self, mut inode: Inode) -> Result<(), Error> {
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = self.now;
-        if inode.nlink > 0 || (inode.is_regular() && self.is_open(inode.ino)?) {
+        if inode.nlink > 0 || inode.handles > 0 {
             self.put(&inode);
             return Ok(());
         }
         self.destroy(&inode)
-    }
-
-    /// Whether some handle on `ino` is open, those aside that this request closes.
-    pub(super) fn is_open(&self, ino: u64) -> Result<bool, Error> {
-        let prefix = record::opens_prefix(ino);
-        let erased = self.writes.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
-        let limit = erased.count() + 1;
-        let rows = self.scan(&prefix, &prefix, limit)?;
-        Ok(rows.iter().any(|(key, _)| self.writes.get(key) != Some(&None)))
     }
 
     /// Removes the inode with all that hangs on it; its objects are noted for the purge.
@@ -157,7 +158,12 @@ impl<'a, S: Store> Change<'a, S> {
             self.erase(key);
         }
         if let Some(layout) = &inode.layout {
-            self.write(record::purge_key(inode.ino), layout.encode_to_vec());
+            let mut used = Layout { osts: vec![0; layout.osts.len()], ..*layout };
+            inode.placed_objects().for_each(|(server, object)| used.osts[object.stripe as usize] = server.0);
+            if used.osts.iter().any(|&server| server != 0) {
+                self.write(record::purge_key(inode.ino), used.encode_to_vec());
+            }
+            self.erase(record::refresh_key(inode.ino));
         }
         let mut counters = self.counters()?;
         counters.inodes = counters.inodes.saturating_sub(1);

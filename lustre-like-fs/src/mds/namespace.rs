@@ -3,19 +3,25 @@
 //! Invariants: each request is one batch, so a crash leaves all of it or nothing; a change that carries an
 //! [`Operation`] happens once, however often it is asked, because its reply is kept in the same batch.
 
+mod index;
+
 use super::change::Change;
-use super::record::{self, DIRECTORY, Inode, ROOT};
+use super::record::{self, DIRECTORY, Inode, NodeRecord, ROOT};
 use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::layout::Layout;
+use crate::rpc::{FileLock, LockOwner, MetadataResponse, Reclaim};
 use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
-use base::NodeId;
+use base::{Incarnation, NodeId};
+use index::Index;
 use prost::Message;
 use rustix::io::Errno;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 /// Replies kept for each source of changes. A mount has far fewer requests under way.
 pub const REPLIES_PER_SOURCE_MAX: usize = 4_096;
+const INOS_RESERVED: u64 = 1 << 16;
+const REPLACED_KEPT_NS: u64 = 3_000_000_000;
 
 /// The namespace of the filesystem.
 pub struct Namespace<S> {
@@ -23,29 +29,9 @@ pub struct Namespace<S> {
     servers: Vec<NodeId>,
     /// The kept replies of each source, oldest first.
     kept: HashMap<(u32, u64), VecDeque<u64>>,
-    purges: Purges,
-}
-
-/// Files that are gone and whose objects are not yet. A search of the store would meet every one that ever was.
-#[derive(Default)]
-struct Purges {
-    due: BTreeSet<u64>,
-    /// Their servers did not do it.
-    postponed: BTreeSet<u64>,
-}
-
-impl Purges {
-    /// Follows a batch that was committed.
-    fn follow(&mut self, changes: Vec<(u64, bool)>) {
-        for (ino, is_gone) in changes {
-            if is_gone {
-                self.due.insert(ino);
-            } else {
-                self.due.remove(&ino);
-                self.postponed.remove(&ino);
-            }
-        }
-    }
+    pub(super) index: Index,
+    commits: u64,
+    keeps_replaced: bool,
 }
 
 impl<S: Store> Namespace<S> {
@@ -54,7 +40,7 @@ impl<S: Store> Namespace<S> {
     /// # Errors
     /// The store cannot be read or written.
     pub fn open(mut store: S, now: i64) -> Result<Namespace<S>, Error> {
-        if store.read(&record::inode_key(ROOT))?.is_none() {
+        if !Self::exists_in(&store)? {
             let root = Inode {
                 ino: ROOT,
                 mode: DIRECTORY | 0o1777,
@@ -75,10 +61,62 @@ impl<S: Store> Namespace<S> {
                 kept.entry(source).or_default().push_back(operation.sequence);
             }
         }
-        let purges = store.scan(record::PURGES, record::PURGES, usize::MAX)?;
-        let due = purges.iter().filter_map(|(key, _)| record::ino_of_purge(key)).collect();
-        let purges = Purges { due, ..Purges::default() };
-        Ok(Namespace { store, servers: Vec::new(), kept, purges })
+        let mut index = Index::default();
+        for prefix in Index::PREFIXES {
+            store
+                .scan(prefix, prefix, usize::MAX)?
+                .iter()
+                .for_each(|(key, value)| index.follow(key, Some(value)));
+        }
+        let mut namespace =
+            Namespace { store, servers: Vec::new(), kept, index, commits: 0, keeps_replaced: false };
+        namespace.reserve_inos()?;
+        Ok(namespace)
+    }
+
+    pub(super) fn exists_in(store: &S) -> Result<bool, Error> {
+        Ok(store.read(&record::inode_key(ROOT))?.is_some())
+    }
+
+    /// Moves on to a fresh, durably reserved block of inode numbers. Objects are named by these numbers, and may survive a
+    /// power cut that their inodes do not.
+    fn reserve_inos(&mut self) -> Result<(), Error> {
+        self.change(0, |change| {
+            let mut counters = change.counters()?;
+            // Format 1 reserved nothing.
+            counters.next_ino =
+                if counters.reserved == 0 { counters.next_ino + INOS_RESERVED } else { counters.reserved };
+            counters.reserved = counters.next_ino + INOS_RESERVED;
+            change.write(record::COUNTERS.to_vec(), counters.encode_to_vec());
+            Ok(())
+        })?;
+        self.store.sync().inspect_err(|_| self.index.inos_left = 0)
+    }
+
+    /// From now on a file that a rename replaces stays for a few seconds, without a name. The kernel opens a path in several
+    /// requests, and one that has looked the name up must still find the inode.
+    pub(super) fn keep_replaced_files(&mut self) {
+        self.keeps_replaced = true;
+    }
+
+    pub(super) fn expire_replaced_files(&mut self, now: i64) -> Result<(), Error> {
+        let expired = self
+            .index
+            .replaced
+            .iter()
+            .filter(|(time, _)| time.abs_diff(now.unsigned_abs()) >= REPLACED_KEPT_NS);
+        let handles: Vec<Handle> =
+            expired.map(|&(handle, ino)| Handle { ino, node: 0, incarnation: 0, handle }).collect();
+        self.change(now, |change| handles.iter().try_for_each(|handle| change.release(handle).map(drop)))
+    }
+
+    /// Batches committed since it was opened.
+    pub(super) fn commits(&self) -> u64 {
+        self.commits
+    }
+
+    pub(super) fn servers(&self) -> &[NodeId] {
+        &self.servers
     }
 
     /// The object servers that new files may be laid out over, ordered by node number.
@@ -96,11 +134,15 @@ impl<S: Store> Namespace<S> {
         })
     }
 
-    fn try_handle(&mut self, now: i64, request: MetaRequest) -> Result<MetaReply, Error> {
+    pub(super) fn try_handle(&mut self, now: i64, request: MetaRequest) -> Result<MetaReply, Error> {
         if let Some(reply) = self.remembered(request.operation.as_ref())? {
             return Ok(reply);
         }
+        if self.index.inos_left == 0 && matches!(request.verb, Some(MetaVerb::Create(_))) {
+            self.reserve_inos()?;
+        }
         let mut change = Change::new(&self.store, now, (request.uid, request.gid), &self.servers);
+        change.keeps_replaced = self.keeps_replaced;
         let reply = answer(&mut change, request.verb.ok_or(Errno::NOSYS)?)?;
         let mut batch = change.into_batch();
         if !batch.is_empty() {
@@ -112,13 +154,53 @@ impl<S: Store> Namespace<S> {
         Ok(reply)
     }
 
+    /// Runs an idempotent operation as one batch.
+    pub(super) fn change<T>(
+        &mut self,
+        now: i64,
+        work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut change = Change::new(&self.store, now, (0, 0), &self.servers);
+        let result = work(&mut change)?;
+        let batch = change.into_batch();
+        self.commit(batch).map(|()| result)
+    }
+
+    /// Adds the object map to a reply about a regular file. A stored reply is brought up to date, to match it.
+    pub(super) fn respond(&mut self, reply: MetaReply) -> Result<MetadataResponse, Error> {
+        let ino = reply.layout.as_ref().and(reply.attr.as_ref()).map(|attr| attr.ino);
+        Ok(match self.inodes(ino.as_slice())?.pop() {
+            Some(inode) => MetadataResponse {
+                reply: Change::<S>::reply(&inode),
+                objects: inode.objects,
+                ..MetadataResponse::default()
+            },
+            None => reply.into(),
+        })
+    }
+
+    /// Those of them that exist.
+    pub(super) fn inodes(&mut self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
+        self.change(0, |change| {
+            inos.iter().filter_map(|&ino| change.record(&record::inode_key(ino)).transpose()).collect()
+        })
+    }
+
+    /// Some inodes from this number on, in order.
+    pub(super) fn inodes_from(&self, first: u64) -> Result<Vec<Inode>, Error> {
+        let rows = self.store.scan(record::INODES, &record::inode_key(first), 1_024)?;
+        rows.iter().map(|(key, value)| super::change::decode(key, value)).collect()
+    }
+
     fn commit(&mut self, batch: Batch) -> Result<(), Error> {
-        let purge = |(key, value): (&Vec<u8>, &Option<Vec<u8>>)| {
-            record::ino_of_purge(key).map(|ino| (ino, value.is_some()))
-        };
-        let purges = batch.iter().filter_map(purge).collect();
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let indexed = batch.iter().filter(|(key, _)| Index::PREFIXES.contains(&&key[..1]));
+        let indexed: Vec<_> = indexed.map(|(key, value)| (key.clone(), value.clone())).collect();
         self.store.commit(batch)?;
-        self.purges.follow(purges);
+        self.commits += 1;
+        indexed.iter().for_each(|(key, value)| self.index.follow(key, value.as_deref()));
         Ok(())
     }
 
@@ -141,7 +223,7 @@ impl<S: Store> Namespace<S> {
         }
     }
 
-    /// Closes every handle whose node's life has ended (`is_over(node, incarnation)`), and forgets what was kept for
+    /// Drops every handle and lock whose node's life has ended (`is_over(node, incarnation)`), and forgets what was kept for
     /// those lives. Files without a name that only they held go too.
     ///
     /// # Errors
@@ -149,53 +231,95 @@ impl<S: Store> Namespace<S> {
     pub fn drop_lives(&mut self, now: i64, is_over: impl Fn(NodeId, u64) -> bool) -> Result<(), Error> {
         let mut batch = Batch::new();
         self.kept.retain(|&(node, source), sequences| {
-            let over = is_over(NodeId(node), crate::peers::incarnation_of(source));
+            let over = is_over(NodeId(node), incarnation_of(source));
             for &sequence in sequences.iter().filter(|_| over) {
                 batch.insert(record::reply_key(&Operation { node, source, sequence }), None);
             }
             !over
         });
-        self.store.commit(batch)?;
-        for (key, _) in self.store.scan(record::OPENS, record::OPENS, usize::MAX)? {
-            let Some(open) = record::open_of_key(&key) else { continue };
-            if is_over(NodeId(open.node), open.incarnation) {
-                self.close(now, open)?;
+        self.commit(batch)?;
+        let handles = self.index.handles.iter().filter_map(|key| record::open_of_key(key));
+        let ended: Vec<Handle> =
+            handles.filter(|handle| is_over(NodeId(handle.node), handle.incarnation)).collect();
+        self.change(now, |change| ended.iter().try_for_each(|handle| change.release(handle).map(drop)))?;
+        for (node, record) in self.index.nodes.clone() {
+            if record.lock_user.is_some_and(|incarnation| is_over(node, incarnation)) {
+                self.put_node(node, NodeRecord { lock_user: None, ..record })?;
             }
         }
-        Ok(())
+        self.drop_locks(|lock| is_over(NodeId(lock.owner.node), lock.owner.incarnation))
     }
 
-    fn close(&mut self, now: i64, open: Handle) -> Result<(), Error> {
-        let mut change = Change::new(&self.store, now, (0, 0), &self.servers);
-        change.release(&open)?;
-        let batch = change.into_batch();
-        self.commit(batch)
+    fn drop_locks(&mut self, ends: impl Fn(&FileLock) -> bool) -> Result<(), Error> {
+        let locked = self.index.locked.clone();
+        self.change(0, |change| locked.into_iter().try_for_each(|ino| change.drop_locks(ino, &ends)))
     }
 
-    /// At most `limit` files whose objects are to be destroyed now.
+    pub(super) fn node(&self, node: NodeId) -> NodeRecord {
+        self.index.nodes.get(&node).copied().unwrap_or_default()
+    }
+
+    pub(super) fn put_node(&mut self, node: NodeId, record: NodeRecord) -> Result<(), Error> {
+        let changed =
+            (record != self.node(node)).then(|| (record::node_key(node), Some(record.encode_to_vec())));
+        self.commit(changed.into_iter().collect())
+    }
+
+    /// Records that the owner's node has to reclaim its locks when the `server`'s node restarts. True if that is new.
+    pub(super) fn note_lock_user(&mut self, owner: LockOwner, server: Incarnation) -> Result<bool, Error> {
+        let (node, lock_user) = (NodeId(owner.node), Some(owner.incarnation));
+        let is_new = self.node(node).lock_user < lock_user;
+        if is_new {
+            self.put_node(node, NodeRecord { lock_user, locks_known_in: server.0, ..self.node(node) })?;
+        }
+        Ok(is_new)
+    }
+
+    /// The grace period: a power cut may have lost lock records, and some live node has not sent its own yet.
+    pub(super) fn awaits_reclaims(&self, server: Incarnation) -> bool {
+        self.index.nodes.values().any(|node| node.lock_user.is_some() && node.locks_known_in != server.0)
+    }
+
+    /// Returns the locks that `node` holds.
+    pub(super) fn reclaim(
+        &mut self,
+        node: NodeId,
+        server: Incarnation,
+        reclaim: &Reclaim,
+    ) -> Result<Vec<FileLock>, Error> {
+        let record = self.node(node);
+        if record.lock_user.is_some() && record.locks_known_in != server.0 {
+            if reclaim.known {
+                self.drop_locks(|lock| lock.owner.node == node.0)?;
+                let mut files = reclaim.held.chunk_by(|one, other| one.ino == other.ino);
+                self.change(0, |change| files.try_for_each(|held| change.restore_locks(held[0].ino, held)))?;
+            }
+            self.put_node(node, NodeRecord { locks_known_in: server.0, ..record })?;
+        }
+        let locked = self.index.locked.clone();
+        let all: Vec<Vec<FileLock>> =
+            self.change(0, |change| locked.into_iter().map(|ino| change.locks(ino)).collect())?;
+        Ok(all.into_iter().flatten().filter(|lock| lock.owner.node == node.0).collect())
+    }
+
+    /// At most `limit` files whose objects are to be destroyed. They are not returned again before
+    /// [`Namespace::retry_background_work`].
     ///
     /// # Errors
     /// The store cannot be read.
-    pub fn purges(&self, limit: usize) -> Result<Vec<(u64, Layout)>, Error> {
-        let due = self.purges.due.iter().take(limit).map(|&ino| {
-            let key = record::purge_key(ino);
-            let value = self.store.read(&key)?;
-            let value =
-                value.ok_or_else(|| Error::Record { key: key.clone(), what: "it is missing".into() })?;
-            Ok((ino, super::change::decode(&key, &value)?))
-        });
-        due.collect()
+    pub fn take_purges(&mut self, limit: usize) -> Result<Vec<(u64, Layout)>, Error> {
+        let inos = self.index.purges.take(limit);
+        self.change(0, |change| {
+            inos.into_iter()
+                .map(|ino| Ok((ino, change.record(&record::purge_key(ino))?.unwrap_or_default())))
+                .collect()
+        })
     }
 
-    /// The objects of these files cannot be destroyed now.
-    pub fn postpone(&mut self, inos: &[u64]) {
-        let due = inos.iter().filter(|ino| self.purges.due.remove(ino));
-        self.purges.postponed.extend(due);
-    }
-
-    /// What was postponed is due again.
-    pub fn resume_purges(&mut self) {
-        self.purges.due.append(&mut self.purges.postponed);
+    /// Work that was taken and not finished is due again.
+    pub fn retry_background_work(&mut self) {
+        self.index.purges.retry();
+        self.index.unsynced.retry();
     }
 
     /// The objects of these files are gone.
@@ -205,6 +329,11 @@ impl<S: Store> Namespace<S> {
     pub fn purged(&mut self, inos: &[u64]) -> Result<(), Error> {
         self.commit(inos.iter().map(|&ino| (record::purge_key(ino), None)).collect())
     }
+}
+
+/// A mount's source of changes is its node's incarnation, and the daemon's own source is the complement.
+fn incarnation_of(source: u64) -> u64 {
+    if source >> 63 == 1 { !source } else { source }
 }
 
 /// One verb, one method; see `ops/`.
@@ -219,7 +348,7 @@ fn answer<S: Store>(change: &mut Change<'_, S>, verb: MetaVerb) -> Result<MetaRe
         MetaVerb::Rmdir(place) => change.rmdir(&place),
         MetaVerb::Rename(rename) => change.rename(&rename),
         MetaVerb::Link(link) => change.link(&link),
-        MetaVerb::Open(handle) => change.open(&handle),
+        MetaVerb::Open(handle) => change.open(&handle, false),
         MetaVerb::Release(handle) => change.release(&handle),
         MetaVerb::Readdir(readdir) => change.readdir(&readdir),
         MetaVerb::Setxattr(setxattr) => change.setxattr(setxattr),

@@ -5,14 +5,19 @@
 //!  'd' directory:8 name                               -> Link           a name
 //!  'c' directory:8 cookie:8                           -> Listed         the same name, in the directory's order
 //!  'x' ino:8 name                                     -> value          an extended attribute
-//!  'o' ino:8 node:4 incarnation:8 handle:8            -> (empty)        an open file
-//!  'q' ino:8                                          -> Layout         objects of a file that is gone, to be destroyed
+//!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty   an open file; node 0: replaced at time `handle`
+//!  'q' ino:8                                          -> Layout         objects of a file that is gone, to be destroyed; node 0: none
+//!  'u' ino:8                                          -> "c" or empty   written and not yet seen on disk; c: closed
+//!  'l' ino:8                                          -> Locks
+//!  'n' node:8                                         -> NodeRecord
 //!  'r' node:4 source:8 sequence:8                     -> MetaReply      what a change was answered with
 //!  'm'                                                -> Counters
 //! ```
 
 use crate::layout::{Layout, Pattern};
-use crate::wire::{Attr, Operation};
+use crate::rpc::{FileLock, ObjectMap, ObjectRef};
+use crate::wire::{Attr, Operation, Place};
+use base::NodeId;
 
 /// The inode number of the root directory.
 pub const ROOT: u64 = 1;
@@ -34,7 +39,7 @@ const DIRECTORY_BYTES: u64 = 4096;
 /// A file, directory, link or special file.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Inode {
-    /// Its number; never used again.
+    /// Its number; never used again. The top 16 bits are 0, reserved for the number of a metadata shard.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
     /// Kind and permission bits.
@@ -55,7 +60,7 @@ pub struct Inode {
     /// Access time in nanoseconds since 1970: only as set.
     #[prost(sint64, tag = "7")]
     pub atime: i64,
-    /// Modification time; of a regular file as last set, writes are on the objects.
+    /// Modification time; later writes may be known to the objects only.
     #[prost(sint64, tag = "8")]
     pub mtime: i64,
     /// Change time.
@@ -79,6 +84,38 @@ pub struct Inode {
     /// The cookie of the next name.
     #[prost(uint64, tag = "15")]
     pub next_cookie: u64,
+    /// Which objects of the layout may exist.
+    #[prost(message, optional, tag = "16")]
+    pub(crate) objects: Option<ObjectMap>,
+    /// Open handles.
+    #[prost(uint32, tag = "17")]
+    pub handles: u32,
+    /// Of those, the ones that may write.
+    #[prost(uint32, tag = "18")]
+    pub writers: u32,
+    /// The name that it was given last, for messages.
+    #[prost(message, optional, tag = "19")]
+    pub last_name: Option<Place>,
+}
+
+/// The locks on one file.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Locks {
+    #[prost(message, repeated, tag = "1")]
+    pub granted: Vec<FileLock>,
+}
+
+/// What the metadata server knows of a node.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct NodeRecord {
+    #[prost(bool, tag = "1")]
+    pub accepts_objects: bool,
+    /// Its incarnation, if that has taken a lock.
+    #[prost(uint64, optional, tag = "2")]
+    pub lock_user: Option<u64>,
+    /// The incarnation of the server's node in which the records of those locks are known to be complete.
+    #[prost(uint64, tag = "3")]
+    pub locks_known_in: u64,
 }
 
 /// What a name stands for.
@@ -118,6 +155,9 @@ pub struct Counters {
     /// Inodes in use.
     #[prost(uint64, tag = "2")]
     pub inodes: u64,
+    /// Numbers below this may have been given out, even if a power cut has set `next_ino` back.
+    #[prost(uint64, tag = "3")]
+    pub reserved: u64,
 }
 
 impl Inode {
@@ -136,12 +176,23 @@ impl Inode {
         self.kind() == REGULAR
     }
 
+    /// Its objects that may exist, with their servers.
+    pub(crate) fn placed_objects(&self) -> impl Iterator<Item = (NodeId, ObjectRef)> {
+        self.objects.iter().zip(&self.layout).flat_map(|(map, layout)| {
+            map.objects.iter().map(|object| (layout.server(object.stat.stripe), object.reference(self.ino)))
+        })
+    }
+
     /// Its attributes, as far as the metadata server knows them.
     pub fn attr(&self) -> Attr {
         let (size, blocks) = match self.kind() {
             DIRECTORY => (DIRECTORY_BYTES, DIRECTORY_BYTES / 512),
             SYMLINK => (self.target.len() as u64, 0),
-            _ => (0, 0),
+            _ => self
+                .objects
+                .as_ref()
+                .zip(self.layout.as_ref())
+                .map_or((0, 0), |(map, layout)| (map.size(layout), map.blocks())),
         };
         Attr {
             ino: self.ino,
@@ -171,6 +222,25 @@ pub const OPENS: &[u8] = b"o";
 pub const PURGES: &[u8] = b"q";
 /// Prefix of all kept replies.
 pub const REPLIES: &[u8] = b"r";
+pub(crate) const INODES: &[u8] = b"i";
+pub(crate) const NAMES: &[u8] = b"d";
+pub(crate) const LOCKS: &[u8] = b"l";
+pub(crate) const NODES: &[u8] = b"n";
+pub(crate) const REFRESHES: &[u8] = b"u";
+/// The value at a [`refresh_key`] when the file has no writer.
+pub(crate) const CLOSED: &[u8] = b"c";
+
+pub(crate) fn refresh_key(ino: u64) -> Vec<u8> {
+    key(REFRESHES[0], ino, &[])
+}
+
+pub(crate) fn locks_key(ino: u64) -> Vec<u8> {
+    key(LOCKS[0], ino, &[])
+}
+
+pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
+    key(NODES[0], node.0.into(), &[])
+}
 
 /// Key of an [`Inode`].
 pub fn inode_key(ino: u64) -> Vec<u8> {
@@ -197,19 +267,9 @@ pub fn xattr_key(ino: u64, name: &[u8]) -> Vec<u8> {
     key(b'x', ino, name)
 }
 
-/// Prefix of the open handles of `ino`.
-pub fn opens_prefix(ino: u64) -> Vec<u8> {
-    key(b'o', ino, &[])
-}
-
 /// Key of a file that waits to be destroyed.
 pub fn purge_key(ino: u64) -> Vec<u8> {
     key(b'q', ino, &[])
-}
-
-/// The file that the key of a purge names, if it is one.
-pub fn ino_of_purge(key: &[u8]) -> Option<u64> {
-    key.strip_prefix(PURGES)?.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// Key of an open handle.

@@ -1,218 +1,335 @@
-//! The shell of the metadata server: one thread, named `ssi-mds`, that owns the namespace and takes one request after the
-//! other from a bounded queue.
+//! The metadata server's RPC handler: it runs one request at a time on the namespace, and makes changes durable.
 
 use super::namespace::Namespace;
+use super::record::NodeRecord;
 use super::store::{Disk, Persist};
+use super::upgrade;
+use super::waiters::Waiters;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::layout::Layout;
-use crate::ost::objects::{reserve, room};
-use crate::peers::servers;
+use crate::identity::Stage;
+use crate::ost::space;
+use crate::peers::Peers;
+use crate::rpc::{self, LockAction, LockRequest, MetadataCall, MetadataRequest, MetadataResponse, PROTOCOL};
 use crate::wire::{MetaReply, MetaRequest, MetaVerb};
-use base::NodeId;
+use base::{Incarnation, NodeId};
 use fabric::{Message, Peer, Reply, Service};
-use membership::View;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rustix::io::Errno;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::JoinHandle;
-use tokio::sync::{Notify, mpsc, oneshot};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, RwLock};
 
-/// Requests that wait for the thread; further ones wait with their senders.
-const QUEUE_MAX: usize = 1_024;
+/// After this a waiter asks again.
+const LOCK_WAIT: Duration = Duration::from_secs(2);
+/// The kernel releases a file in the background, at most so long after close(2) has returned.
+const CLOSING: Duration = Duration::from_millis(200);
 
-enum Job {
-    Request(MetaRequest, oneshot::Sender<MetaReply>),
-    View(Arc<View>),
-    Purges(usize, oneshot::Sender<Vec<(u64, Layout)>>),
-    Purged(Vec<u64>),
-    Postpone(Vec<u64>),
-    ResumePurges,
-    Stop,
+pub struct MetadataServer {
+    /// `None` once stopped.
+    core: Mutex<Option<Core>>,
+    /// The number of commits that are durable. fjall blocks commits while it syncs, so changes wait here instead.
+    synced: RwLock<u64>,
+    pub(super) peers: Peers,
+    incarnation: Incarnation,
+    directory: PathBuf,
+    in_memory: bool,
+    pub(super) purges_due: Notify,
+    pub(super) files_closed: Notify,
 }
 
-/// The metadata server of this node.
-pub struct MetadataServer {
-    queue: mpsc::Sender<Job>,
+pub(super) struct Core {
+    pub namespace: Namespace<Disk>,
     persist: Persist,
-    /// Told after each request that may have left objects behind.
-    pub(super) purge: Notify,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    waiters: Waiters,
+    /// When a descriptor of a handle (node, number) that may hold locks was closed.
+    closing: HashMap<(u32, u64), Instant>,
+}
+
+impl Core {
+    fn wake_waiters(&mut self, ino: u64) -> Result<(), Error> {
+        if self.waiters.any_on(ino) {
+            self.waiters.wake(ino, &self.namespace.change(0, |change| change.locks(ino))?);
+        }
+        Ok(())
+    }
 }
 
 impl MetadataServer {
-    /// Opens the store in `directory` and starts the thread. Blocks.
-    ///
-    /// # Errors
-    /// The store cannot be opened.
-    pub fn start(directory: PathBuf) -> Result<Arc<MetadataServer>, Error> {
-        let made = std::fs::create_dir_all(&directory);
-        made.map_err(|source| Error::Directory { path: directory.display().to_string(), source })?;
-        let disk = Disk::open(&directory)?;
+    /// Blocks.
+    pub fn open(
+        directory: &Path,
+        stage: Stage,
+        peers: Peers,
+        incarnation: Incarnation,
+    ) -> Result<Arc<MetadataServer>, Error> {
+        let mut disk = Disk::open(directory)?;
+        if stage != Stage::Create && !Namespace::exists_in(&disk)? {
+            let why =
+                "this metadata store has no root directory and is not recreated; restore it from a backup";
+            return Err(crate::identity::failed(directory)(std::io::Error::other(why)));
+        }
+        if stage == Stage::Upgrade {
+            tracing::info!(store = %directory.display(), "upgrading the metadata store to format 2");
+            upgrade::from_format_1(&mut disk, now_ns())?;
+        }
         let persist = disk.persist();
-        let namespace = Namespace::open(disk, now_ns())?;
-        let (queue, jobs) = mpsc::channel(QUEUE_MAX);
-        let disk = directory.clone();
-        let thread = std::thread::Builder::new()
-            .name("ssi-mds".into())
-            .spawn(move || run(namespace, jobs, &disk))
-            .map_err(|source| Error::Directory { path: directory.display().to_string(), source })?;
-        let thread = Mutex::new(Some(thread));
-        Ok(Arc::new(MetadataServer { queue, persist, purge: Notify::new(), thread }))
+        let mut namespace = Namespace::open(disk, now_ns())?;
+        namespace.keep_replaced_files();
+        Ok(Arc::new(MetadataServer {
+            synced: RwLock::new(namespace.commits()),
+            core: Mutex::new(Some(Core {
+                namespace,
+                persist,
+                waiters: Waiters::default(),
+                closing: HashMap::new(),
+            })),
+            peers,
+            incarnation,
+            directory: directory.into(),
+            in_memory: space::is_in_memory(directory),
+            purges_due: Notify::new(),
+            files_closed: Notify::new(),
+        }))
     }
 
-    /// Ends the thread and waits for it. Requests that come later are not answered.
+    /// Closes the store. Later requests are told to try again.
     pub async fn stop(&self) {
-        let _ = self.queue.send(Job::Stop).await;
-        let thread = self.thread.lock().take();
-        if let Some(thread) = thread {
-            let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+        let _no_sync = self.synced.write().await;
+        let core = self.core.lock().take();
+        let _ = tokio::task::spawn_blocking(move || drop(core)).await;
+    }
+
+    /// For work that commits nothing.
+    pub(super) fn read<T>(&self, work: impl FnOnce(&mut Core) -> Result<T, Error>) -> Result<T, Error> {
+        work(self.core.lock().as_mut().ok_or(Error::Stopped)?)
+    }
+
+    pub(super) async fn write<T>(
+        &self,
+        work: impl FnOnce(&mut Core) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let _no_sync = self.synced.read().await;
+        self.read(|core| {
+            let result = work(core);
+            if core.namespace.index.purges.len() > 0 {
+                self.purges_due.notify_one();
+            }
+            if !core.namespace.index.closed.is_empty() {
+                self.files_closed.notify_one();
+            }
+            result
+        })
+    }
+
+    /// Makes all commits so far durable. Concurrent callers share one sync.
+    pub async fn sync(&self) -> Result<(), Error> {
+        let wanted = self.read(|core| Ok(core.namespace.commits()))?;
+        let mut synced = self.synced.write().await;
+        if *synced < wanted {
+            let (commits, persist) =
+                self.read(|core| Ok((core.namespace.commits(), core.persist.clone())))?;
+            match self.in_memory {
+                true => persist.all()?,
+                false => {
+                    tokio::task::spawn_blocking(move || persist.all()).await.map_err(|_| Error::Stopped)??
+                }
+            }
+            *synced = commits;
+        }
+        Ok(())
+    }
+
+    /// Applies the membership view: new objects go to live nodes, and ended nodes lose their handles and locks.
+    pub async fn apply_view(&self) -> Result<(), Error> {
+        self.write(|core| {
+            let view = self.peers.view();
+            let accepts = |node: &NodeId| core.namespace.node(*node).accepts_objects;
+            let mut servers: Vec<NodeId> = view.lives().map(|(node, ..)| node).filter(accepts).collect();
+            servers.sort_unstable();
+            core.namespace.set_servers(servers);
+            core.namespace.retry_background_work();
+            core.waiters = Waiters::default();
+            core.namespace.drop_lives(now_ns(), |node, incarnation| rpc::has_ended(&view, node, incarnation))
+        })
+        .await
+    }
+
+    async fn execute(&self, from: NodeId, message: Message) -> Result<MetadataResponse, Error> {
+        let request = MetadataRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
+        self.peers.admit(from, request.sender)?;
+        // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
+        let change = async |work: &(dyn Fn(&mut Namespace<Disk>) -> Result<MetaReply, Error> + Sync)| {
+            self.write(|core| {
+                self.peers.admit(from, request.sender)?;
+                let reply = work(&mut core.namespace)?;
+                core.namespace.respond(reply)
+            })
+            .await
+        };
+        match request.call.ok_or(Errno::NOSYS)? {
+            MetadataCall::Namespace(request) => match request.verb.as_ref().ok_or(Errno::NOSYS)? {
+                MetaVerb::Sync(()) => self.sync().await.map(|()| MetadataResponse::default()),
+                verb if is_read_only(verb) => self.read(|core| {
+                    let reply =
+                        core.namespace.try_handle(now_ns(), MetaRequest { operation: None, ..request })?;
+                    core.namespace.respond(reply)
+                }),
+                verb if grows(verb) && self.is_nearly_full() => Err(Errno::NOSPC.into()),
+                verb => {
+                    let response =
+                        change(&|namespace| namespace.try_handle(now_ns(), request.clone())).await?;
+                    if let MetaVerb::Release(handle) = verb {
+                        self.read(|core| core.wake_waiters(handle.ino))?;
+                    }
+                    Ok(response)
+                }
+            },
+            MetadataCall::OpenForWriting(handle) => {
+                change(&|namespace| namespace.change(now_ns(), |c| c.open(&handle, true))).await
+            }
+            MetadataCall::SetTimes(times) => {
+                change(&|namespace| namespace.change(now_ns(), |c| c.set_times(&times))).await
+            }
+            MetadataCall::Assign(object) => {
+                let response =
+                    change(&|namespace| namespace.change(now_ns(), |c| c.assign(object.ino, object.stripe)))
+                        .await?;
+                self.sync().await.map(|()| response)
+            }
+            MetadataCall::SyncFile(ino) => {
+                let response = change(&|namespace| namespace.change(now_ns(), |c| c.sync_file(ino))).await?;
+                self.sync().await.map(|()| response)
+            }
+            MetadataCall::Lock(lock) => self.lock(from, request.sender, lock).await,
+            MetadataCall::Reclaim(reclaim) => {
+                let held =
+                    self.write(|core| core.namespace.reclaim(from, self.incarnation, &reclaim)).await?;
+                Ok(MetadataResponse { held, ..MetadataResponse::default() })
+            }
+            MetadataCall::Register(accepts_objects) => {
+                self.write(|core| {
+                    core.namespace.put_node(from, NodeRecord { accepts_objects, ..core.namespace.node(from) })
+                })
+                .await?;
+                self.apply_view().await?;
+                self.sync().await.map(|()| MetadataResponse::default())
+            }
+            MetadataCall::Servers(()) => {
+                let servers =
+                    self.read(|core| Ok(core.namespace.servers().iter().map(|node| node.0).collect()))?;
+                Ok(MetadataResponse { servers, ..MetadataResponse::default() })
+            }
+            MetadataCall::FilesOn(node) => self.files_on(NodeId(node)).await,
+            MetadataCall::Path(ino) => {
+                self.read(|core| core.namespace.change(0, |change| change.path(ino))).map(Into::into)
+            }
         }
     }
 
-    /// Tells the namespace who is in the cluster: files are laid out over the nodes that are not down, and what a node
-    /// that is down had open is closed.
-    pub async fn set_view(&self, view: Arc<View>) {
-        let _ = self.queue.send(Job::View(view)).await;
-        self.purge.notify_one();
-    }
-
-    pub(super) async fn purges(&self, limit: usize) -> Result<Vec<(u64, Layout)>, Error> {
-        let (answer, purges) = oneshot::channel();
-        self.queue.send(Job::Purges(limit, answer)).await.map_err(|_| Error::Stopped)?;
-        purges.await.map_err(|_| Error::Stopped)
-    }
-
-    pub(super) async fn purged(&self, inos: Vec<u64>) -> Result<(), Error> {
-        self.queue.send(Job::Purged(inos)).await.map_err(|_| Error::Stopped)
-    }
-
-    pub(super) async fn postpone(&self, inos: Vec<u64>) -> Result<(), Error> {
-        self.queue.send(Job::Postpone(inos)).await.map_err(|_| Error::Stopped)
-    }
-
-    pub(super) async fn resume_purges(&self) -> Result<(), Error> {
-        self.queue.send(Job::ResumePurges).await.map_err(|_| Error::Stopped)
-    }
-
-    async fn answer(&self, request: Message) -> Result<MetaReply, Error> {
-        let request = MetaRequest::decode(request.head).map_err(|_| Errno::PROTO)?;
-        if matches!(request.verb, Some(MetaVerb::Sync(()))) {
-            return self.sync().await;
+    async fn lock(
+        &self,
+        from: NodeId,
+        sender: rpc::Sender,
+        request: LockRequest,
+    ) -> Result<MetadataResponse, Error> {
+        let (wanted, action) = (request.lock, request.action());
+        if action == LockAction::Try
+            && self.write(|core| core.namespace.note_lock_user(wanted.owner, self.incarnation)).await?
+        {
+            self.sync().await?;
         }
-        let frees =
-            matches!(request.verb, Some(MetaVerb::Unlink(_) | MetaVerb::Rename(_) | MetaVerb::Release(_)));
-        let (answer, reply) = oneshot::channel();
-        self.queue.send(Job::Request(request, answer)).await.map_err(|_| Error::Stopped)?;
-        let reply = reply.await.map_err(|_| Error::Stopped)?;
-        if frees {
-            self.purge.notify_one();
+        let decided = self.write(|core| {
+            self.peers.admit(from, sender)?;
+            if core.namespace.awaits_reclaims(self.incarnation) {
+                return Err(Errno::BUSY.into());
+            }
+            let mut response = core.namespace.change(now_ns(), |change| change.lock(&request))?;
+            core.closing.retain(|_, closed| closed.elapsed() < CLOSING);
+            let mut woken = None;
+            match (action, response.conflict) {
+                (LockAction::Wait, Some(held)) => woken = Some(core.waiters.add(wanted, held.owner)?),
+                (LockAction::CancelWait, _) => core.waiters.cancel(&wanted),
+                (LockAction::Close, _) if !response.held.is_empty() => {
+                    core.closing.insert((from.0, wanted.handle), Instant::now());
+                }
+                (_, Some(held)) => {
+                    response.closing = core.closing.contains_key(&(held.owner.node, held.handle))
+                }
+                _ => {}
+            }
+            core.wake_waiters(wanted.ino)?;
+            Ok((response, woken))
+        });
+        let (response, woken) = decided.await?;
+        if let Some(woken) = woken {
+            let _ = tokio::time::timeout(LOCK_WAIT, woken).await;
         }
-        Ok(reply)
+        Ok(response)
     }
 
-    /// What was answered was committed before it was answered; now it goes to disk, beside the other requests.
-    async fn sync(&self) -> Result<MetaReply, Error> {
-        let persist = self.persist.clone();
-        tokio::task::spawn_blocking(move || persist.all()).await.map_err(|_| Error::Stopped)??;
-        Ok(MetaReply::default())
+    async fn files_on(&self, node: NodeId) -> Result<MetadataResponse, Error> {
+        let (mut next, mut files) = (0, 0);
+        loop {
+            let inodes = self.read(|core| core.namespace.inodes_from(next))?;
+            let Some(last) = inodes.last() else {
+                return Ok(MetaReply { inodes: files, ..MetaReply::default() }.into());
+            };
+            next = last.ino + 1;
+            let stored = inodes
+                .iter()
+                .filter(|inode| inode.nlink > 0 && inode.placed_objects().any(|(server, _)| server == node));
+            files += stored.count() as u64;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The limit is half of what objects leave free, so they stop first.
+    fn is_nearly_full(&self) -> bool {
+        space::of(&self.directory).is_ok_and(|disk| disk.available < space::reserve(disk.total) / 2)
     }
 }
 
 impl Service for MetadataServer {
-    fn handle(self: Arc<Self>, _from: Peer, request: Message) -> Reply {
-        Reply::later(async move {
-            let reply = self.answer(request).await.unwrap_or_else(|error| failed(error.errno()));
-            Message { head: reply.encode_to_vec().into(), bulk: bytes::Bytes::new() }
-        })
+    fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
+        Reply::later(async move { encode(self.execute(from.node, request).await) })
     }
 }
 
-fn run(mut namespace: Namespace<Disk>, mut jobs: mpsc::Receiver<Job>, directory: &Path) {
-    let mut room = Room { directory, is_short: false, looked_at: None };
-    while let Some(job) = jobs.blocking_recv() {
-        match job {
-            Job::Request(request, answer) => {
-                let now = now_ns();
-                let reply = match room.is_short(now) && grows(&request) {
-                    true => failed(Errno::NOSPC),
-                    false => namespace.handle(now, request),
-                };
-                // Whoever asked may be gone; the change stands all the same.
-                let _ = answer.send(reply);
-            }
-            Job::View(view) => {
-                namespace.set_servers(servers(&view));
-                let dropped = namespace.drop_lives(now_ns(), |node, life| is_over(&view, node, life));
-                log_failure(dropped);
-                namespace.resume_purges();
-            }
-            Job::Purges(limit, answer) => {
-                let purges = namespace.purges(limit).unwrap_or_else(|error| {
-                    tracing::error!(%error, "files to be destroyed cannot be listed");
-                    Vec::new()
-                });
-                let _ = answer.send(purges);
-            }
-            Job::Purged(inos) => {
-                let done = namespace.purged(&inos);
-                if done.is_err() {
-                    namespace.postpone(&inos);
-                }
-                log_failure(done);
-            }
-            Job::Postpone(inos) => namespace.postpone(&inos),
-            Job::ResumePurges => namespace.resume_purges(),
-            Job::Stop => return,
+/// Stands in for a metadata server whose store was refused: every request fails at once.
+pub struct NoStore;
+
+impl Service for NoStore {
+    fn handle(self: Arc<Self>, _: Peer, _: Message) -> Reply {
+        Reply::Now(encode(Err(Errno::IO.into())))
+    }
+}
+
+fn encode(result: Result<MetadataResponse, Error>) -> Message {
+    let response = result.unwrap_or_else(|error| {
+        if !matches!(error, Error::Errno(_) | Error::Stopped) {
+            tracing::error!(%error, "a metadata request failed");
         }
+        MetadataResponse { errno: rpc::code(&error), ..MetadataResponse::default() }
+    });
+    Message {
+        head: MetadataResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into(),
+        ..Message::default()
     }
 }
 
-/// Whether the store's disk is nearly full. The store cannot go on after it has found it full, so it must not.
-struct Room<'a> {
-    directory: &'a Path,
-    is_short: bool,
-    looked_at: Option<i64>,
-}
-
-impl Room<'_> {
-    /// Looks at most ten times a second.
-    fn is_short(&mut self, now: i64) -> bool {
-        const INTERVAL_NS: i64 = 100_000_000;
-        if self.looked_at.is_none_or(|at| (now - at).abs() >= INTERVAL_NS) {
-            self.looked_at = Some(now);
-            // Half of what the objects leave free: they stop first.
-            self.is_short = room(self.directory).is_ok_and(|room| room.available < reserve(room.total) / 2);
-        }
-        self.is_short
-    }
-}
-
-/// Whether a request makes something that stays; removing must go on when the disk is full.
-fn grows(request: &MetaRequest) -> bool {
+fn is_read_only(verb: &MetaVerb) -> bool {
+    use MetaVerb::{Getattr, Getxattr, Listxattr, Lookup, Readdir, Readlink, Statfs};
     matches!(
-        request.verb,
-        Some(MetaVerb::Create(_) | MetaVerb::Link(_) | MetaVerb::Setxattr(_) | MetaVerb::Rename(_))
+        verb,
+        Lookup(_) | Getattr(_) | Readlink(_) | Readdir(_) | Getxattr(_) | Listxattr(_) | Statfs(())
     )
 }
 
-fn failed(errno: Errno) -> MetaReply {
-    MetaReply { errno: errno.raw_os_error().unsigned_abs(), ..MetaReply::default() }
-}
-
-/// Whether the life of a node is over for everybody. A life that the view does not know yet is not.
-fn is_over(view: &View, node: NodeId, incarnation: u64) -> bool {
-    match view.node(node) {
-        None => true,
-        Some(row) if row.incarnation == incarnation => !row.is_alive(),
-        Some(row) => incarnation < row.incarnation,
-    }
-}
-
-fn log_failure(result: Result<(), Error>) {
-    if let Err(error) = result {
-        tracing::error!(%error, "the metadata store cannot be changed");
-    }
+/// Whether a request adds something that stays. Removing must go on when the disk is full.
+fn grows(verb: &MetaVerb) -> bool {
+    matches!(verb, MetaVerb::Create(_) | MetaVerb::Link(_) | MetaVerb::Setxattr(_) | MetaVerb::Rename(_))
 }

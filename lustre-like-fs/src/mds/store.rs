@@ -33,6 +33,14 @@ pub trait Store: Send + 'static {
     /// # Errors
     /// The store's files cannot be written; nothing has changed.
     fn commit(&mut self, batch: Batch) -> Result<(), Error>;
+
+    /// Makes all commits durable. Blocks.
+    ///
+    /// # Errors
+    /// The disk refuses.
+    fn sync(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// A store that forgets.
@@ -135,6 +143,10 @@ impl Store for Disk {
             }
         }
         Ok(write.commit()?)
+    }
+
+    fn sync(&mut self) -> Result<(), Error> {
+        self.persist().all()
     }
 }
 

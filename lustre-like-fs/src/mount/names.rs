@@ -2,9 +2,10 @@
 
 use super::open::OPEN_FLAGS;
 use super::{Answer, Task, empty_answer, fuse_entry, unknown};
+use crate::client::once;
 use crate::error::Error;
 use crate::mds::record::{DIRECTORY, REGULAR, SYMLINK};
-use crate::wire::{Create, Link, MetaReply, MetaVerb, Place, Readdir, Rename, Setxattr};
+use crate::wire::{Create, Link, MetaVerb, Place, Readdir, Rename, Setxattr};
 use fuse::{DirBuffer, FileType, Operation};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -23,11 +24,11 @@ impl Task {
     pub(super) async fn name(&self, operation: Operation) -> Answer {
         match operation {
             Operation::Lookup { name } => {
-                let entry = fuse_entry(&self.client.lookup(self.place(name)).await?);
+                let entry = fuse_entry(&self.client().lookup(self.place(name)).await?);
                 Ok(Box::new(move |reply| reply.entry(&entry)))
             }
             Operation::ReadLink => {
-                let reply = self.client.ask(MetaVerb::Readlink(self.header.nodeid)).await?;
+                let reply = self.client().ask(MetaVerb::Readlink(self.header.nodeid)).await?;
                 Ok(Box::new(move |to| to.data(&reply.data)))
             }
             Operation::SymLink { name, target } => {
@@ -50,8 +51,7 @@ impl Task {
             }
             Operation::Link { existing, new_name } => {
                 let link = Link { ino: existing, to: Some(self.place(new_name)) };
-                let reply = self.client.change(self.caller, MetaVerb::Link(link)).await?;
-                self.entry(reply).await
+                self.entry(MetaVerb::Link(link)).await
             }
             Operation::ReadDir { offset, size, .. } => self.read_directory(offset, size).await,
             _ => unknown(),
@@ -63,25 +63,24 @@ impl Task {
     }
 
     async fn done(&self, verb: MetaVerb) -> Answer {
-        self.client.change(self.caller, verb).await?;
+        self.client().change(self.caller, verb).await?;
         empty_answer()
     }
 
-    async fn entry(&self, reply: MetaReply) -> Answer {
-        let entry = fuse_entry(&self.client.complete_if_possible(reply).await?);
+    async fn entry(&self, verb: MetaVerb) -> Answer {
+        let entry = fuse_entry(&self.client().entry(once(self.caller, verb)).await?);
         Ok(Box::new(move |reply| reply.entry(&entry)))
     }
 
     async fn make(&self, name: OsString, create: Create) -> Answer {
         let create = Create { place: Some(self.place(name)), ..create };
-        let reply = self.client.change(self.caller, MetaVerb::Create(create)).await?;
-        self.entry(reply).await
+        self.entry(MetaVerb::Create(create)).await
     }
 
     /// The kernel asks this where it found no such name. If another node was quicker and the caller does not insist on a
     /// new file, ESTALE makes the kernel look again: it then opens what is there, with its checks of permission.
     async fn create(&self, name: OsString, mode: u32, flags: u32) -> Answer {
-        let handle = self.client.handle(0, self.caller.operation.sequence);
+        let handle = self.client().handle(0, self.caller.operation.sequence);
         let create = Create {
             place: Some(self.place(name)),
             mode: REGULAR | mode & 0o7777,
@@ -89,12 +88,13 @@ impl Task {
             ..Create::default()
         };
         let exclusive = OFlags::from_bits_retain(flags).contains(OFlags::EXCL);
-        let reply = match self.client.change(self.caller, MetaVerb::Create(create)).await {
+        let reply = match self.client().change(self.caller, MetaVerb::Create(create)).await {
             Err(Error::Errno(Errno::EXIST)) if !exclusive => return Err(Errno::STALE.into()),
             other => other?,
         };
         // Nobody has written to it: what the metadata server says is all there is.
         let entry = fuse_entry(reply.attr.as_ref().ok_or(Errno::IO)?);
+        let _ = self.opened.set(entry.nodeid);
         Ok(Box::new(move |reply| reply.created(&entry, handle.handle, OPEN_FLAGS)))
     }
 
@@ -102,7 +102,7 @@ impl Task {
         let ino = self.header.nodeid;
         let after = if offset < PARENT_COOKIE { 0 } else { offset };
         let limit = (size / ENTRY_BYTES_MIN).clamp(1, NAMES_MAX);
-        let listing = self.client.ask(MetaVerb::Readdir(Readdir { ino, after, limit })).await?;
+        let listing = self.client().ask(MetaVerb::Readdir(Readdir { ino, after, limit })).await?;
         let mut buffer = DirBuffer::new(size);
         let own = [(ino, SELF_COOKIE, "."), (listing.parent, PARENT_COOKIE, "..")];
         let own = own.into_iter().filter(|(_, cookie, _)| *cookie > offset);
@@ -129,9 +129,9 @@ impl Task {
                 return self.done(MetaVerb::Removexattr(self.place(name))).await;
             }
             Operation::GetXattr { name, size } => {
-                (self.client.ask(MetaVerb::Getxattr(self.place(name))).await?.data, size)
+                (self.client().ask(MetaVerb::Getxattr(self.place(name))).await?.data, size)
             }
-            Operation::ListXattr { size } => (self.client.ask(MetaVerb::Listxattr(ino)).await?.data, size),
+            Operation::ListXattr { size } => (self.client().ask(MetaVerb::Listxattr(ino)).await?.data, size),
             _ => return unknown(),
         };
         match size as usize {

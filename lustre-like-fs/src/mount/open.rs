@@ -1,94 +1,80 @@
 //! Open files: open, release, read, write, fsync, fallocate, lseek.
 
-use super::{Answer, Task, empty_answer, unknown};
-use crate::error::Error;
+use super::{Answer, Task, empty_answer, stale_if_gone, unknown};
+use crate::buffers::Payload;
+use crate::client::idempotent;
+use crate::rpc::{MetadataCall, TRANSFER_BYTES_MAX};
 use crate::wire::MetaVerb;
 use bytes::Bytes;
 use fuse::{Operation, open_flags};
-use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-/// Direct, so that every read and write is asked; several writers of one file at once.
+/// Direct, so that every read and write reaches the daemon; several writers of one file at once.
 pub(super) const OPEN_FLAGS: u32 = open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES;
-/// Each waits for the server with the patience of any request.
-const RELEASE_ATTEMPTS_MAX: u32 = 60;
-const SEEK_DATA: u32 = 3;
-const SEEK_HOLE: u32 = 4;
 
 impl Task {
     pub(super) async fn file(&self, operation: Operation) -> Answer {
-        let ino = self.header.nodeid;
+        let (client, ino) = (self.client(), self.header.nodeid);
         match operation {
-            Operation::Open { .. } => self.open().await,
-            Operation::Release { fh, .. } => self.release(fh).await,
-            Operation::Read { offset, size, .. } => self.read(offset, size).await,
-            Operation::Write { offset, data, flags, cached, .. } => {
-                self.write(offset, data, flags, cached).await
-            }
-            Operation::Fsync { .. } => {
-                self.client.sync(ino).await?;
-                empty_answer()
-            }
-            Operation::FsyncDir { .. } => {
-                self.client.sync_metadata().await?;
-                empty_answer()
-            }
+            Operation::Open { flags } => return self.open(flags.cast_signed()).await,
+            Operation::Lseek { offset, whence, .. } => return self.seek(offset, whence.cast_signed()).await,
+            Operation::Release { fh, .. } => self.mount.locks.release(ino, fh).await?,
+            Operation::Fsync { .. } => client.sync(ino).await?,
+            Operation::FsyncDir { .. } => client.sync_metadata().await?,
             Operation::Fallocate { offset, length, mode, .. } => {
-                self.client.allocate(ino, mode, offset, length).await?;
-                empty_answer()
+                client.allocate_open(ino, mode, offset, length).await?
             }
-            Operation::Lseek { offset, whence, .. } => self.seek(offset, whence).await,
-            _ => unknown(),
-        }
-    }
-
-    async fn open(&self) -> Answer {
-        let handle = self.client.handle(self.header.nodeid, self.caller.operation.sequence);
-        self.client.ask(MetaVerb::Open(handle.clone())).await?;
-        Ok(Box::new(move |reply| reply.opened(handle.handle, OPEN_FLAGS)))
-    }
-
-    /// Nobody waits for a release, and one that is lost keeps a file's room for as long as this node lives.
-    async fn release(&self, handle: u64) -> Answer {
-        for _ in 0..RELEASE_ATTEMPTS_MAX {
-            match self.client.ask(MetaVerb::Release(self.client.handle(self.header.nodeid, handle))).await {
-                Err(Error::Unreachable { .. }) => {}
-                other => return other.and_then(|_| empty_answer()),
-            }
+            _ => return unknown(),
         }
         empty_answer()
     }
 
-    async fn read(&self, offset: u64, size: u32) -> Answer {
-        let pieces = self.client.read(self.header.nodeid, offset, size).await?;
+    async fn open(&self, flags: i32) -> Answer {
+        let number = self.caller.operation.sequence;
+        let handle = self.client().handle(self.header.nodeid, number);
+        let call = match flags & libc::O_ACCMODE {
+            libc::O_RDONLY => idempotent(MetaVerb::Open(handle)),
+            _ => MetadataCall::OpenForWriting(handle),
+        };
+        self.client().call(call).await.map_err(stale_if_gone)?;
+        let _ = self.opened.set(self.header.nodeid);
+        Ok(Box::new(move |reply| reply.opened(number, OPEN_FLAGS)))
+    }
+
+    pub(super) async fn read(&self, offset: u64, size: u32) -> Answer {
+        let pieces = match size as usize <= TRANSFER_BYTES_MAX {
+            true => self.client().read_pooled(self.header.nodeid, offset, size).await?,
+            false => Box::pin(self.client().read(self.header.nodeid, offset, size)).await?,
+        };
         Ok(Box::new(move |reply| {
             let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece[..]).collect();
             reply.data_vectored(&pieces);
         }))
     }
 
-    /// A page that a mapping changed goes where it belongs, also in a file that is open for appending.
-    async fn write(&self, offset: u64, data: Bytes, flags: u32, cached: bool) -> Answer {
-        let ino = self.header.nodeid;
-        let appends = OFlags::from_bits_retain(flags).contains(OFlags::APPEND) && !cached;
-        let written = match appends {
-            true => self.client.append(self.caller, ino, data).await?,
-            false => self.client.write(ino, offset, data).await?,
+    /// `flags` are those of the open file, with those of pwritev2(2). They do not apply to the write-back of a mapping.
+    pub(super) async fn write(&self, offset: u64, data: Bytes, flags: i32) -> Answer {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        if self.clears_set_id {
+            Box::pin(client.clear_set_id(ino)).await?;
+        }
+        let payload = Payload::in_slot(&client.peers.endpoint, &self.slot, data);
+        let written = match flags & libc::O_APPEND {
+            0 => client.write_open(ino, offset, &payload).await?,
+            _ => Box::pin(client.append_open(self.caller, ino, &payload)).await?,
         };
+        // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
+        if flags & libc::O_DSYNC != 0 {
+            Box::pin(client.sync(ino)).await?;
+        }
         Ok(Box::new(move |reply| reply.written(written as u32)))
     }
 
-    /// The whole file counts as data: allowed, and cheap.
-    async fn seek(&self, offset: u64, whence: u32) -> Answer {
-        let size = self.client.getattr(self.header.nodeid).await?.size;
-        if offset >= size {
-            return Err(Errno::NXIO.into());
+    async fn seek(&self, offset: u64, whence: i32) -> Answer {
+        if ![libc::SEEK_DATA, libc::SEEK_HOLE].contains(&whence) {
+            return Err(Errno::INVAL.into());
         }
-        let found = match whence {
-            SEEK_DATA => offset,
-            SEEK_HOLE => size,
-            _ => return Err(Error::Errno(Errno::INVAL)),
-        };
+        let found = self.client().seek(self.header.nodeid, offset, whence == libc::SEEK_HOLE).await?;
         Ok(Box::new(move |reply| reply.seeked(found)))
     }
 }

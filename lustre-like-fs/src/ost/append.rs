@@ -1,145 +1,131 @@
-//! Appends to a file, from any node, one after the other: the server of the file's object 0 finds the end and writes
-//! there, so that no two appends get the same place and readers see an append after those before it.
+//! Appends from all nodes, one after the other. The server of a file's object 0 finds the end and writes there, as a client.
 //!
-//! Before the bytes go anywhere, the place is noted with object 0 (the last [`KEPT_MAX`] appends). A repeated append
-//! goes to the place that it was given first, and a later one never goes before the end of a noted one, whether or not
-//! the server died in between.
+//! Before it writes, it records the append's offset in an extended attribute of object 0. A resent append gets the same
+//! offset, and a later one never starts before the end of a recorded one, also after a restart of the server.
 
-use super::objects::{ObjectName, Objects};
-use crate::client::data::{file_size, write_pieces};
+use super::Fault;
+use super::store::{Open, Store};
+use crate::buffers::Payload;
+use crate::client::Client;
 use crate::error::Error;
-use crate::layout::Layout;
-use crate::peers::Peers;
-use crate::wire::{Append, ObjectReply, Operation};
-use bytes::Bytes;
-use parking_lot::Mutex;
+use crate::file_mutex::FileMutex;
+use crate::rpc::ObjectRef;
+use crate::wire::Operation;
 use prost::Message;
 use rustix::io::Errno;
-use std::collections::HashMap;
-use std::sync::Arc;
 
-/// Appends remembered for each file.
-const KEPT_MAX: usize = 4;
+const ATTRIBUTE: &str = "user.ssi.appends";
+/// A node's kernel sends one append to a file at a time, so other nodes' appends must not push its record out.
+const RECORDS_PER_NODE: usize = 2;
+/// So many fit into the 4 KiB that ext4 has for attributes.
+const RECORDS_MAX: usize = 64;
 
-/// One append's place in the file.
 #[derive(Clone, PartialEq, Message)]
-struct Placed {
-    #[prost(message, optional, tag = "1")]
-    operation: Option<Operation>,
+struct Record {
+    #[prost(message, required, tag = "1")]
+    operation: Operation,
     #[prost(uint64, tag = "2")]
     offset: u64,
     #[prost(uint64, tag = "3")]
     length: u64,
 }
 
-/// The last appends to a file, oldest first.
+/// The latest appends to a file, oldest first.
 #[derive(Clone, PartialEq, Message)]
-struct Kept {
+struct History {
     #[prost(message, repeated, tag = "1")]
-    appends: Vec<Placed>,
+    records: Vec<Record>,
 }
 
-impl Kept {
-    fn place_of(&self, operation: &Operation) -> Option<u64> {
-        self.appends
-            .iter()
-            .find(|placed| placed.operation.as_ref() == Some(operation))
-            .map(|placed| placed.offset)
+impl History {
+    fn offset_of(&self, operation: Operation) -> Option<u64> {
+        self.records.iter().find(|record| record.operation == operation).map(|record| record.offset)
     }
 
-    /// No later append begins before this.
     fn end(&self) -> u64 {
-        self.appends.iter().map(|placed| placed.offset.saturating_add(placed.length)).max().unwrap_or(0)
+        self.records.iter().map(|record| record.offset.saturating_add(record.length)).max().unwrap_or(0)
     }
 
-    fn note(&mut self, operation: Operation, offset: u64, length: u64) {
-        self.appends.retain(|placed| placed.operation != Some(operation));
-        self.appends.push(Placed { operation: Some(operation), offset, length });
-        let surplus = self.appends.len().saturating_sub(KEPT_MAX);
-        self.appends.drain(..surplus);
+    fn record(&mut self, operation: Operation, offset: u64, length: u64) {
+        self.records.retain(|record| record.operation != operation);
+        self.records.push(Record { operation, offset, length });
+        let own: Vec<usize> =
+            (0..self.records.len()).filter(|&at| self.records[at].operation.node == operation.node).collect();
+        if own.len() > RECORDS_PER_NODE {
+            self.records.remove(own[0]);
+        } else if self.records.len() > RECORDS_MAX {
+            self.records.remove(0);
+        }
+    }
+
+    async fn load(store: &Store, first: &Open) -> Result<History, Fault> {
+        let file = first.data.clone();
+        let load = move || {
+            let mut value = [0; 4_096];
+            match rustix::fs::fgetxattr(file, ATTRIBUTE, &mut value) {
+                Err(Errno::NODATA | Errno::NOTSUP) => Ok(History::default()),
+                length => Ok(History::decode(&value[..length?]).map_err(|_| Errno::IO)?),
+            }
+        };
+        store.disk.run(load).await
+    }
+
+    /// On a filesystem without extended attributes nothing is saved, and a resent append is written twice.
+    async fn save(&self, store: &Store, first: &Open) -> Result<(), Fault> {
+        let (file, value) = (first.data.clone(), self.encode_to_vec());
+        let save = move || {
+            let result = match value.is_empty() {
+                true => rustix::fs::fremovexattr(file, ATTRIBUTE),
+                false => rustix::fs::fsetxattr(file, ATTRIBUTE, &value, rustix::fs::XattrFlags::empty()),
+            };
+            if matches!(result, Err(Errno::NODATA | Errno::NOTSUP)) { Ok(()) } else { Ok(result?) }
+        };
+        store.disk.run(save).await
     }
 }
 
-/// The order of appends.
-#[derive(Default)]
 pub struct Appends {
-    /// One lock for each file that is being appended to.
-    files: Mutex<HashMap<u64, Arc<tokio::sync::Mutex<()>>>>,
+    client: Client,
+    files: FileMutex,
 }
 
 impl Appends {
-    /// Carries out one append with `bytes`.
+    pub fn new(client: Client) -> Appends {
+        Appends { client, files: FileMutex::default() }
+    }
+
+    /// Returns how many bytes were written.
     pub async fn append(
         &self,
-        objects: &Arc<Objects>,
-        peers: &Peers,
-        ino: u64,
-        append: Append,
-        bytes: Bytes,
-    ) -> ObjectReply {
-        let (Some(operation), Some(layout)) = (append.operation, append.layout.filter(Layout::is_valid))
-        else {
-            return refused(Errno::INVAL);
-        };
-        let lock = self.files.lock().entry(ino).or_default().clone();
-        let reply = {
-            let _turn = lock.lock().await;
-            place(objects, peers, ino, operation, &layout, bytes).await.unwrap_or_else(refused)
-        };
-        let mut files = self.files.lock();
-        // The map's and this one: nobody else waits for it.
-        if Arc::strong_count(&lock) == 2 {
-            files.remove(&ino);
+        store: &Store,
+        object: ObjectRef,
+        operation: Operation,
+        payload: &Payload,
+    ) -> Result<u64, Fault> {
+        let _turn = self.files.lock(object.ino).await;
+        let first = store.get_or_create(object).await?;
+        let mut history = History::load(store, &first).await?;
+        let size = self.client.size_on_servers(object.ino).await.map_err(|error| error.errno())?;
+        let offset = history.offset_of(operation).unwrap_or(size.max(history.end()));
+        let length = payload.bytes.len() as u64;
+        history.record(operation, offset, length);
+        history.save(store, &first).await?;
+        let result = self.client.write_open(object.ino, offset, payload).await;
+        let written = *result.as_ref().unwrap_or(&0);
+        // After a stop the next daemon finds the record and writes all of it.
+        if written < length && !matches!(result, Err(Error::Stopped)) {
+            history.record(operation, offset, written);
+            history.save(store, &first).await?;
         }
-        reply
+        Ok(result.map_err(|error| error.errno())?)
     }
-}
 
-async fn place(
-    objects: &Arc<Objects>,
-    peers: &Peers,
-    ino: u64,
-    operation: Operation,
-    layout: &Layout,
-    bytes: Bytes,
-) -> Result<ObjectReply, Errno> {
-    let mut kept = load(objects, ino).await?;
-    let offset = match kept.place_of(&operation) {
-        Some(offset) => offset,
-        None => file_size(peers, ino, layout).await.map_err(|error| error.errno())?.max(kept.end()),
-    };
-    let length = bytes.len() as u64;
-    kept.note(operation, offset, length);
-    save(objects, ino, &kept).await?;
-    let (written, failed) = write_pieces(peers, ino, layout, offset, bytes).await;
-    if matches!(failed, Some(Error::Stopped)) {
-        // The successor is asked, finds the place noted, and writes all of it.
-        return Err(Error::Stopped.errno());
+    /// Truncates an object between two appends, and forgets the earlier ones.
+    pub async fn truncate(&self, store: &Store, ino: u64, object: &Open, length: u64) -> Result<(), Fault> {
+        let _turn = self.files.lock(ino).await;
+        History::default().save(store, object).await?;
+        object.truncate(length).await
     }
-    if written < length {
-        kept.note(operation, offset, written);
-        save(objects, ino, &kept).await?;
-    }
-    let errno =
-        failed.filter(|_| written == 0).map_or(0, |error| error.errno().raw_os_error().unsigned_abs());
-    Ok(ObjectReply { errno, written, offset, ..ObjectReply::default() })
-}
-
-async fn load(objects: &Arc<Objects>, ino: u64) -> Result<Kept, Errno> {
-    let objects = objects.clone();
-    let load = move || objects.appends(ObjectName { ino, stripe: 0 });
-    let value = tokio::task::spawn_blocking(load).await.map_err(|_| Errno::IO)??;
-    Kept::decode(&value[..]).map_err(|_| Errno::IO)
-}
-
-async fn save(objects: &Arc<Objects>, ino: u64, kept: &Kept) -> Result<(), Errno> {
-    let (objects, value) = (objects.clone(), kept.encode_to_vec());
-    let save = move || objects.set_appends(ObjectName { ino, stripe: 0 }, &value);
-    tokio::task::spawn_blocking(save).await.map_err(|_| Errno::IO)?
-}
-
-fn refused(errno: Errno) -> ObjectReply {
-    ObjectReply { errno: errno.raw_os_error().unsigned_abs(), ..ObjectReply::default() }
 }
 
 #[cfg(test)]
@@ -147,19 +133,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_noted_append_keeps_its_place_until_four_later_ones() {
-        let operation = |sequence| Operation { node: 1, source: 2, sequence };
-        let mut kept = Kept::default();
-        for sequence in 0..4 {
-            kept.note(operation(sequence), sequence * 10, 10);
+    fn a_busy_node_does_not_push_out_the_record_of_another() {
+        let operation = |node, sequence| Operation { node, source: 2, sequence };
+        let mut history = History::default();
+        history.record(operation(1, 0), 0, 10);
+        for sequence in 1..=100 {
+            history.record(operation(2, sequence), sequence * 10, 10);
         }
-        assert_eq!(kept.place_of(&operation(0)), Some(0));
-        assert_eq!(kept.end(), 40);
-        kept.note(operation(4), 40, 10);
-        assert_eq!(kept.place_of(&operation(0)), None);
-        assert_eq!(kept.place_of(&operation(1)), Some(10));
-        kept.note(operation(4), 40, 3);
-        assert_eq!(kept.appends.len(), 4);
-        assert_eq!(kept.end(), 43);
+        assert_eq!((history.offset_of(operation(1, 0)), history.offset_of(operation(2, 1))), (Some(0), None));
+        history.record(operation(2, 100), 1_000, 3);
+        assert_eq!((history.records.len(), history.end()), (3, 1_003));
+        (3..1_000).for_each(|node| history.record(operation(node, u64::MAX), u64::MAX, 4 << 20));
+        assert!(history.encoded_len() < 3_500);
     }
 }

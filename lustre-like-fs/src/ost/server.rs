@@ -1,95 +1,292 @@
-//! The shell of the object server: requests of the fabric go to the objects, on tokio's threads for blocking work.
+//! The object server's RPC handler. It moves large payloads itself, so its buffer pool bounds its memory and its queue.
 
 use super::append::Appends;
-use super::objects::{ObjectName, Objects};
+use super::object::Data;
+use super::store::Store;
+use super::{Fault, space};
+use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, Payload, Pool};
+use crate::checksum::{self, BLOCK};
+use crate::client::Client;
 use crate::error::Error;
+use crate::layout::FILE_BYTES_MAX;
+use crate::options::Options;
 use crate::peers::Peers;
-use crate::wire::{ObjectReply, ObjectRequest, ObjectVerb};
+use crate::rpc::{
+    AllocateMode, Extent, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse, ObjectStat, ObjectState,
+    PROTOCOL, TRANSFER_BYTES_MAX,
+};
+use base::NodeId;
 use bytes::Bytes;
 use fabric::{Message, Peer, Reply, Service};
+use parking_lot::Mutex;
 use prost::Message as _;
+use rustix::fs::SeekFrom;
 use rustix::io::Errno;
-use std::path::Path;
+use std::ops::Range;
 use std::sync::Arc;
 
-/// The object server of this node.
+/// What an object server has served since its daemon started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Traffic {
+    /// RPCs of all kinds.
+    pub requests: u64,
+    /// Payload to and from the client on the same node.
+    pub local_bytes: u64,
+    /// Payload to and from other nodes, inside RPCs.
+    pub inline_bytes: u64,
+    /// Payload to and from other nodes, by one-sided reads and writes.
+    pub one_sided_bytes: u64,
+    /// How the store is accessed: `io_uring`, `threads`, `memory`, or `none` without a store.
+    pub disk_io: &'static str,
+}
+
 pub struct ObjectServer {
-    objects: Arc<Objects>,
-    appends: Appends,
+    store: Result<Arc<Store>, Fault>,
     peers: Peers,
+    buffers: Pool,
+    /// Separate, because an append holds its buffer while its writes wait for one on other servers.
+    append_buffers: Pool,
+    appends: Appends,
+    traffic: Mutex<Traffic>,
 }
 
 impl ObjectServer {
-    /// Opens the objects in `directory`. Blocks. Appends reach the other objects of their file through `peers`.
-    ///
-    /// # Errors
-    /// The directory cannot be prepared.
-    pub fn open(directory: &Path, peers: Peers) -> Result<ObjectServer, Error> {
-        Ok(ObjectServer { objects: Arc::new(Objects::open(directory)?), appends: Appends::default(), peers })
+    /// A server without a store fails every request with the reason.
+    pub fn new(store: Result<Option<Arc<Store>>, &Error>, peers: Peers, options: &Options) -> ObjectServer {
+        let store = store
+            .map_err(|error| Fault::StoreRefused(error.to_string()))
+            .and_then(|store| store.ok_or(Errno::NODEV.into()));
+        let pool = || Pool::new(peers.endpoint.clone(), options.buffers_per_pool());
+        let disk_io = store.as_ref().map_or("none", |store| store.disk.name());
+        ObjectServer {
+            store,
+            buffers: pool(),
+            append_buffers: pool(),
+            appends: Appends::new(Client::over(peers.clone(), options)),
+            traffic: Mutex::new(Traffic { disk_io, ..Traffic::default() }),
+            peers,
+        }
     }
 
-    async fn answer(&self, message: Message) -> Message {
-        let Ok(request) = ObjectRequest::decode(message.head) else {
-            return reply(Err(Errno::PROTO), Bytes::new());
+    pub fn traffic(&self) -> Traffic {
+        *self.traffic.lock()
+    }
+
+    pub async fn sync_open_objects(&self) -> Result<(), Errno> {
+        let Ok(store) = &self.store else { return Ok(()) };
+        store.sync_open().await.map_err(|fault| fault.errno())
+    }
+
+    async fn execute(&self, from: NodeId, message: Message) -> Result<(ObjectResponse, Bytes), Fault> {
+        let mut request = ObjectRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
+        self.peers.admit(from, request.sender)?;
+        self.traffic.lock().requests += 1;
+        let store = self.store.as_ref().map_err(Fault::clone)?;
+        let mut response = ObjectResponse::default();
+        match request.call.take().ok_or(Errno::NOSYS)? {
+            ObjectCall::Read(extent) => return self.read(store, from, &request, range_of(extent)?).await,
+            ObjectCall::Write(offset) => {
+                match self.receive(&self.buffers, from, &request, offset, message.bulk).await? {
+                    None => response.transfer_failed = true,
+                    Some(payload) => {
+                        response.length = payload.bytes.len() as u64;
+                        range_of(Extent { offset, length: response.length })?;
+                        store
+                            .get_or_create(request.object)
+                            .await?
+                            .write(offset, payload.bytes, request.checksums)
+                            .await?;
+                    }
+                }
+            }
+            ObjectCall::Append(operation) => {
+                match self.receive(&self.append_buffers, from, &request, 0, message.bulk).await? {
+                    None => response.transfer_failed = true,
+                    Some(payload) => {
+                        response.length =
+                            Box::pin(self.appends.append(store, request.object, operation, &payload)).await?
+                    }
+                }
+            }
+            call => response = Box::pin(self.manage(store, request.object, call)).await?,
+        }
+        Ok((response, Bytes::new()))
+    }
+
+    async fn read(
+        &self,
+        store: &Store,
+        from: NodeId,
+        request: &ObjectRequest,
+        wanted: Range<u64>,
+    ) -> Result<(ObjectResponse, Bytes), Fault> {
+        if wanted.end - wanted.start > TRANSFER_BYTES_MAX as u64 {
+            return Err(Errno::INVAL.into());
+        }
+        let Some(object) = store.get(request.object).await? else { return Ok(Default::default()) };
+        let room = checksum::blocks(&wanted).count() * BLOCK as usize;
+        let buffer = match request.buffer {
+            Some(_) => {
+                // Leaves the task that drives the fabric, so that large reads use all worker threads.
+                tokio::task::yield_now().await;
+                Some(self.buffers.take().await)
+            }
+            // A local client holds the buffers of some stripes while it waits for others, so this must not wait.
+            None if room >= ONE_SIDED_BYTES_MIN && from == self.peers.local() => self.buffers.try_take(),
+            None => None,
         };
-        if let Some(ObjectVerb::Append(append)) = request.verb {
-            let done =
-                self.appends.append(&self.objects, &self.peers, request.ino, append, message.bulk).await;
-            return reply(Ok(done), Bytes::new());
+        let Data { buffer, range, checksums } =
+            object.read(wanted, buffer.unwrap_or_else(|| Buffer::heap(room))).await?;
+        let mut response =
+            ObjectResponse { length: range.len() as u64, checksums, ..ObjectResponse::default() };
+        if let Some(target) = request.buffer.as_ref().filter(|_| range.len() >= ONE_SIDED_BYTES_MIN) {
+            if buffer.push(&self.peers.endpoint, range.clone(), target).await.is_some() {
+                self.count(from, true, range.len());
+                return Ok((response, Bytes::new()));
+            }
+            response.transfer_failed = true;
         }
-        let (ino, stripe) = (request.ino, request.stripe);
-        if let Some(ObjectVerb::Glimpse(())) = request.verb {
-            // One inode, nearly always in memory: two wake-ups of another thread would cost more than all the rest.
-            return reply(
-                carry_out(&self.objects, request, &message.bulk).map(|(done, _)| done),
-                Bytes::new(),
-            );
+        self.count(from, false, range.len());
+        match request.buffer {
+            // The fabric keeps a reply until the client confirms it, which is too long for a pooled buffer.
+            Some(_) => Ok((response, Bytes::copy_from_slice(&buffer[range]))),
+            None => Ok((response, Bytes::from_owner(buffer).slice(range))),
         }
-        let objects = self.objects.clone();
-        let done = tokio::task::spawn_blocking(move || carry_out(&objects, request, &message.bulk)).await;
-        let (done, bulk) = match done.unwrap_or(Err(Errno::IO)) {
-            Ok((done, bulk)) => (Ok(done), bulk),
-            Err(errno) => (Err(errno), Bytes::new()),
+    }
+
+    /// The verified payload of a write; `None` if it could not be fetched.
+    async fn receive(
+        &self,
+        pool: &Pool,
+        from: NodeId,
+        request: &ObjectRequest,
+        offset: u64,
+        bulk: Bytes,
+    ) -> Result<Option<Payload>, Fault> {
+        let payload = match &request.buffer {
+            None => Some(bulk.into()),
+            Some(source) => pool.take().await.pull(&self.peers.endpoint, source).await,
         };
-        if let Err(errno @ (Errno::IO | Errno::ROFS)) = done {
-            tracing::error!(ino, stripe, "an object cannot be used: {errno}");
+        let Some(payload) = payload else { return Ok(None) };
+        // The client may have been declared DOWN while this waited.
+        self.peers.admit(from, request.sender)?;
+        if payload.bytes.is_empty() {
+            return Err(Errno::INVAL.into());
         }
-        reply(done, bulk)
+        if from != self.peers.local() && checksum::of_range(offset, &payload.bytes) != request.checksums {
+            return Err(Fault::CorruptInTransit);
+        }
+        self.count(from, request.buffer.is_some(), payload.bytes.len());
+        Ok(Some(payload))
+    }
+
+    fn count(&self, from: NodeId, one_sided: bool, bytes: usize) {
+        let mut traffic = self.traffic.lock();
+        match (from == self.peers.local(), one_sided) {
+            (true, _) => traffic.local_bytes += bytes as u64,
+            (false, true) => traffic.one_sided_bytes += bytes as u64,
+            (false, false) => traffic.inline_bytes += bytes as u64,
+        }
+    }
+
+    /// The calls without a payload.
+    async fn manage(
+        &self,
+        store: &Store,
+        object: ObjectRef,
+        call: ObjectCall,
+    ) -> Result<ObjectResponse, Fault> {
+        let mut response = ObjectResponse::default();
+        let seek = async |from| match store.get(object).await? {
+            Some(open) => open.seek(from).await,
+            None => Ok(None),
+        };
+        match call {
+            ObjectCall::Truncate(length) => self.truncate(store, object, length).await?,
+            ObjectCall::Allocate(allocate) => {
+                let mode = AllocateMode::try_from(allocate.mode).map_err(|_| Errno::OPNOTSUPP)?;
+                store.get_or_create(object).await?.allocate(mode, range_of(allocate.extent)?).await?;
+            }
+            ObjectCall::SeekData(offset) => response.offset = seek(SeekFrom::Data(offset)).await?,
+            ObjectCall::SeekHole(offset) => response.offset = seek(SeekFrom::Hole(offset)).await?,
+            ObjectCall::Sync(()) => store.sync(store.get(object).await?.as_slice(), |_| false).await?,
+            ObjectCall::Stat(list) => response.stats = stat(store, &list.objects, false).await?,
+            ObjectCall::SyncAndStat(list) => response.stats = stat(store, &list.objects, true).await?,
+            ObjectCall::Destroy(list) => {
+                for object in list.objects {
+                    store.destroy(object).await?;
+                }
+            }
+            ObjectCall::Statfs(()) => response.space = Some(space::of(&store.directory)?),
+            ObjectCall::SyncStore(()) => store.sync_open().await.and(store.sync_inherited().await)?,
+            ObjectCall::Read(_) | ObjectCall::Write(_) | ObjectCall::Append(_) => {
+                unreachable!("handled by `execute`")
+            }
+        }
+        Ok(response)
+    }
+
+    async fn truncate(&self, store: &Store, object: ObjectRef, length: u64) -> Result<(), Fault> {
+        let open = match store.get(object).await {
+            Ok(Some(open)) => open,
+            Ok(None) if length == 0 => return Ok(()),
+            Ok(None) => store.get_or_create(object).await?,
+            // Nothing of a lost object is wanted, so the file can be written again.
+            Err(Fault::Missing | Fault::BadHeader) if length == 0 => {
+                store.destroy(object).await?;
+                store.get_or_create(ObjectRef { must_exist: false, ..object }).await?
+            }
+            Err(fault) => return Err(fault),
+        };
+        self.appends.truncate(store, object.ino, &open, length).await
     }
 }
 
 impl Service for ObjectServer {
-    fn handle(self: Arc<Self>, _from: Peer, request: Message) -> Reply {
-        Reply::later(async move { self.answer(request).await })
+    fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
+        Reply::later(async move {
+            let (response, bulk) = self.execute(from.node, request).await.unwrap_or_else(|fault| {
+                let errno = fault.errno();
+                let cause = if errno == Errno::IO { fault.to_string() } else { String::new() };
+                (
+                    ObjectResponse {
+                        errno: errno.raw_os_error().unsigned_abs(),
+                        cause,
+                        ..ObjectResponse::default()
+                    },
+                    Bytes::new(),
+                )
+            });
+            Message { head: ObjectResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into(), bulk }
+        })
     }
 }
 
-fn reply(done: Result<ObjectReply, Errno>, bulk: Bytes) -> Message {
-    let done = done.unwrap_or_else(|errno| ObjectReply {
-        errno: errno.raw_os_error().unsigned_abs(),
-        ..ObjectReply::default()
-    });
-    Message { head: done.encode_to_vec().into(), bulk }
+async fn stat(store: &Store, objects: &[ObjectRef], sync: bool) -> Result<Vec<ObjectStat>, Fault> {
+    let (mut stats, mut present) = (Vec::new(), Vec::new());
+    for &object in objects {
+        let without = |state: ObjectState| ObjectStat {
+            stripe: object.stripe,
+            state: state.into(),
+            ..ObjectStat::default()
+        };
+        stats.push(match store.get(object).await {
+            Ok(Some(open)) => {
+                present.push(open.clone());
+                open.stat(object.stripe).await?
+            }
+            Ok(None) => without(ObjectState::Absent),
+            Err(Fault::Missing | Fault::BadHeader) => without(ObjectState::Lost),
+            Err(fault) => return Err(fault),
+        });
+    }
+    if sync {
+        store.sync(&present, |_| true).await?;
+    }
+    Ok(stats)
 }
 
-fn carry_out(objects: &Objects, request: ObjectRequest, bulk: &Bytes) -> Result<(ObjectReply, Bytes), Errno> {
-    let name = ObjectName { ino: request.ino, stripe: request.stripe };
-    let mut reply = ObjectReply::default();
-    match request.verb.ok_or(Errno::NOSYS)? {
-        ObjectVerb::Read(run) => return Ok((reply, objects.read(name, run)?.into())),
-        ObjectVerb::Write(offset) => {
-            let (written, failed) = objects.write(name, offset, bulk);
-            reply.written = written;
-            reply.errno = failed.map_or(0, |errno| errno.raw_os_error().unsigned_abs());
-        }
-        ObjectVerb::Glimpse(()) => reply.object = objects.glimpse(name)?,
-        ObjectVerb::Resize(resize) => objects.resize(name, resize)?,
-        ObjectVerb::Stamp(mtime) => objects.stamp(name, mtime)?,
-        ObjectVerb::Allocate(allocate) => objects.allocate(name, allocate)?,
-        ObjectVerb::Sync(()) => objects.sync(name)?,
-        ObjectVerb::Destroy(()) => objects.destroy(name)?,
-        ObjectVerb::Statfs(()) => reply.space = Some(objects.space()?),
-        ObjectVerb::Append(_) => return Err(Errno::NOSYS),
-    }
-    Ok((reply, Bytes::new()))
+fn range_of(Extent { offset, length }: Extent) -> Result<Range<u64>, Errno> {
+    Ok(offset..offset.checked_add(length).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::FBIG)?)
 }

@@ -258,13 +258,13 @@ pub struct Attr {
     /// Device.
     #[prost(uint32, tag = "6")]
     pub rdev: u32,
-    /// Bytes; of a regular file the object servers know.
+    /// Bytes. While a file is being written, only [`crate::Client::getattr`] has its current size and mtime.
     #[prost(uint64, tag = "7")]
     pub size: u64,
     /// Access time, nanoseconds since 1970.
     #[prost(sint64, tag = "8")]
     pub atime: i64,
-    /// Modification time; of a regular file see [`crate::client`].
+    /// Modification time.
     #[prost(sint64, tag = "9")]
     pub mtime: i64,
     /// Change time.

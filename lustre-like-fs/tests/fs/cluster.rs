@@ -1,10 +1,11 @@
 //! Three nodes' servers and clients over the fabric: what one node does, the others see at once.
 
 use crate::common::*;
-use lustre_like_fs::wire::{MetaVerb, Place, Rename, SetTime, Setattr, Setxattr};
+use lustre_like_fs::wire::{MetaReply, MetaRequest, MetaVerb, Place, Rename, SetTime, Setattr, Setxattr};
 use lustre_like_fs::{Error, Layout, Pattern, Striping};
 use membership::NodeState;
 use proptest::prelude::*;
+use prost::Message;
 use rustix::io::Errno;
 use std::time::{Duration, Instant};
 
@@ -243,11 +244,19 @@ async fn a_server_that_is_down_is_an_error_at_once_and_new_files_avoid_it() {
     let client = cluster.client(1);
     let ino = create(&client, "old", REGULAR).await.unwrap();
     client.write(ino, 0, pattern(3 * MIB).into()).await.unwrap();
+    until("the size is recorded", async || {
+        client.ask(MetaVerb::Getattr(ino)).await.unwrap().attr.unwrap().size == 3 * MIB
+    })
+    .await;
     cluster.stop(3).await;
     cluster.set_state(3, NodeState::Down);
     let started = Instant::now();
     assert_eq!(errno(read(&client, ino, 0, 3 * MIB as u32).await), Errno::NOTCONN);
-    assert_eq!(errno(client.getattr(ino).await), Errno::NOTCONN);
+    assert_eq!(
+        client.getattr(ino).await.unwrap().size,
+        3 * MIB,
+        "stat of a closed file needs no object server"
+    );
     assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
     let made = async || {
         let ino = create(&client, "new", REGULAR).await.unwrap();
@@ -360,4 +369,99 @@ async fn a_name_that_another_node_turned_has_the_size_of_what_it_means_now() {
     let ino = there.lookup(place("old")).await.unwrap().ino;
     there.write(ino, 7, vec![2; 3].into()).await.unwrap();
     assert_eq!(here.lookup(place("old")).await.unwrap().size, 10);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_file_needs_one_server_and_grows_onto_those_that_are_left() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client(1);
+    client.setstripe("file", Pattern { start: 2, ..Pattern::default() }, 0, 0).await.unwrap();
+    let ino = client.resolve("file", 0, 0).await.unwrap().attr.unwrap().ino;
+    client.write(ino, 0, pattern(MIB).into()).await.unwrap();
+    for (node, files) in [(1, 0), (2, 1), (3, 0)] {
+        assert_eq!(client.files_on(base::NodeId(node)).await.unwrap(), files);
+    }
+    cluster.stop(3).await;
+    cluster.set_state(3, NodeState::Down);
+    assert!(read(&client, ino, 0, 4 << 20).await.unwrap() == pattern(MIB));
+    until("the metadata server knows", async || client.object_servers().await.unwrap().len() == 2).await;
+    client.write(ino, 0, pattern(3 * MIB).into()).await.unwrap();
+    assert!(read(&cluster.client(2), ino, 0, 4 << 20).await.unwrap() == pattern(3 * MIB));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_at_the_end_of_a_growing_file_sees_no_zeros() {
+    let cluster = Cluster::start(3).await;
+    let (writer, reader) = (cluster.client(2), cluster.client(3));
+    writer.setstripe("log", Pattern { stripe_size: 65_536, ..Pattern::default() }, 0, 0).await.unwrap();
+    let ino = writer.resolve("log", 0, 0).await.unwrap().attr.unwrap().ino;
+    tokio::spawn(async move {
+        for block in 0..128 {
+            writer.write(ino, block * 4_096, vec![1; 4_096].into()).await.unwrap();
+        }
+    });
+    let mut offset = 0;
+    while offset < 128 * 4_096 {
+        let bytes = read(&reader, ino, offset, 200_000).await.unwrap();
+        assert!(!bytes.contains(&0), "after {offset}");
+        offset += bytes.len() as u64;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_object_is_an_error_and_not_a_hole() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client(1);
+    let ino = create(&client, "file", REGULAR).await.unwrap();
+    client.write(ino, 0, pattern(3 * MIB).into()).await.unwrap();
+    until("the size is recorded", async || {
+        client.ask(MetaVerb::Getattr(ino)).await.unwrap().attr.unwrap().size == 3 * MIB
+    })
+    .await;
+    cluster.stop(2).await;
+    std::fs::remove_file(&cluster.objects(2)[0]).unwrap();
+    cluster.resume(2).await;
+    assert_eq!(
+        read(&client, ino, 0, 3 << 20).await.map(|bytes| bytes.len()).map_err(|error| error.errno()),
+        Err(Errno::IO)
+    );
+}
+
+/// Answers as a server of protocol 1 does to a request in which it finds no verb.
+struct OldServer;
+
+impl fabric::Service for OldServer {
+    fn handle(self: std::sync::Arc<Self>, _: fabric::Peer, request: fabric::Message) -> fabric::Reply {
+        assert_eq!(MetaRequest::decode(request.head).unwrap().verb, None);
+        let head = MetaReply { errno: libc::ENOSYS as u32, ..MetaReply::default() }.encode_to_vec().into();
+        fabric::Reply::Now(fabric::Message { head, ..Default::default() })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn daemons_of_different_protocols_execute_nothing_for_each_other() {
+    let cluster = Cluster::start(2).await;
+    let (client, place) = (cluster.client(2), Place { parent: 1, name: "file".into() });
+    create(&client, "file", REGULAR).await.unwrap();
+    let head = MetaRequest { verb: Some(MetaVerb::Unlink(place.clone())), ..MetaRequest::default() }
+        .encode_to_vec()
+        .into();
+    let (server, old) = (cluster.endpoints[0].local(), fabric::Message { head, ..Default::default() });
+    let reply = cluster.endpoints[1].call(
+        server,
+        fabric::service::METADATA,
+        fabric::Priority::Meta,
+        old,
+        Duration::from_secs(20),
+    );
+    assert_eq!(MetaReply::decode(reply.await.unwrap().head).unwrap().errno, libc::EPROTO as u32);
+    client.lookup(place.clone()).await.unwrap();
+    cluster.endpoints[0].serve(fabric::service::METADATA, std::sync::Arc::new(OldServer));
+    assert_eq!(errno(client.lookup(place).await), Errno::PROTO);
+    let agreed = |flags| fuse::Agreed { minor: 40, flags, max_write: 1 << 20 };
+    assert_eq!(
+        [fuse::Config::FLAGS, lustre_like_fs::fuse_config().flags]
+            .map(|flags| lustre_like_fs::mount::can_serve(&agreed(flags))),
+        [false, true]
+    );
 }

@@ -5,7 +5,7 @@
 
 use crate::common::*;
 use lustre_like_fs::Client;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -16,8 +16,10 @@ const DONE: &str = "inner test is done";
 
 fn in_a_namespace(name: &str) {
     let may = Command::new("unshare").args(flags()).arg("true").output();
-    if !may.is_ok_and(|output| output.status.success()) || !Path::new("/dev/fuse").exists() {
-        println!("skipped: no new mount namespace, or no /dev/fuse");
+    if !may.is_ok_and(|output| output.status.success())
+        || std::fs::File::options().read(true).write(true).open("/dev/fuse").is_err()
+    {
+        println!("skipped: no new mount namespace, or no access to /dev/fuse");
         return;
     }
     let output = Command::new("timeout")
@@ -31,10 +33,6 @@ fn in_a_namespace(name: &str) {
         .unwrap();
     let text =
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    if let Some(why) = text.lines().find(|line| line.starts_with("skipped: ")) {
-        println!("{why}");
-        return;
-    }
     assert!(output.status.success() && text.contains(DONE), "{name}: {}\n{text}", output.status);
 }
 
@@ -85,7 +83,7 @@ impl Session {
 }
 
 impl Mounted {
-    fn start() -> Option<Mounted> {
+    fn start() -> Mounted {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let directory = tempfile::tempdir().unwrap();
         let cluster = runtime.block_on(Cluster::start_in(3, directory.path()));
@@ -97,23 +95,18 @@ impl Mounted {
             sessions: vec![],
             _directory: directory,
         };
-        mounted.mount(1).and_then(|()| mounted.mount(2)).map(|()| mounted)
+        mounted.mount(1);
+        mounted.mount(2);
+        mounted
     }
 
-    fn mount(&mut self, node: u32) -> Option<()> {
+    fn mount(&mut self, node: u32) {
         let target = if node == 1 { self.one.clone() } else { self.two.clone() };
         std::fs::create_dir(&target).unwrap();
-        let device = match fuse::mount(&target, "ssi", lustre_like_fs::mount_options()) {
-            Ok(device) => device,
-            Err(error) => {
-                println!("skipped: {error}");
-                return None;
-            }
-        };
+        let device = fuse::mount(&target, "ssi", lustre_like_fs::mount_options()).unwrap();
         let _inside = self.runtime.enter();
         let client = self.cluster.as_ref().unwrap().client(node);
         self.sessions.push(Session::adopt(&device, None, &client, lustre_like_fs::fuse_config()));
-        Some(())
     }
 
     /// Runs a script with the first mount as its directory, `$TWO` being the second; it must succeed.
@@ -148,11 +141,47 @@ fn run(name: &str, inner: impl FnOnce(&mut Mounted)) {
         return in_a_namespace(name);
     }
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    if let Some(mut mounted) = Mounted::start() {
-        inner(&mut mounted);
-        drop(mounted);
-        println!("\n{DONE}");
-    }
+    inner(&mut Mounted::start());
+    println!("\n{DONE}");
+}
+
+#[test]
+fn a_file_that_is_being_replaced_can_always_be_opened() {
+    run("a_file_that_is_being_replaced_can_always_be_opened", |mounted| {
+        let replace = "import os\nfor i in range(200):\n open(\"new\", \"w\").write(\"whole\"); os.rename(\"new\", \"conf\")";
+        let read = "while test ! -e $TWO/done; do for i in 1 2 3 4; do read -N5 text < $TWO/conf; test $text = whole; done; done";
+        mounted.sh(&format!("echo whole > conf; (python3 -c '{replace}'; touch done) & {read}; wait $!"));
+    });
+}
+
+#[test]
+fn holes_are_found_and_need_no_space() {
+    run("holes_are_found_and_need_no_space", |mounted| {
+        let program = "import os, sys; f = os.open(\"f\", os.O_RDWR | os.O_CREAT); M = 1 << 20\n\
+            for at in (1, 2, 1 << 23): os.pwrite(f, b\"x\" * M, at * M)\n\
+            os.ftruncate(f, 9 << 40); g = os.open(sys.argv[1], 0); at = 0\n\
+            for whence in (3, 4, 3, 4): at = os.lseek(g, at, whence); print(at / M)\n\
+            try: os.lseek(g, at, 3)\n\
+            except OSError as error: print(error.errno, os.fstat(g).st_blocks >> 11)";
+        assert_eq!(
+            mounted.sh(&format!("python3 -c '{program}' $TWO/f")),
+            "1.0\n3.0\n8388608.0\n8388609.0\n6 3\n"
+        );
+    });
+}
+
+#[test]
+fn a_write_clears_set_id_bits_and_large_appends_do_not_tear() {
+    run("a_write_clears_set_id_bits_and_large_appends_do_not_tear", |mounted| {
+        let write = "for m in 6777 2666; do : > f; chmod $m $TWO/f; setpriv --bounding-set -fsetid sh -c 'echo x >> f'; stat -c %a $TWO/f; done";
+        assert_eq!(mounted.sh(write), "777\n2666\n");
+        let append = "import os, sys; f = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND); [os.write(f, sys.argv[2].encode() * 1044480) for _ in range(8)]";
+        let check = "f = open(\"log\"); print(sorted(\"\".join(set(f.read(1044480))) for _ in range(17)) == [\"\"] + [\"a\"] * 8 + [\"b\"] * 8)";
+        let script = format!(
+            ": > log; python3 -c '{append}' log a & python3 -c '{append}' $TWO/log b; wait $!; python3 -c '{check}'"
+        );
+        assert_eq!(mounted.sh(&script), "True\n");
+    });
 }
 
 #[test]
@@ -309,10 +338,7 @@ fn on_a_small_disk(name: &str, node: u32, size: &std::ffi::CStr) {
     let small = directory.path().join(node.to_string());
     std::fs::create_dir(&small).unwrap();
     let flags = rustix::mount::MountFlags::empty();
-    if let Err(why) = rustix::mount::mount("tmpfs", &small, c"tmpfs", flags, Some(size)) {
-        println!("skipped: no tmpfs: {why}");
-        return;
-    }
+    rustix::mount::mount("tmpfs", &small, c"tmpfs", flags, Some(size)).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let cluster = Cluster::start_in(3, directory.path()).await;

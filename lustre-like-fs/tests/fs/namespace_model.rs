@@ -272,7 +272,7 @@ fn agrees<S: Store>(store: S, ops: Vec<Op>) {
     }
     check(&mut namespace, &model, &inos);
     let files = inos.len() as u64 - ask(&mut namespace, MetaVerb::Statfs(())).inodes;
-    assert!(namespace.purges(1_000).unwrap().len() as u64 <= files, "only what is gone is destroyed");
+    assert!(namespace.take_purges(1_000).unwrap().len() as u64 <= files, "only what is gone is destroyed");
 }
 
 proptest! {
@@ -327,7 +327,9 @@ fn a_change_asked_twice_happens_once_also_after_a_restart() {
 fn a_node_that_is_gone_has_nothing_open() {
     let mut namespace = Namespace::open(Memory::default(), 1).unwrap();
     namespace.set_servers(vec![NodeId(1)]);
-    let ino = ask(&mut namespace, create(0)).attr.unwrap().ino;
+    let handle = Some(Handle { ino: 0, node: 1, incarnation: 3, handle: 7 });
+    let written = Create { place: Some(place(1, 0)), mode: REGULAR, handle, ..Create::default() };
+    let ino = ask(&mut namespace, MetaVerb::Create(written)).attr.unwrap().ino;
     for (node, incarnation) in [(1, 3), (2, 4)] {
         let handle = Handle { ino, node, incarnation, handle: 8 };
         assert_eq!(ask(&mut namespace, MetaVerb::Open(handle)).errno, 0);
@@ -335,16 +337,16 @@ fn a_node_that_is_gone_has_nothing_open() {
     assert_eq!(ask(&mut namespace, MetaVerb::Unlink(place(1, 0))).errno, 0);
     namespace.drop_lives(2, |node, life| (node, life) == (NodeId(1), 3)).unwrap();
     assert_eq!(ask(&mut namespace, MetaVerb::Getattr(ino)).errno, 0, "node 2 has it open");
-    assert_eq!(namespace.purges(10).unwrap(), vec![]);
+    assert_eq!(namespace.take_purges(10).unwrap(), vec![]);
     namespace.drop_lives(3, |_, _| true).unwrap();
     assert_eq!(ask(&mut namespace, MetaVerb::Getattr(ino)).errno, Errno::NOENT.raw_os_error() as u32);
-    assert_eq!(namespace.purges(10).unwrap().len(), 1);
-    namespace.postpone(&[ino]);
-    assert_eq!(namespace.purges(10).unwrap(), vec![], "its servers are not asked again at once");
-    namespace.resume_purges();
-    assert_eq!(namespace.purges(10).unwrap().len(), 1);
+    assert_eq!(namespace.take_purges(10).unwrap().len(), 1);
+    assert_eq!(namespace.take_purges(10).unwrap(), vec![], "its servers are not asked again at once");
+    namespace.retry_background_work();
+    assert_eq!(namespace.take_purges(10).unwrap().len(), 1);
     namespace.purged(&[ino]).unwrap();
-    assert_eq!(namespace.purges(10).unwrap(), vec![]);
+    namespace.retry_background_work();
+    assert_eq!(namespace.take_purges(10).unwrap(), vec![]);
 }
 
 #[test]

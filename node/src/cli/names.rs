@@ -36,7 +36,11 @@ const MPI_FLAGS: [&str; 9] =
 pub fn called_as(arguments: &[OsString]) -> String {
     let called = arguments.first().map(PathBuf::from).unwrap_or_default();
     let name = called.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if name == "ssid" || COMMANDS.contains(&name) { name.to_owned() } else { "ssi".to_owned() }
+    if ["ssid", verb::mount::HELPER].contains(&name) || COMMANDS.contains(&name) {
+        name.to_owned()
+    } else {
+        "ssi".to_owned()
+    }
 }
 
 /// The argument list as [`Cli`] takes it: a command called by its own name becomes a verb of `ssi`, and mpiexec's
@@ -45,6 +49,7 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
     let name = called_as(&arguments);
     let mut line = vec![OsString::from("ssi")];
     match name.as_str() {
+        verb::mount::HELPER => line.push(verb::mount::HELPER.into()),
         "ssid" => line.push("daemon".into()),
         command if COMMANDS.contains(&command) => line.push(command.into()),
         _ => {}

@@ -2,7 +2,9 @@
 
 use super::Mount;
 use super::desk::DataDesk;
+use super::files::Files;
 use super::keyholder::Keyholder;
+use super::pids::ViewProcesses;
 use crate::admin::server;
 use crate::config::{NodeConfig, StateDir};
 use crate::error::Error;
@@ -15,10 +17,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
 
-/// Threads that read requests for /ssi.
-const FUSE_THREADS: usize = 2;
-/// Worker threads of its runtime; disk work has the blocking pool.
-const WORKERS: usize = 2;
+/// Worker threads at most. Half of the cores are used, to leave the rest to the programs that do the I/O.
+const WORKERS_MAX: u32 = 16;
 /// The pause between two tries to reach `ssid`.
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -27,12 +27,17 @@ const RETRY: Duration = Duration::from_millis(20);
 /// # Errors
 /// What could not be started.
 pub fn run(state: StateDir) -> Result<(), Error> {
-    super::run(state, c"ssid-data", WORKERS, serve)
+    super::run(state, c"ssid-data", (crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize, serve)
 }
 
 async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let began = Instant::now();
     let (link, welcome, fds) = super::connect_init(&state, true).await?;
+    if fuse::Agreed::from_bytes(&welcome.fuse_state)
+        .is_ok_and(|agreed| !lustre_like_fs::mount::can_serve(&agreed))
+    {
+        return Err(Error::said(OldMount));
+    }
     let keyholder = Keyholder::start(&state, &config, Role::Data).await?;
     let endpoint = keyholder.endpoint().clone();
     tokio::spawn(be_present(state.admin_socket()));
@@ -42,19 +47,26 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     endpoint.set_address(control, config.control_address());
     let views = membership::follow_transitions(endpoint.clone(), control, table).watch();
     let servers = server_config(&state, &config, &view);
-    let _servers = lustre_like_fs::Servers::start(servers, endpoint.clone(), views.clone())
-        .await
-        .map_err(Error::said)?;
+    let incarnation = Incarnation(welcome.incarnation);
+    let mut options = lustre_like_fs::Options::default();
+    options.storage = config.storage.unwrap_or(true);
+    options.buffer_mib = config.buffer_mib.unwrap_or(options.buffer_mib);
+    options.store_registry = Some(state.stores_file());
+    options.incarnation = Some(incarnation);
+    let servers =
+        lustre_like_fs::Servers::start_with(servers, options.clone(), endpoint.clone(), views.clone());
+    let servers = servers.await.map_err(Error::said)?;
     let (lessor, lease) = membership::Lease::new();
     tokio::spawn(super::lease::follow(state.admin_socket(), lessor));
-    let client = lustre_like_fs::Client::new(endpoint, Incarnation(welcome.incarnation), views.clone());
+    let client = lustre_like_fs::Client::with_options(endpoint, incarnation, views, &options);
     let client = client.under(lease);
     let mut fds = fds.into_iter();
     if let Some(device) = fds.next() {
-        serve_mount(Mount { device, journal: fds.next() }, &welcome.fuse_state, &client, link)?;
+        serve_mount(&state, Mount { device, journal: fds.next() }, &welcome.fuse_state, &client, link)?;
     }
     let listener = server::listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
-    server::run(listener, Arc::new(DataDesk { client, views, keyholder, began })).await;
+    let files = Arc::new(Files { node: config.node_id(), client, servers });
+    server::run(listener, Arc::new(DataDesk { files, keyholder, began })).await;
     Ok(())
 }
 
@@ -69,6 +81,7 @@ fn server_config(state: &StateDir, config: &NodeConfig, view: &View) -> lustre_l
 
 /// Takes the mount at /ssi over, from the kernel or from this daemon's last life.
 fn serve_mount(
+    state: &StateDir,
     mount: Mount,
     agreed: &[u8],
     client: &lustre_like_fs::Client,
@@ -81,14 +94,23 @@ fn serve_mount(
             tracing::error!(%error, "ssi-init did not take what was agreed for /ssi: a restart will not find it");
         }
     };
-    super::serve_fuse(
-        mount,
-        agreed,
-        client.filesystem(),
-        (lustre_like_fs::fuse_config(), FUSE_THREADS),
-        store,
-    )
+    let init = super::init_pid(state).map_err(Error::step("find ssi-init"))?;
+    let processes = Arc::new(ViewProcesses { init, admin_socket: state.admin_socket() });
+    let runtime = tokio::runtime::Handle::current();
+    let filesystem =
+        Arc::new(lustre_like_fs::mount::Mount::with_processes(client.clone(), runtime, processes));
+    let device = mount.device.try_clone().map_err(Error::step("duplicate the FUSE device"))?;
+    let session = mount.adopt(agreed, filesystem.clone(), lustre_like_fs::fuse_config(), store)?;
+    tokio::spawn(async move { super::exit_with_mount(filesystem.serve(&session, device).await) });
+    Ok(())
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this node's filesystem was mounted by a build with format 1, whose file locks do not hold across nodes; nothing was changed. \
+     Stop every node (`ssi node stop`) and start it with this build, or put the old build back"
+)]
+struct OldMount;
 
 /// Holds a connection to the local `ssid`, over its restarts: its end tells `ssid` that this daemon is gone.
 async fn be_present(socket: PathBuf) {

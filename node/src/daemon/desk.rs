@@ -12,12 +12,10 @@ use base::{NodeId, Pid};
 use fabric::Endpoint;
 use lustre_like_fs::layout::{STRIPE_BYTES_DEFAULT, STRIPE_BYTES_MAX, STRIPE_BYTES_MIN};
 use lustre_like_fs::{Pattern, ServerSpace, Striping};
-use membership::View;
 use pm::rights::{Right, Rights};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::unix::UCred;
-use tokio::sync::watch;
 
 /// `ssid`'s.
 pub struct ControlDesk {
@@ -92,6 +90,9 @@ impl Desk for ControlDesk {
             "data" if is_owner(connection.peer) => {
                 let membership = self.membership.clone();
                 tokio::spawn(watch_presence(connection.stream, move |up| membership.set_data_up(up)));
+            }
+            super::pids::SERVICE if is_owner(connection.peer) => {
+                tokio::spawn(super::pids::serve(connection, self.pm.clone()));
             }
             "lease" if is_owner(connection.peer) => {
                 tokio::spawn(super::lease::tell(connection.stream, self.membership.lease()));
@@ -177,9 +178,7 @@ impl ControlDesk {
 /// `ssid --data`'s.
 pub struct DataDesk {
     /// The filesystem.
-    pub client: lustre_like_fs::Client,
-    /// The cluster.
-    pub views: watch::Receiver<Arc<View>>,
+    pub files: Arc<super::files::Files>,
     /// The fabric, and the keys that it uses.
     pub keyholder: Keyholder,
     /// When this daemon began.
@@ -207,14 +206,18 @@ impl Desk for DataDesk {
     }
 
     fn serve(&self, connection: Connection) -> Option<Connection> {
-        Some(connection)
+        if connection.hello.service != crate::admin::files::SERVICE {
+            return Some(connection);
+        }
+        tokio::spawn(self.files.clone().serve(connection));
+        None
     }
 }
 
 impl DataDesk {
     async fn stripe(&self, path: &[u8], peer: UCred) -> Answer {
         let Ok(path) = std::str::from_utf8(path) else { return refuse("the path is not UTF-8") };
-        let striping = match self.client.getstripe(path, peer.uid(), peer.gid()).await {
+        let striping = match self.files.client.getstripe(path, peer.uid(), peer.gid()).await {
             Ok(striping) => striping,
             Err(error) => return refuse(format!("/ssi/{path}: {error}")),
         };
@@ -237,7 +240,7 @@ impl DataDesk {
 
     async fn set_stripe(&self, wanted: &SetStripe, peer: UCred) -> Answer {
         let Ok(path) = std::str::from_utf8(&wanted.path) else { return refuse("the path is not UTF-8") };
-        let start = match self.index_of(wanted.first) {
+        let start = match self.index_of(wanted.first).await {
             Ok(start) => start,
             Err(why) => return refuse(why),
         };
@@ -249,21 +252,19 @@ impl DataDesk {
                 wanted.size
             ));
         }
-        match self.client.setstripe(path, pattern, peer.uid(), peer.gid()).await {
+        match self.files.client.setstripe(path, pattern, peer.uid(), peer.gid()).await {
             Ok(()) => Answer::default(),
             Err(error) => refuse(format!("/ssi/{path}: {error}")),
         }
     }
 
     /// The place of a node in the ordered list of object servers, plus one; 0 for none.
-    fn index_of(&self, node: u32) -> Result<u32, String> {
+    async fn index_of(&self, node: u32) -> Result<u32, String> {
         if node == 0 {
             return Ok(0);
         }
-        let view = self.views.borrow();
-        let mut nodes: Vec<u32> = view.nodes.iter().filter(|row| row.is_alive()).map(|row| row.id).collect();
-        nodes.sort_unstable();
-        match nodes.iter().position(|id| *id == node) {
+        let servers = self.files.client.object_servers().await.map_err(|error| error.to_string())?;
+        match servers.iter().position(|server| server.0 == node) {
             Some(index) => Ok(index as u32 + 1),
             None => Err(format!("node {node} has no object server that is there")),
         }
@@ -276,6 +277,6 @@ impl DataDesk {
             }
             Err(error) => Space { node: server.node.0, total: 0, free: 0, error: error.to_string() },
         };
-        Answer { space: self.client.df().await.into_iter().map(row).collect(), ..Answer::default() }
+        Answer { space: self.files.client.df().await.into_iter().map(row).collect(), ..Answer::default() }
     }
 }

@@ -34,6 +34,8 @@ pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
         mount: "/ssi".into(),
         ost_dir: None,
         mdt_dir: None,
+        storage: None,
+        buffer_mib: None,
         rails: Vec::new(),
         security: plan.security,
         providers: all_providers()

@@ -59,6 +59,9 @@ pub struct Machine {
     /// Relative speed of a core; 100 is the reference.
     #[arg(long, default_value_t = 100)]
     pub speed: u32,
+    /// Store no file data on this machine, as on a login or diskless node.
+    #[arg(long)]
+    pub no_storage: bool,
     /// Further addresses of this machine, one for each further network: its rails.
     #[arg(long = "rail", value_name = "ADDRESS")]
     pub rails: Vec<IpAddr>,
@@ -127,6 +130,8 @@ impl Machine {
             mount: "/ssi".into(),
             ost_dir: None,
             mdt_dir: None,
+            storage: self.no_storage.then_some(false),
+            buffer_mib: None,
             rails: self.rails.clone(),
             security: self.security,
             providers: config::all_providers(),

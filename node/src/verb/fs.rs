@@ -1,12 +1,19 @@
 //! `ssi fs`: layouts and space of the parallel filesystem, as users of lfs(1) know them.
 
 use super::{Outcome, human, print_json, print_table};
+use crate::admin::files::{self, Call};
 use crate::{Error, say};
 use admin::Place;
 use admin::wire::{Ask, SetStripe, Space};
 use clap::Subcommand;
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The filesystem.
 #[derive(Debug, Subcommand)]
@@ -36,6 +43,16 @@ pub enum Fs {
     },
     /// Show the space of every object server.
     Df {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Write all file data and metadata to disk on every node, and wait for it.
+    ///
+    /// `sync` and `sync -f` do not reach a FUSE filesystem. Without this command or fsync, writing to disk starts within two seconds.
+    Sync,
+    /// Show what this node's object server has served since its daemon started, and how the data travelled.
+    Stats {
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -72,6 +89,8 @@ impl Fs {
                 Ok(0)
             }
             Fs::Df { json } => df(&place, json),
+            Fs::Sync => call(&place, Call::SyncCluster(()), "waiting for the disks").map(|_| 0),
+            Fs::Stats { json } => stats(&place, json),
         }
     }
 }
@@ -79,10 +98,20 @@ impl Fs {
 /// The path below /ssi that the user means.
 fn below_mount(path: &Path) -> Result<Vec<u8>, Error> {
     let absolute = std::path::absolute(path).map_err(Error::step("find the working directory"))?;
-    let below = absolute
-        .strip_prefix("/ssi")
-        .map_err(|_| Error::Said(format!("{}: not below /ssi", path.display())))?;
+    let root = absolute.ancestors().find(|above| *above == Path::new("/ssi") || is_mount_root(above));
+    let below = root.and_then(|root| absolute.strip_prefix(root).ok());
+    let below = below.ok_or_else(|| {
+        Error::Said(format!("{}: not below /ssi or another mount of the filesystem", path.display()))
+    })?;
     Ok(below.as_os_str().to_owned().into_vec())
+}
+
+/// Whether the filesystem is mounted at `path`, for example by `ssi mount`.
+fn is_mount_root(path: &Path) -> bool {
+    let Some(stat) = path.metadata().ok().filter(|stat| stat.ino() == fuse::ROOT_ID) else { return false };
+    let device = format!("{}:{}", rustix::fs::major(stat.dev()), rustix::fs::minor(stat.dev()));
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    mounts.lines().any(|mount| mount.split(' ').nth(2) == Some(&device) && mount.contains(" - fuse ssi "))
 }
 
 fn getstripe(place: &Place, paths: Vec<PathBuf>, json: bool) -> Outcome {
@@ -100,6 +129,42 @@ fn getstripe(place: &Place, paths: Vec<PathBuf>, json: bool) -> Outcome {
         }
     }
     if json { print_json(&serde_json::Value::Array(all)) } else { Ok(0) }
+}
+
+/// Calls the data daemon. On a terminal it shows what it is `waiting` for and for how long.
+fn call(place: &Place, call: Call, waiting: &str) -> Result<files::Response, Error> {
+    // This waits for a daemon that is restarting.
+    admin::Client::connect(&place.data_socket())?;
+    let (socket, (done, result), started) = (place.data_socket(), std::sync::mpsc::channel(), Instant::now());
+    std::thread::spawn(move || done.send(files::call(&socket, call, None)));
+    loop {
+        match result.recv_timeout(PROGRESS_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) if std::io::stderr().is_terminal() => {
+                crate::note!("ssi: {waiting} ({} s)", started.elapsed().as_secs())
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            ended => return ended.map_err(Error::said)?.map_err(Error::said),
+        }
+    }
+}
+
+/// How many files have data on `node`, which may be DOWN.
+///
+/// # Errors
+/// The caller is not the node's owner, or the metadata server cannot be reached.
+pub fn stored_on(place: &Place, node: u32) -> Result<u64, Error> {
+    Ok(call(place, Call::FilesOn(node), "counting the node's files")?.files)
+}
+
+fn stats(place: &Place, json: bool) -> Outcome {
+    let stats = call(place, Call::Stats(()), "waiting for the data daemon")?.stats;
+    if json {
+        return print_json(&serde_json::to_value(stats).map_err(Error::said)?);
+    }
+    let mut row = vec![stats.node.to_string(), stats.disk_io, stats.requests.to_string()];
+    row.extend([stats.local_bytes, stats.inline_bytes, stats.one_sided_bytes].map(human));
+    print_table(&["NODE", "DISK-IO", "REQUESTS", "LOCAL", "INLINE", "ONE-SIDED"], &[row])?;
+    stats.errors.iter().try_for_each(|error| say!("error: {error}")).map(|()| 0)
 }
 
 fn df(place: &Place, json: bool) -> Outcome {

@@ -76,7 +76,10 @@ pub fn claim(state: &StateDir) -> Result<(), Error> {
             state.config_file().display()
         )));
     }
-    std::fs::create_dir_all(&state.0).map_err(|source| Error::File { path: state.0.clone(), source })
+    // Only a node with an empty list of stores may create them.
+    let made = std::fs::create_dir_all(&state.0)
+        .and_then(|()| std::fs::File::create(state.stores_file())?.sync_all());
+    made.map_err(|source| Error::File { path: state.0.clone(), source })
 }
 
 /// Joins the cluster that the node at `seed` is a member of, and writes the state directory. `config.id` is set
@@ -96,9 +99,17 @@ pub fn become_member(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Error::step("start a runtime"))?;
     let config = runtime.block_on(crate::daemon::membership::join(state, config, seed, key, limit))?;
+    store_member(state, &config, key)
+}
+
+/// Completes the state directory of a machine that has joined, and returns its number.
+fn store_member(state: &StateDir, config: &NodeConfig, key: &fabric::ClusterKey) -> Result<u32, Error> {
     config.check()?;
+    if membership::saved_table(&state.0).map_err(Error::said)?.view().mds == config.id {
+        lustre_like_fs::forbid_new_metadata_store(&state.stores_file()).map_err(Error::said)?;
+    }
     state.store_key(key)?;
-    state.store(&config)?;
+    state.store(config)?;
     Ok(config.id)
 }
 
@@ -110,10 +121,7 @@ fn enter(state: &StateDir, config: NodeConfig, token: &Token, limit: Duration) -
     let runtime = runtime.map_err(Error::step("start a runtime"))?;
     let entered = runtime.block_on(crate::daemon::membership::enter(state, config, token, limit));
     let (config, key) = entered?;
-    config.check()?;
-    state.store_key(&key)?;
-    state.store(&config)?;
-    Ok(config.id)
+    store_member(state, &config, &key)
 }
 
 /// The token that was given, or (`-`) that standard input holds.

@@ -4,6 +4,7 @@ use crate::error::Error;
 use crate::mds::change::{Change, named};
 use crate::mds::record::{self, DIRECTORY, Inode, KIND_MASK, REGULAR, SETGID, SYMLINK};
 use crate::mds::store::Store;
+use crate::rpc::{ObjectMap, ObjectRecord};
 use crate::wire::{self, Create, MetaReply};
 use rustix::io::Errno;
 
@@ -22,7 +23,7 @@ impl<S: Store> Change<'_, S> {
         if self.link_at(directory.ino, &place.name)?.is_some() {
             return Err(Errno::EXIST.into());
         }
-        let inode = self.new_inode(&create, &directory)?;
+        let mut inode = self.new_inode(&create, &directory)?;
         if inode.is_directory() {
             if directory.nlink >= LINKS_MAX {
                 return Err(Errno::MLINK.into());
@@ -31,10 +32,13 @@ impl<S: Store> Change<'_, S> {
         }
         self.add_name(&mut directory, &place.name, inode.ino, inode.kind());
         self.put(&directory);
-        self.put(&inode);
-        if let Some(handle) = create.handle.filter(|_| inode.is_regular()) {
-            self.write(record::open_key(&wire::Handle { ino: inode.ino, ..handle }), Vec::new());
+        if let Some((handle, map)) = create.handle.zip(inode.objects.as_mut()) {
+            // Saves the first write an RPC.
+            map.objects.push(ObjectRecord::new(0));
+            let handle = wire::Handle { ino: inode.ino, ..handle };
+            self.add_handle(&mut inode, &handle, true);
         }
+        self.put(&inode);
         Ok(Self::reply(&inode))
     }
 
@@ -61,6 +65,7 @@ impl<S: Store> Change<'_, S> {
             mtime: self.now,
             ctime: self.now,
             target: create.target.clone(),
+            last_name: create.place.clone(),
             ..Inode::default()
         };
         let pattern = create.pattern.as_ref().or(directory.pattern.as_ref());
@@ -78,6 +83,7 @@ impl<S: Store> Change<'_, S> {
                     return Err(Errno::INVAL.into());
                 }
                 inode.layout = Some(pattern.layout(ino, self.servers).ok_or(Errno::NOTCONN)?);
+                inode.objects = Some(ObjectMap::default());
             }
             _ => {}
         }
@@ -102,6 +108,7 @@ impl<S: Store> Change<'_, S> {
             return Err(Errno::EXIST.into());
         }
         inode.nlink += 1;
+        inode.last_name = Some(place.clone());
         inode.ctime = self.now;
         self.add_name(&mut directory, &place.name, inode.ino, inode.kind());
         self.put(&directory);

@@ -48,6 +48,15 @@ impl<S: Store> Change<'_, S> {
         Ok(MetaReply { data: inode.target, ..MetaReply::default() })
     }
 
+    /// The path below the root that an inode was given last.
+    pub(crate) fn path(&mut self, mut ino: u64) -> Result<MetaReply, Error> {
+        let mut data = Vec::new();
+        while let Some(place) = self.inode(ino)?.last_name.filter(|_| data.len() < libc::PATH_MAX as usize) {
+            (ino, data) = (place.parent, [b"/", &place.name[..], &data].concat());
+        }
+        Ok(MetaReply { data, ..MetaReply::default() })
+    }
+
     /// Inodes in use.
     pub(crate) fn statfs(&mut self) -> Result<MetaReply, Error> {
         Ok(MetaReply { inodes: self.counters()?.inodes, ..MetaReply::default() })

@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::mds::change::{Change, named};
 use crate::mds::record::{Inode, Link, ROOT};
 use crate::mds::store::Store;
-use crate::wire::{MetaReply, Place, Rename};
+use crate::wire::{Handle, MetaReply, Place, Rename};
 use rustix::io::Errno;
 
 /// `renameat2` flag: fail if the new name is there.
@@ -89,11 +89,12 @@ impl<S: Store> Change<'_, S> {
         }
         self.put(&new_parent);
         inode.ctime = self.now;
+        inode.last_name = Some(to.clone());
         self.put(&inode);
         Ok(())
     }
 
-    fn remove_replaced(&mut self, target: Named<'_>) -> Result<(), Error> {
+    fn remove_replaced(&mut self, mut target: Named<'_>) -> Result<(), Error> {
         let mut parent = self.directory(target.place.parent)?;
         self.remove_name(&mut parent, &target.place.name, &target.link);
         if target.inode.is_directory() {
@@ -102,6 +103,11 @@ impl<S: Store> Change<'_, S> {
             return self.destroy(&target.inode);
         }
         self.put(&parent);
+        if self.keeps_replaced && target.inode.nlink == 1 {
+            let handle =
+                Handle { ino: target.inode.ino, node: 0, incarnation: 0, handle: self.now.unsigned_abs() };
+            self.add_handle(&mut target.inode, &handle, false);
+        }
         self.drop_link(target.inode)
     }
 
@@ -120,6 +126,7 @@ impl<S: Store> Change<'_, S> {
         // Read again: the other turn, or this directory's own change as a parent, may have put it already.
         let mut inode = self.inode(inode.ino)?;
         inode.ctime = self.now;
+        inode.last_name = Some(old.place.clone());
         if inode.is_directory() {
             inode.parent = old.place.parent;
         }

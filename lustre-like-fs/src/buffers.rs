@@ -1,0 +1,280 @@
+//! Pooled, registered memory for payloads. Object servers move a payload by one-sided reads and writes; checksums and
+//! file I/O work on it in place.
+#![allow(unsafe_code)]
+
+use crate::checksum::BLOCK;
+use crate::rpc::{RemoteBuffer, TRANSFER_BYTES_MAX};
+use base::NodeId;
+use bytes::Bytes;
+use fabric::region::Memory;
+use fabric::{Endpoint, Peer, Region, RemoteKey, Rights, Role};
+use parking_lot::Mutex;
+use std::ops::{Deref, DerefMut, Range};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock, mpsc};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Smaller payloads always travel inside the RPC.
+pub const ONE_SIDED_BYTES_MIN: usize = 16 << 10;
+/// The same without an RDMA device, where a one-sided transfer costs both CPUs another round trip.
+const EMULATED_BYTES_MIN: usize = 128 << 10;
+/// The largest transfer, rounded out to whole blocks.
+const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX + BLOCK as usize;
+/// After this the payload is sent inside the RPC instead.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A region that can be dropped anywhere. The fabric drops sent messages under the lock that unregistering takes.
+pub struct Registered(Option<Region>);
+
+impl Registered {
+    fn new(endpoint: &Endpoint, memory: Arc<Memory>) -> Option<Registered> {
+        endpoint.register_memory(memory).ok().map(|region| Registered(Some(region)))
+    }
+
+    fn region(&self) -> &Region {
+        self.0.as_ref().expect("taken only on drop")
+    }
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        static UNREGISTER: LazyLock<mpsc::Sender<Option<Region>>> = LazyLock::new(|| {
+            let (sender, regions) = mpsc::channel();
+            let _ = std::thread::Builder::new()
+                .name("ssi-unregister".into())
+                .spawn(|| regions.into_iter().for_each(drop));
+            sender
+        });
+        if let Err(unsent) = UNREGISTER.send(self.0.take()) {
+            std::mem::forget(unsent);
+        }
+    }
+}
+
+/// A bounded set of buffers, registered on first use.
+pub struct Pool {
+    endpoint: Endpoint,
+    idle: Arc<Mutex<Vec<Arc<Registered>>>>,
+    permits: Arc<Semaphore>,
+}
+
+impl Pool {
+    pub fn new(endpoint: Endpoint, buffers: usize) -> Pool {
+        Pool { endpoint, idle: Arc::default(), permits: Arc::new(Semaphore::new(buffers)) }
+    }
+
+    /// Waits for a buffer. It holds the bytes of its last use.
+    pub async fn take(&self) -> Buffer {
+        let permit = self.permits.clone().acquire_owned().await.expect("never closed");
+        self.buffer(permit).unwrap_or_else(|| Buffer::heap(BUFFER_BYTES))
+    }
+
+    /// A buffer, if one is free now.
+    pub fn try_take(&self) -> Option<Buffer> {
+        self.buffer(self.permits.clone().try_acquire_owned().ok()?)
+    }
+
+    fn buffer(&self, permit: OwnedSemaphorePermit) -> Option<Buffer> {
+        let reused = self.idle.lock().pop();
+        let memory = reused
+            .or_else(|| Registered::new(&self.endpoint, Memory::new(BUFFER_BYTES).ok()?).map(Arc::new))?;
+        Some(Buffer::Pooled(Pooled { memory, idle: self.idle.clone(), reusable: true, _permit: permit }))
+    }
+}
+
+/// Memory with one owner and an address that stays when the value moves.
+pub enum Buffer {
+    Heap(Vec<u8>),
+    Pooled(Pooled),
+}
+
+pub struct Pooled {
+    memory: Arc<Registered>,
+    idle: Arc<Mutex<Vec<Arc<Registered>>>>,
+    /// False while the fabric may still write into it.
+    reusable: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Drop for Pooled {
+    fn drop(&mut self) {
+        if self.reusable {
+            self.idle.lock().push(self.memory.clone());
+        }
+    }
+}
+
+impl Buffer {
+    pub fn heap(length: usize) -> Buffer {
+        Buffer::Heap(vec![0; length])
+    }
+
+    /// Lets object servers write into it until the result is dropped.
+    pub fn expose(&mut self) -> Exposure<'_> {
+        let memory = match self {
+            Buffer::Heap(_) => None,
+            Buffer::Pooled(pooled) => Some((&*pooled.memory, 0)),
+        };
+        Exposure { memory, rights: Rights { read: false, write: true }, unanswered: AtomicU32::new(0) }
+    }
+
+    /// Fetches a client's payload by a one-sided read.
+    pub async fn pull(mut self, endpoint: &Endpoint, from: &RemoteBuffer) -> Option<Payload> {
+        let Buffer::Pooled(pooled) = &mut self else { return None };
+        let (memory, length) = (pooled.memory.clone(), from.length as usize);
+        let (key, span) = (key_of(from)?, memory.region().part(0, length)?);
+        pooled.reusable = false;
+        succeeded(endpoint.read(&key, from.offset, &[span], TRANSFER_TIMEOUT).await)?;
+        pooled.reusable = true;
+        Some(Payload { bytes: Bytes::from_owner(self).slice(..length), memory: Some((memory, 0)) })
+    }
+
+    /// Places `range` of this buffer in a client's memory by a one-sided write.
+    pub async fn push(&self, endpoint: &Endpoint, range: Range<usize>, to: &RemoteBuffer) -> Option<()> {
+        let Buffer::Pooled(pooled) = self else { return None };
+        let span = pooled.memory.region().part(range.start, range.len())?;
+        succeeded(endpoint.write(&key_of(to)?, to.offset, &[span], TRANSFER_TIMEOUT).await)
+    }
+}
+
+fn key_of(buffer: &RemoteBuffer) -> Option<RemoteKey> {
+    RemoteKey::decode(buffer.key[..].try_into().ok()?).ok()
+}
+
+fn succeeded(transfer: Result<(), fabric::Error>) -> Option<()> {
+    transfer.inspect_err(|error| tracing::debug!(%error, "a one-sided transfer failed")).ok()
+}
+
+impl Deref for Buffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Buffer::Heap(bytes) => bytes,
+            // SAFETY: the mapping has this length and lives as long as `self`. Others write to it only in `pull`, which
+            // consumes the buffer, and during an `Exposure`, which borrows it mutably.
+            Buffer::Pooled(pooled) => unsafe {
+                std::slice::from_raw_parts(pooled.memory.region().span().address(), BUFFER_BYTES)
+            },
+        }
+    }
+}
+
+impl DerefMut for Buffer {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        match self {
+            Buffer::Heap(bytes) => bytes,
+            // SAFETY: as in `deref`, and a pool gives its memory to one `Buffer` at a time.
+            Buffer::Pooled(pooled) => unsafe {
+                std::slice::from_raw_parts_mut(pooled.memory.region().span().address(), BUFFER_BYTES)
+            },
+        }
+    }
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+/// Data to be written, and its offset in registered memory if it lies there.
+pub struct Payload {
+    pub bytes: Bytes,
+    memory: Option<(Arc<Registered>, u64)>,
+}
+
+impl Payload {
+    /// The data of the FUSE WRITE in `slot`. The slot is registered on its first use.
+    pub fn in_slot(endpoint: &Endpoint, slot: &fuse::Slot, bytes: Bytes) -> Payload {
+        if bytes.len() < ONE_SIDED_BYTES_MIN {
+            return bytes.into();
+        }
+        let registered = slot.attachment(|file, offset, length| {
+            Registered::new(endpoint, Memory::in_file(file.try_clone_to_owned().ok()?, offset, length).ok()?)
+        });
+        let offset = (slot.as_ref().len() - bytes.len()) as u64;
+        Payload { bytes, memory: registered.map(|memory| (memory, offset)) }
+    }
+
+    /// Lets object servers read it until the result is dropped.
+    pub fn expose(&self) -> Exposure<'_> {
+        let memory = self.memory.as_ref().map(|(memory, offset)| (&**memory, *offset));
+        Exposure { memory, rights: Rights { read: true, write: false }, unanswered: AtomicU32::new(0) }
+    }
+}
+
+impl From<Bytes> for Payload {
+    fn from(bytes: Bytes) -> Payload {
+        Payload { bytes, memory: None }
+    }
+}
+
+/// The time in which servers may access a client's buffer. If an RPC went unanswered its transfer may still be running,
+/// so the keys are revoked before the buffer is used again. Otherwise they stay: registering is slow.
+#[derive(Default)]
+pub struct Exposure<'a> {
+    memory: Option<(&'a Registered, u64)>,
+    rights: Rights,
+    unanswered: AtomicU32,
+}
+
+impl Exposure<'_> {
+    /// How the server on `node` reaches `range`; `None` if those bytes should travel inside the RPC.
+    pub fn grant(&self, node: NodeId, range: Range<usize>) -> Option<RemoteBuffer> {
+        let (memory, offset) = self.memory.filter(|_| range.len() >= ONE_SIDED_BYTES_MIN)?;
+        let key = memory.region().grant(Peer { node, role: Role::Data }, self.rights).ok()?;
+        let pays = key.devices.iter().any(Option::is_some) || range.len() >= EMULATED_BYTES_MIN;
+        pays.then(|| RemoteBuffer {
+            key: key.encode().to_vec(),
+            offset: offset + range.start as u64,
+            length: range.len() as u32,
+        })
+    }
+
+    pub fn request_sent(&self) {
+        self.unanswered.fetch_add(1, Relaxed);
+    }
+
+    pub fn transfer_ended(&self) {
+        self.unanswered.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Drop for Exposure<'_> {
+    fn drop(&mut self) {
+        if let Some((memory, _)) = self.memory.filter(|_| *self.unanswered.get_mut() > 0) {
+            memory.region().revoke();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pool_is_bounded_and_an_unanswered_request_loses_its_key() {
+        let local = Peer { node: NodeId(1), role: Role::Data };
+        let config = fabric::Config::new(
+            local,
+            ([127, 0, 0, 1], 0).into(),
+            fabric::ClusterKey::from_bytes([7; 32]),
+            "test",
+        );
+        let endpoint = Endpoint::bind(config).await.unwrap();
+        let pool = Pool::new(endpoint.clone(), 2);
+        let (mut client, mut server) = (pool.take().await, pool.take().await);
+        assert!(pool.try_take().is_none());
+        let exposure = client.expose();
+        let remote = exposure.grant(local.node, 0..TRANSFER_BYTES_MAX).unwrap();
+        exposure.request_sent();
+        server[0] = 1;
+        assert!(server.push(&endpoint, 0..1, &remote).await.is_some());
+        drop(exposure);
+        server[0] = 2;
+        assert!(server.push(&endpoint, 0..1, &remote).await.is_none());
+        assert_eq!(client[0], 1);
+    }
+}

@@ -1,0 +1,158 @@
+//! The file locks of one node. The metadata server decides. The copy kept here saves an RPC when an unlocked file is
+//! closed, and restores the server's records after a power cut.
+
+use super::{Client, must_retry};
+use crate::error::Error;
+use crate::file_mutex::FileMutex;
+use crate::rpc::{FileLock, LockAction, LockRequest, MetadataCall, MetadataResponse, Reclaim};
+use crate::wire::MetaVerb;
+use base::NodeId;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::RwLock;
+use tokio::time::sleep;
+
+/// The pause between attempts while other nodes are reclaiming, or while a holder is closing its file.
+const PAUSE: Duration = Duration::from_millis(20);
+const CLOSING_ATTEMPTS: u32 = 10;
+
+pub struct Locks {
+    client: Client,
+    /// By inode number; `None` until the server has sent them.
+    held: Mutex<Option<HashMap<u64, Vec<FileLock>>>>,
+    /// Keeps the changes on one file in order.
+    files: FileMutex,
+    /// No change is under way during a reclaim.
+    reclaiming: RwLock<()>,
+}
+
+impl Locks {
+    pub fn new(client: Client) -> Locks {
+        Locks { client, held: Mutex::default(), files: FileMutex::default(), reclaiming: RwLock::default() }
+    }
+
+    /// Reclaims now, and whenever the metadata server's node has restarted.
+    pub async fn follow_server(self: Arc<Self>) {
+        let (mut views, mut reclaimed_from) = (self.client.peers.watch(), None);
+        loop {
+            let view = views.borrow_and_update().clone();
+            let server = view.node(NodeId(view.mds)).map(|node| node.incarnation);
+            if std::mem::replace(&mut reclaimed_from, server) != server {
+                while must_retry(&self.reclaim().await).await {}
+            }
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn reclaim(&self) -> Result<(), Error> {
+        let _alone = self.reclaiming.write().await;
+        let held = self.held.lock().as_ref().map(|held| held.values().flatten().copied().collect::<Vec<_>>());
+        let reclaim = Reclaim { known: held.is_some(), held: held.unwrap_or_default() };
+        let mut held: HashMap<u64, Vec<FileLock>> = HashMap::new();
+        for lock in self.client.call(MetadataCall::Reclaim(reclaim)).await?.held {
+            held.entry(lock.ino).or_default().push(lock);
+        }
+        *self.held.lock() = Some(held);
+        Ok(())
+    }
+
+    /// False only if no process of this node has a lock on the file.
+    pub fn may_hold(&self, ino: u64) -> bool {
+        self.files.is_locked(ino) || self.held.lock().as_ref().is_none_or(|held| held.contains_key(&ino))
+    }
+
+    /// `Test` or `Try`, without waiting. Returns the conflicting lock.
+    pub async fn attempt(&self, action: LockAction, lock: FileLock) -> Result<Option<FileLock>, Error> {
+        // close(2) returns before the kernel releases flock and OFD locks, and must still seem to have released them.
+        for _ in 0..CLOSING_ATTEMPTS {
+            let response = self.in_turn(action, lock).await?;
+            if !response.closing {
+                return Ok(response.conflict);
+            }
+            sleep(PAUSE).await;
+        }
+        Ok(self.in_turn(action, lock).await?.conflict)
+    }
+
+    /// Waits for the lock. EINTR once `interrupted` ends; EDEADLK.
+    pub async fn acquire(&self, lock: FileLock, interrupted: impl Future<Output = ()>) -> Result<(), Error> {
+        let mut interrupted = pin!(interrupted);
+        while self.in_turn(LockAction::Try, lock).await?.conflict.is_some() {
+            tokio::select! {
+                // Other errors show in the next attempt.
+                waited = self.send(LockAction::Wait, lock) => if let Err(error @ Error::Errno(Errno::DEADLK)) = waited {
+                    return Err(error);
+                },
+                () = &mut interrupted => {
+                    let _ = tokio::time::timeout(PAUSE * CLOSING_ATTEMPTS, self.send(LockAction::CancelWait, lock)).await;
+                    return Err(Errno::INTR.into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// `Unlock` or `Close`. It waits for as long as the server is away.
+    pub async fn unlock(&self, action: LockAction, lock: FileLock) -> Result<(), Error> {
+        let _turn = self.files.lock(lock.ino).await;
+        loop {
+            let result = self.change(action, lock).await;
+            if !must_retry(&result).await {
+                return result.map(drop);
+            }
+        }
+    }
+
+    /// Releases a handle with its locks. It waits for as long as the server is away.
+    pub async fn release(&self, ino: u64, handle: u64) -> Result<(), Error> {
+        let _turn = if self.may_hold(ino) { Some(self.files.lock(ino).await) } else { None };
+        loop {
+            let no_reclaim = self.reclaiming.read().await;
+            let result = self.client.ask(MetaVerb::Release(self.client.handle(ino, handle))).await;
+            self.update(ino, |held| held.retain(|lock| lock.handle != handle));
+            drop(no_reclaim);
+            if !must_retry(&result).await {
+                return result.map(drop);
+            }
+        }
+    }
+
+    async fn in_turn(&self, action: LockAction, lock: FileLock) -> Result<MetadataResponse, Error> {
+        let _turn = self.files.lock(lock.ino).await;
+        self.change(action, lock).await
+    }
+
+    async fn change(&self, action: LockAction, lock: FileLock) -> Result<MetadataResponse, Error> {
+        loop {
+            let no_reclaim = self.reclaiming.read().await;
+            match self.send(action, lock).await {
+                Ok(mut response) => {
+                    self.update(lock.ino, |held| *held = std::mem::take(&mut response.held));
+                    return Ok(response);
+                }
+                Err(Error::Errno(Errno::BUSY)) => drop(no_reclaim),
+                Err(error) => return Err(error),
+            }
+            self.reclaim().await?;
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn update(&self, ino: u64, change: impl FnOnce(&mut Vec<FileLock>)) {
+        if let Some(files) = self.held.lock().as_mut() {
+            let mut held = files.remove(&ino).unwrap_or_default();
+            change(&mut held);
+            files.extend((!held.is_empty()).then_some((ino, held)));
+        }
+    }
+
+    async fn send(&self, action: LockAction, lock: FileLock) -> Result<MetadataResponse, Error> {
+        Box::pin(self.client.call(MetadataCall::Lock(LockRequest { action: action.into(), lock }))).await
+    }
+}

@@ -1,0 +1,167 @@
+//! Reading a file's data and finding its holes.
+
+use super::Client;
+use super::file::File;
+use crate::buffers::{Buffer, Exposure, ONE_SIDED_BYTES_MIN};
+use crate::checksum;
+use crate::error::Error;
+use crate::layout::Piece;
+use crate::rpc::{Extent, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rustix::io::Errno;
+use std::sync::Arc;
+
+/// How often a read is repeated while the file changes under it.
+const ROUNDS_MAX: usize = 16;
+
+impl Client {
+    /// At most `size` bytes from `offset` on, in pieces; fewer where the file ends.
+    ///
+    /// # Errors
+    /// EIO for corrupt or missing data; a server's errno, or it cannot be reached.
+    pub async fn read(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
+        let mut all = Vec::new();
+        for start in (0..size).step_by(TRANSFER_BYTES_MAX) {
+            let wanted = (size - start).min(TRANSFER_BYTES_MAX as u32);
+            let bytes = self.read_pooled(ino, offset.saturating_add(start.into()), wanted).await?.concat();
+            let is_last = bytes.len() < wanted as usize;
+            all.push(bytes.into());
+            if is_last {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    /// The same for one transfer, without a copy. The result holds pooled buffers, so it must be dropped soon.
+    ///
+    /// An object that ends early means the end of the file, a hole, or lost data. The size tells which, but only one that
+    /// was known *before* the read proves a hole: a later one may include a concurrent append.
+    pub(crate) async fn read_pooled(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
+        let mut before = self.file(ino).await?;
+        let pieces = before.layout.pieces(offset, size.into());
+        let mut round = 0;
+        loop {
+            let mut parts = self.read_pieces(&before, &pieces).await?;
+            let lacks = |expected: &dyn Fn(&Piece) -> u64| {
+                pieces.iter().zip(&parts).position(|(piece, part)| (part.len() as u64) < expected(piece))
+            };
+            let Some(short) = lacks(&|piece| piece.length) else { return Ok(parts) };
+            let data_end = pieces[short].file_offset + parts[short].len() as u64;
+            let after = Box::pin(self.current(ino)).await?;
+            if after.attr.size <= data_end {
+                return Ok(fill(&pieces, parts, data_end));
+            }
+            match lacks(&|piece| before.stored(piece)) {
+                _ if round == 0 => {}
+                None => return Ok(fill(&pieces, parts, before.attr.size.min(after.attr.size).max(data_end))),
+                Some(lost) if !before.map.stale && before.map == after.map => {
+                    return Err(self
+                        .report_damage(&before, pieces[lost].stripe, "the object is missing or too short")
+                        .await);
+                }
+                // It was truncated meanwhile.
+                Some(_) if round == ROUNDS_MAX => {
+                    parts.truncate(short + 1);
+                    return Ok(parts);
+                }
+                Some(_) => {}
+            }
+            (before, round) = (Arc::new(after), round + 1);
+        }
+    }
+
+    async fn read_pieces(&self, file: &File, pieces: &[Piece]) -> Result<Vec<Bytes>, Error> {
+        let (start, length) = (
+            pieces.first().map_or(0, |first| first.file_offset),
+            pieces.iter().map(|piece| piece.length).sum::<u64>(),
+        );
+        let mut is_repeat = false;
+        loop {
+            let mut buffer = if length < ONE_SIDED_BYTES_MIN as u64 {
+                Buffer::heap(0)
+            } else {
+                self.read_buffers.take().await
+            };
+            let (exposure, mut reads) = (buffer.expose(), Vec::new());
+            for piece in pieces {
+                reads.push(self.read_piece(file, piece, (piece.file_offset - start) as usize, &exposure));
+            }
+            let responses = join_all(reads).await;
+            drop(exposure);
+            let (buffer, mut parts) = (Bytes::from_owner(buffer), Vec::new());
+            for (piece, response) in pieces.iter().zip(responses) {
+                let ((response, bulk), at) = (response?, (piece.file_offset - start) as usize);
+                let placed = buffer.get(at..at + response.length.min(piece.length) as usize);
+                let part = placed.filter(|_| bulk.is_empty()).map_or(bulk, |placed| buffer.slice_ref(placed));
+                if checksum::of_range(piece.object_offset, &part) != response.checksums {
+                    break;
+                }
+                parts.push(part);
+            }
+            let Some(bad) = pieces.get(parts.len()) else { return Ok(parts) };
+            // The first mismatch may have come about on the way.
+            if std::mem::replace(&mut is_repeat, true) {
+                let cause = format!(
+                    "checksum mismatch in the {} bytes at offset {} of the file",
+                    bad.length, bad.file_offset
+                );
+                return Err(self.report_damage(file, bad.stripe, &cause).await);
+            }
+        }
+    }
+
+    async fn read_piece(
+        &self,
+        file: &File,
+        piece: &Piece,
+        at: usize,
+        exposure: &Exposure<'_>,
+    ) -> Result<(ObjectResponse, Bytes), Error> {
+        let Some(object) = file.object(piece.stripe) else { return Ok(Default::default()) };
+        let mut request = ObjectRequest::new(
+            object,
+            ObjectCall::Read(Extent { offset: piece.object_offset, length: piece.length }),
+        );
+        let node = file.layout.server(piece.stripe);
+        if node != self.peers.local() {
+            request.buffer = exposure.grant(node, at..at + piece.length as usize);
+        }
+        self.call_object(file, request, Bytes::new(), exposure).await
+    }
+
+    /// lseek(2) with SEEK_HOLE, or else SEEK_DATA.
+    pub(crate) async fn seek(&self, ino: u64, offset: u64, hole: bool) -> Result<u64, Error> {
+        let file = self.current(ino).await?;
+        let (layout, size) = (&file.layout, file.attr.size);
+        if offset >= size {
+            return Err(Errno::NXIO.into());
+        }
+        let call = if hole { ObjectCall::SeekHole } else { ObjectCall::SeekData };
+        // Past its end an object is all hole.
+        let mut found: Vec<Option<u64>> =
+            (0..layout.count()).map(|stripe| hole.then(|| layout.object_length(stripe, offset))).collect();
+        for (stripe, response) in
+            self.call_objects(&file, |object| Some(call(layout.object_length(object.stripe, offset)))).await?
+        {
+            found[stripe as usize] = response.offset.or(found[stripe as usize]);
+        }
+        let in_file = (0..)
+            .zip(found)
+            .filter_map(|(stripe, at)| Some(layout.file_end(stripe, at?.saturating_add(1)) - 1));
+        Ok(in_file.min().ok_or(Errno::NXIO)?.min(size))
+    }
+}
+
+/// Cuts the parts at the file offset `end`, and pads those before it with zeros.
+fn fill(pieces: &[Piece], parts: Vec<Bytes>, end: u64) -> Vec<Bytes> {
+    let mut filled = Vec::new();
+    for (piece, mut part) in pieces.iter().zip(parts) {
+        let length = end.saturating_sub(piece.file_offset).min(piece.length) as usize;
+        part.truncate(length);
+        let zeros = vec![0; length - part.len()];
+        filled.extend([part, zeros.into()]);
+    }
+    filled
+}

@@ -1,0 +1,261 @@
+//! Store identities: a missing, empty or foreign store is refused, never recreated.
+//!
+//! The node's registry file has one line for each store, `KIND ID STAGE`. The store's `identity` file reads
+//! `KIND ID format 2`. The line is written first and marked `ready` last, so creating or upgrading a store can be killed
+//! and repeated. An empty registry marks a new node; a node of format 1 has none.
+
+use crate::error::Error;
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Metadata,
+    Objects,
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Kind::Metadata => "mdt",
+            Kind::Objects => "ost",
+        }
+    }
+
+    /// Whether `directory` has the contents of such a store, of either format.
+    fn is_in(self, directory: &Path) -> bool {
+        let entries: &[&str] = match self {
+            Kind::Metadata => &["version", "keyspaces"],
+            Kind::Objects => &["objects/ff"],
+        };
+        entries.iter().all(|entry| directory.join(entry).exists())
+    }
+}
+
+/// What opening a store has to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    Create,
+    Upgrade,
+    Ready,
+}
+
+impl Stage {
+    fn name(self) -> &'static str {
+        match self {
+            Stage::Create => "create",
+            Stage::Upgrade => "upgrade",
+            Stage::Ready => "ready",
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("this node's store is missing or empty, and is not recreated; mount its disk or correct {}_dir in node.toml, then restart the node", .0.name())]
+    Missing(Kind),
+    #[error("this is the store of another node or cluster, or of another format; mount this node's disk or correct {}_dir in node.toml, then restart the node", .0.name())]
+    Foreign(Kind),
+    #[error("line {0} is not `mdt|ost ID create|upgrade|ready`; each store's ID is in its `identity` file")]
+    Damaged(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Entry {
+    kind: Kind,
+    id: StoreId,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct StoreId(u64);
+
+impl Entry {
+    fn parse(line: &str) -> Option<Entry> {
+        let [kind, id, stage] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        Some(Entry {
+            kind: [Kind::Metadata, Kind::Objects].into_iter().find(|known| known.name() == kind)?,
+            id: StoreId(u64::from_str_radix(id, 16).ok()?),
+            stage: [Stage::Create, Stage::Upgrade, Stage::Ready]
+                .into_iter()
+                .find(|known| known.name() == stage)?,
+        })
+    }
+
+    fn line(&self, last: &str) -> String {
+        format!("{} {:016x} {last}\n", self.kind.name(), self.id.0)
+    }
+}
+
+/// The stores of one node. All methods block.
+pub struct Registry {
+    path: PathBuf,
+    entries: Vec<Entry>,
+}
+
+impl Registry {
+    /// Reads the registry and adds the `wanted` stores. Without the file they must be stores of format 1, unless `lenient`.
+    pub fn load(path: PathBuf, wanted: &[(Kind, &Path)], lenient: bool) -> Result<Registry, Error> {
+        let text = read_if_present(&path)?;
+        let lines = text.as_deref().unwrap_or_default().trim_start_matches('\u{feff}').lines().enumerate();
+        let entries = lines.filter(|(_, line)| !line.trim().is_empty()).map(|(index, line)| {
+            Entry::parse(line).ok_or_else(|| refused(&path, Refusal::Damaged(index + 1)))
+        });
+        let mut registry = Registry { entries: entries.collect::<Result<_, _>>()?, path };
+        let before = registry.entries.len();
+        // Every node of format 1 has an object store, also one that is now told to store nothing more.
+        let implied = (text.is_none() && !lenient).then_some((Kind::Objects, Path::new("")));
+        for (kind, directory) in wanted.iter().copied().chain(implied) {
+            if registry.stage(kind).is_none() {
+                let is_old = text.is_none() && (!lenient || kind.is_in(directory));
+                let id = getrandom::u64()
+                    .map_err(|error| failed(&registry.path)(io::Error::other(error.to_string())))?;
+                registry.entries.push(Entry {
+                    kind,
+                    id: StoreId(id),
+                    stage: if is_old { Stage::Upgrade } else { Stage::Create },
+                });
+            }
+        }
+        if registry.entries.len() > before {
+            registry.save()?;
+        }
+        Ok(registry)
+    }
+
+    /// `None` if the node has no such store.
+    pub fn stage(&self, kind: Kind) -> Option<Stage> {
+        self.entries.iter().find(|entry| entry.kind == kind).map(|entry| entry.stage)
+    }
+
+    /// Checks the store in `directory` and calls `open`, which must make what it creates or upgrades durable.
+    /// `None` if the node has no such store.
+    pub fn open<T>(
+        &mut self,
+        kind: Kind,
+        directory: &Path,
+        open: impl FnOnce(Stage) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        let Some(entry) = self.entries.iter_mut().find(|entry| entry.kind == kind) else { return Ok(None) };
+        let (path, identity) = (directory.join("identity"), entry.line("format 2"));
+        let (found, has_contents) = (read_if_present(&path)?, kind.is_in(directory));
+        if found.as_ref().map_or(has_contents && entry.stage != Stage::Upgrade, |found| *found != identity) {
+            return Err(refused(directory, Refusal::Foreign(kind)));
+        }
+        if !has_contents && entry.stage != Stage::Create {
+            return Err(refused(directory, Refusal::Missing(kind)));
+        }
+        fs::create_dir_all(directory).map_err(failed(directory))?;
+        fs::set_permissions(directory, Permissions::from_mode(0o700)).map_err(failed(directory))?;
+        if found.is_none() {
+            write_durably(&path, &identity).and_then(|()| sync_parent(directory)).map_err(failed(&path))?;
+        }
+        let store = open(entry.stage)?;
+        if std::mem::replace(&mut entry.stage, Stage::Ready) != Stage::Ready {
+            self.save()?;
+        }
+        Ok(Some(store))
+    }
+
+    fn save(&self) -> Result<(), Error> {
+        let text: String = self.entries.iter().map(|entry| entry.line(entry.stage.name())).collect();
+        let parent = self.path.parent().map_or(Ok(()), fs::create_dir_all);
+        parent.and_then(|()| write_durably(&self.path, &text)).map_err(failed(&self.path))
+    }
+}
+
+/// Writes the registry of a machine that joins in place of the metadata server's node. That must not start an empty
+/// namespace: its inode numbers would name the objects of the old files.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn forbid_new_metadata_store(registry: &Path) -> Result<(), Error> {
+    Registry {
+        path: registry.into(),
+        entries: vec![Entry { kind: Kind::Metadata, id: StoreId(0), stage: Stage::Ready }],
+    }
+    .save()
+}
+
+/// Names the path in an I/O error.
+pub fn failed(path: &Path) -> impl Fn(io::Error) -> Error {
+    move |source| Error::Directory { path: path.display().to_string(), source }
+}
+
+fn refused(path: &Path, why: Refusal) -> Error {
+    failed(path)(io::Error::other(why))
+}
+
+fn read_if_present(path: &Path) -> Result<Option<String>, Error> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(failed(path)),
+    }
+}
+
+fn write_durably(path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = File::create(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    sync_parent(path)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    std::path::absolute(path)?.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn open(registry: &Path, store: &Path, finishes: bool) -> Result<Stage, String> {
+        let mut registry = Registry::load(registry.into(), &[(Kind::Objects, store)], false).unwrap();
+        let opened = registry.open(Kind::Objects, store, |stage| {
+            fs::create_dir_all(store.join("objects/ff")).unwrap();
+            if finishes { Ok(stage) } else { Err(Error::Stopped) }
+        });
+        opened.map(Option::unwrap).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_store_is_created_once_and_no_other_is_accepted() {
+        let top = tempfile::tempdir().unwrap();
+        let [one, two, first, second, none] = ["1", "2", "a", "b", "c"].map(|name| top.path().join(name));
+        for (registry, store) in [(&one, &first), (&two, &second)] {
+            fs::write(registry, "").unwrap();
+            assert!(open(registry, store, false).is_err());
+            assert_eq!(open(registry, store, true), Ok(Stage::Create));
+            assert_eq!(open(registry, store, true), Ok(Stage::Ready));
+            assert_eq!(fs::metadata(store).unwrap().permissions().mode() & 0o777, 0o700);
+        }
+        assert!(open(&one, &second, true).unwrap_err().contains("another node"));
+        assert!(open(&one, &none, true).unwrap_err().contains("missing or empty") && !none.exists());
+        fs::remove_dir_all(first.join("objects")).unwrap();
+        assert!(open(&one, &first, true).unwrap_err().contains("missing or empty"));
+    }
+
+    #[test]
+    fn an_upgrade_needs_the_old_store_and_is_repeated_until_it_ends() {
+        let top = tempfile::tempdir().unwrap();
+        let [registry, store] = ["stores", "ost"].map(|name| top.path().join(name));
+        assert!(open(&registry, &store, true).unwrap_err().contains("missing or empty"));
+        fs::create_dir_all(store.join("objects/ff")).unwrap();
+        assert!(open(&registry, &store, false).is_err());
+        assert_eq!(open(&registry, &store, true), Ok(Stage::Upgrade));
+        assert_eq!(open(&registry, &store, true), Ok(Stage::Ready));
+    }
+
+    proptest! {
+        #[test]
+        fn a_line_round_trips_and_extra_words_are_refused(id: u64, extra in "[!-~]{1,8}") {
+            let entry = Entry { kind: Kind::Metadata, id: StoreId(id), stage: Stage::Ready };
+            prop_assert_eq!(Entry::parse(&entry.line("ready\r")), Some(entry));
+            prop_assert_eq!(Entry::parse(&(entry.line("ready") + &extra)), None);
+        }
+    }
+}

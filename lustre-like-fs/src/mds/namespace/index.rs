@@ -1,0 +1,71 @@
+//! What the namespace keeps in memory about its store. It is rebuilt at the start and follows every committed batch.
+
+use crate::mds::queue::Queue;
+use crate::mds::record::{self, Counters, NodeRecord};
+use crate::wire::Handle;
+use base::NodeId;
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+pub struct Index {
+    /// Removed files whose objects still exist.
+    pub purges: Queue,
+    /// Files whose objects have not been seen on disk since they were last written.
+    pub unsynced: Queue,
+    /// Of those, the ones whose last writer has just gone.
+    pub closed: BTreeSet<u64>,
+    /// Files with locks.
+    pub locked: BTreeSet<u64>,
+    /// The keys of all handles.
+    pub handles: BTreeSet<Vec<u8>>,
+    /// Time and inode of the files that a rename has replaced.
+    pub replaced: BTreeSet<(u64, u64)>,
+    pub nodes: BTreeMap<NodeId, NodeRecord>,
+    /// Inode numbers left in the durable reservation.
+    pub inos_left: u64,
+}
+
+impl Index {
+    pub const PREFIXES: [&[u8]; 6] =
+        [record::PURGES, record::REFRESHES, record::LOCKS, record::OPENS, record::NODES, record::COUNTERS];
+
+    /// A record was written, or removed (`None`).
+    pub fn follow(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let (prefix, rest) = key.split_at(1);
+        let number = rest.first_chunk().copied().map_or(0, u64::from_be_bytes);
+        match prefix {
+            record::PURGES => self.purges.set(number, value.is_some()),
+            record::REFRESHES => {
+                self.unsynced.set(number, value.is_some());
+                set(&mut self.closed, number, value == Some(record::CLOSED));
+            }
+            record::LOCKS => set(&mut self.locked, number, value.is_some()),
+            record::OPENS => match record::open_of_key(key) {
+                Some(Handle { node: 0, handle, ino, .. }) => {
+                    set(&mut self.replaced, (handle, ino), value.is_some())
+                }
+                _ => set(&mut self.handles, key.to_vec(), value.is_some()),
+            },
+            record::NODES => {
+                self.nodes.insert(
+                    NodeId(number as u32),
+                    NodeRecord::decode(value.unwrap_or_default()).unwrap_or_default(),
+                );
+            }
+            record::COUNTERS => {
+                let counters = Counters::decode(value.unwrap_or_default()).unwrap_or_default();
+                self.inos_left = counters.reserved.saturating_sub(counters.next_ino);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn set<T: Ord>(members: &mut BTreeSet<T>, member: T, present: bool) {
+    if present {
+        members.insert(member);
+    } else {
+        members.remove(&member);
+    }
+}

@@ -1,0 +1,95 @@
+//! File locks. The rules are those of [`dlm::posix`]; the granted locks are records, so they outlast both daemons.
+
+use crate::error::Error;
+use crate::mds::change::Change;
+use crate::mds::record::{self, Locks};
+use crate::mds::store::Store;
+use crate::rpc::{FileLock, LockAction, LockOwner, LockRequest, MetadataResponse};
+use dlm::posix::{Access, RangeLock, RangeLocks};
+use prost::Message;
+use rustix::io::Errno;
+
+/// Locked ranges of one file. Beyond it: ENOLCK.
+const LOCKS_MAX: usize = 16_384;
+
+type Lock = RangeLock<LockOwner, FileLock>;
+
+fn to_dlm(lock: &FileLock) -> Lock {
+    let access = if lock.exclusive { Access::Exclusive } else { Access::Shared };
+    RangeLock { owner: lock.owner, access, first: lock.first, last: lock.last, data: *lock }
+}
+
+fn from_dlm(lock: &Lock) -> FileLock {
+    FileLock { first: lock.first, last: lock.last, ..lock.data }
+}
+
+/// Of two locks on the same file.
+pub fn conflict(one: &FileLock, other: &FileLock) -> bool {
+    one.flock == other.flock && to_dlm(one).conflicts_with(&to_dlm(other))
+}
+
+impl<S: Store> Change<'_, S> {
+    pub(crate) fn locks(&self, ino: u64) -> Result<Vec<FileLock>, Error> {
+        Ok(self.record::<Locks>(&record::locks_key(ino))?.unwrap_or_default().granted)
+    }
+
+    fn put_locks(&mut self, ino: u64, granted: Vec<FileLock>) {
+        match granted.is_empty() {
+            true => self.erase(record::locks_key(ino)),
+            false => self.write(record::locks_key(ino), Locks { granted }.encode_to_vec()),
+        }
+    }
+
+    /// Idempotent.
+    pub(crate) fn lock(&mut self, request: &LockRequest) -> Result<MetadataResponse, Error> {
+        let wanted = request.lock;
+        if wanted.first > wanted.last {
+            return Err(Errno::INVAL.into());
+        }
+        let (same_kind, mut all): (Vec<_>, Vec<_>) =
+            self.locks(wanted.ino)?.into_iter().partition(|held| held.flock == wanted.flock);
+        let before = RangeLocks::restore(same_kind.iter().map(to_dlm).collect());
+        let (mut table, mut conflict) = (before.clone(), None);
+        match request.action() {
+            LockAction::Test | LockAction::Wait | LockAction::CancelWait => {
+                conflict = table.conflict(&to_dlm(&wanted))
+            }
+            LockAction::Unlock | LockAction::Close => table.unlock(wanted.owner, wanted.first, wanted.last),
+            LockAction::Try if same_kind.len() >= LOCKS_MAX => return Err(Errno::NOLCK.into()),
+            LockAction::Try => {
+                conflict = table.lock(to_dlm(&wanted)).err();
+                // flock(2) converts by unlocking first, so two readers that upgrade do not deadlock.
+                if conflict.is_some() && wanted.flock {
+                    table.unlock(wanted.owner, wanted.first, wanted.last);
+                }
+            }
+        }
+        all.extend(table.granted().iter().map(from_dlm));
+        let held = all.iter().filter(|held| held.owner.node == wanted.owner.node).copied().collect();
+        if table != before {
+            self.put_locks(wanted.ino, all);
+        }
+        Ok(MetadataResponse {
+            conflict: conflict.as_ref().map(from_dlm),
+            held,
+            ..MetadataResponse::default()
+        })
+    }
+
+    pub(crate) fn drop_locks(&mut self, ino: u64, ends: impl Fn(&FileLock) -> bool) -> Result<(), Error> {
+        let mut granted = self.locks(ino)?;
+        if granted.extract_if(.., |lock| ends(lock)).count() > 0 {
+            self.put_locks(ino, granted);
+        }
+        Ok(())
+    }
+
+    /// Records locks that a node is known to hold on one file. Records that conflict with them were released before a power cut.
+    pub(crate) fn restore_locks(&mut self, ino: u64, held: &[FileLock]) -> Result<(), Error> {
+        let mut granted = self.locks(ino)?;
+        granted.retain(|old| !held.iter().any(|lock| conflict(lock, old)));
+        granted.extend(held);
+        self.put_locks(ino, granted);
+        Ok(())
+    }
+}

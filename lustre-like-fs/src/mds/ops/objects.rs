@@ -1,0 +1,105 @@
+//! What the metadata server knows of a file's objects: which may exist, and their lengths and times while nobody writes.
+
+use crate::error::Error;
+use crate::mds::change::Change;
+use crate::mds::record::{self, Inode};
+use crate::mds::store::Store;
+use crate::rpc::{ObjectRecord, ObjectStat, ObjectState, SetTimes};
+use crate::wire::MetaReply;
+use rustix::io::Errno;
+
+/// A growing file gets its objects in steps of this factor (1, 4, 16, ...), because each step costs a sync.
+const GROWTH: u32 = 4;
+
+impl<S: Store> Change<'_, S> {
+    /// Size and mtime have to be fetched from the objects. The caller puts the inode.
+    pub(crate) fn mark_stale(&mut self, inode: &mut Inode) {
+        let Some(map) = &mut inode.objects else { return };
+        map.stale = true;
+        // With the time in it, a version that a power cut has lost is not used again.
+        map.version = (map.version + 1).max(self.now.unsigned_abs());
+        self.write(
+            record::refresh_key(inode.ino),
+            if inode.writers == 0 { record::CLOSED.to_vec() } else { Vec::new() },
+        );
+    }
+
+    /// Lets object `stripe` exist. If its server has gone since the layout was chosen, it gets another.
+    pub(crate) fn assign(&mut self, ino: u64, stripe: u32) -> Result<MetaReply, Error> {
+        let mut inode = self.inode(ino)?;
+        let file = inode.layout.as_mut().zip(inode.objects.as_mut());
+        let (layout, map) = file.filter(|(layout, _)| stripe < layout.count()).ok_or(Errno::INVAL)?;
+        if map.get(stripe).is_some() {
+            return Ok(Self::reply(&inode));
+        }
+        for stripe in stripe..(stripe * GROWTH).clamp(1, layout.count()) {
+            if map.get(stripe).is_some() {
+                continue;
+            }
+            if !self.servers.contains(&layout.server(stripe)) {
+                let load = |server: u32| layout.osts.iter().filter(|&&used| used == server).count();
+                let least = self.servers.iter().map(|server| server.0).min_by_key(|&server| load(server));
+                layout.osts[stripe as usize] = least.ok_or(Errno::NOTCONN)?;
+            }
+            map.objects.push(ObjectRecord::new(stripe));
+        }
+        self.mark_stale(&mut inode);
+        self.put(&inode);
+        Ok(Self::reply(&inode))
+    }
+
+    pub(crate) fn set_times(&mut self, times: &SetTimes) -> Result<MetaReply, Error> {
+        let mut inode = self.inode(times.set.ino)?;
+        if let Some(map) = inode.objects.as_mut().filter(|map| map.stale) {
+            map.update(&times.stats);
+            self.mark_stale(&mut inode);
+            self.put(&inode);
+        }
+        self.setattr(&times.set)
+    }
+
+    /// The metadata's part of fsync. The caller may be a writer whose handle a power cut has lost.
+    pub(crate) fn sync_file(&mut self, ino: u64) -> Result<MetaReply, Error> {
+        let mut inode = self.inode(ino)?;
+        if inode.objects.as_ref().is_some_and(|map| !map.stale) {
+            self.mark_stale(&mut inode);
+            self.put(&inode);
+        }
+        Ok(Self::reply(&inode))
+    }
+
+    /// Records the `stats` of all objects that the file had at `version`. `synced`: they were made durable first.
+    pub(crate) fn record_stats(
+        &mut self,
+        ino: u64,
+        version: u64,
+        stats: &[ObjectStat],
+        synced: bool,
+    ) -> Result<(), Error> {
+        let Some(mut inode) = self.record::<Inode>(&record::inode_key(ino))? else { return Ok(()) };
+        let Some(map) = &mut inode.objects else { return Ok(()) };
+        let is_final = inode.writers == 0 && map.version == version;
+        for stat in stats {
+            let Some(object) = map.get_mut(stat.stripe) else { continue };
+            match stat.state() {
+                ObjectState::Present => object.durable |= synced,
+                ObjectState::Lost => object.durable = true,
+                ObjectState::Absent if is_final && !object.durable => {
+                    map.objects.retain(|object| object.stat.stripe != stat.stripe)
+                }
+                ObjectState::Absent => {}
+            }
+        }
+        if is_final {
+            map.stale = false;
+            if let Some(written) = map.update(stats) {
+                (inode.mtime, inode.ctime) = (written, inode.ctime.max(written));
+            }
+            if synced || map.objects.is_empty() {
+                self.erase(record::refresh_key(ino));
+            }
+        }
+        self.put(&inode);
+        Ok(())
+    }
+}

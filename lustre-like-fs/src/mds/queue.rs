@@ -1,0 +1,38 @@
+//! The in-memory index of a work queue in the store. Scanning the store would visit every record that was ever removed.
+
+use std::collections::BTreeSet;
+
+/// Inode numbers that wait for background work.
+#[derive(Default)]
+pub struct Queue {
+    due: BTreeSet<u64>,
+    /// Handed out and not removed yet.
+    taken: BTreeSet<u64>,
+}
+
+impl Queue {
+    /// Adds or removes a file.
+    pub fn set(&mut self, ino: u64, queued: bool) {
+        self.taken.remove(&ino);
+        if queued {
+            self.due.insert(ino);
+        } else {
+            self.due.remove(&ino);
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.due.len()
+    }
+
+    /// They are not handed out again before [`Queue::retry`] or [`Queue::set`].
+    pub fn take(&mut self, limit: usize) -> Vec<u64> {
+        let inos: Vec<u64> = std::iter::from_fn(|| self.due.pop_first()).take(limit).collect();
+        self.taken.extend(&inos);
+        inos
+    }
+
+    pub fn retry(&mut self) {
+        self.due.append(&mut self.taken);
+    }
+}

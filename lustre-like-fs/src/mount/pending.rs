@@ -1,0 +1,90 @@
+//! The requests that a mount has taken and not answered: their bounds, and the signals that their callers have received.
+
+use parking_lot::Mutex;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use tokio::sync::{Notify, SetOnce};
+
+/// Fewer than the journal has slots.
+const REQUESTS_MAX: usize = 16_000;
+const EARLY_MAX: usize = 64;
+
+#[derive(Default)]
+struct Table {
+    /// By the kernel's request number. Set when the caller has received a signal.
+    requests: HashMap<u64, Arc<SetOnce<()>>>,
+    /// Interrupts that another thread may have read before their requests were added.
+    early: VecDeque<u64>,
+    large: usize,
+}
+
+pub struct Requests {
+    table: Mutex<Table>,
+    large_max: usize,
+    ended: Notify,
+}
+
+/// One request. Dropping it removes the request from the table.
+pub struct Pending {
+    requests: Arc<Requests>,
+    unique: u64,
+    signal: Arc<SetOnce<()>>,
+    /// It uses its journal slot as an I/O buffer.
+    pub is_large: bool,
+}
+
+impl Requests {
+    pub fn new(large_max: usize) -> Arc<Requests> {
+        Arc::new(Requests { table: Mutex::default(), large_max, ended: Notify::new() })
+    }
+
+    pub fn add(self: &Arc<Self>, unique: u64, is_large: bool) -> Pending {
+        let mut table = self.table.lock();
+        let signal = Arc::new(SetOnce::new_with(table.early.contains(&unique).then_some(())));
+        table.requests.insert(unique, signal.clone());
+        table.large += usize::from(is_large);
+        Pending { requests: self.clone(), unique, signal, is_large }
+    }
+
+    pub fn interrupt(&self, unique: u64) {
+        let mut table = self.table.lock();
+        match table.requests.get(&unique) {
+            Some(signal) => drop(signal.set(())),
+            None => {
+                table.early.truncate(EARLY_MAX - 1);
+                table.early.push_front(unique);
+            }
+        }
+    }
+
+    pub fn is_full(&self) -> bool {
+        let table = self.table.lock();
+        table.large >= self.large_max || table.requests.len() >= REQUESTS_MAX
+    }
+
+    /// Waits until another request may be taken.
+    pub async fn room(&self) {
+        while self.is_full() {
+            self.ended.notified().await;
+        }
+    }
+}
+
+impl Pending {
+    pub fn is_interrupted(&self) -> bool {
+        self.signal.initialized()
+    }
+
+    pub async fn interrupted(&self) {
+        self.signal.wait().await;
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        let mut table = self.requests.table.lock();
+        table.requests.remove(&self.unique);
+        table.large -= usize::from(self.is_large);
+        self.requests.ended.notify_one();
+    }
+}

@@ -1,0 +1,49 @@
+//! What a mount needs to know about the processes that use it.
+
+use base::Pid;
+use std::path::PathBuf;
+use std::pin::Pin;
+
+/// The pid namespace in which the filesystem was mounted.
+pub trait Processes: Send + Sync {
+    /// A procfs of that namespace.
+    fn procfs(&self) -> PathBuf;
+
+    /// Makes the pid of a process on another node exist there for a few seconds, because the kernel reports no other pid
+    /// in `F_GETLK`. False if that failed.
+    fn make_visible(&self, pid: Pid) -> Pin<Box<dyn Future<Output = bool> + Send + '_>>;
+}
+
+/// All nodes use the pid namespace of this process.
+pub(super) struct SameNamespace;
+
+impl Processes for SameNamespace {
+    fn procfs(&self) -> PathBuf {
+        "/proc".into()
+    }
+
+    fn make_visible(&self, _: Pid) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        Box::pin(async { true })
+    }
+}
+
+/// Whether a fatal signal is waiting for this thread's system call to end; `None` if the thread cannot be seen.
+pub(super) fn is_dying(processes: &dyn Processes, thread: u32) -> Option<bool> {
+    let status = std::fs::read(processes.procfs().join(format!("{thread}/status"))).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let set =
+        |name| u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix(name))?.trim(), 16).ok();
+    let unhandled =
+        (set("SigPnd:")? | set("ShdPnd:")?) & !(set("SigBlk:")? | set("SigIgn:")? | set("SigCgt:")?);
+    let harmless = [
+        libc::SIGCHLD,
+        libc::SIGCONT,
+        libc::SIGSTOP,
+        libc::SIGTSTP,
+        libc::SIGTTIN,
+        libc::SIGTTOU,
+        libc::SIGURG,
+        libc::SIGWINCH,
+    ];
+    Some(harmless.iter().fold(unhandled, |fatal, signal| fatal & !(1 << (signal - 1))) != 0)
+}

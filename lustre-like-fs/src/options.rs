@@ -1,0 +1,45 @@
+//! Settings of a node's client and servers.
+
+use base::Incarnation;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Settings of a node's client and servers. Start from the default and change what differs.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// How long a request waits for a server whose node is not DOWN before it fails with EIO.
+    pub io_timeout: Duration,
+    /// The bound on I/O buffers, in MiB.
+    pub buffer_mib: usize,
+    /// Whether new objects may be placed on this node. If not, no object store is created.
+    pub storage: bool,
+    /// The file that records which stores this node has. It must exist, empty, before a new node's first start.
+    /// `None`: a file beside the object store, created when needed.
+    pub store_registry: Option<PathBuf>,
+    /// The incarnation of the servers' node. `None`: the one in the membership view.
+    pub incarnation: Option<Incarnation>,
+}
+
+impl Options {
+    /// The default of [`Options::buffer_mib`].
+    pub const BUFFER_MIB: usize = 256;
+
+    /// Buffers of about 1 MiB in each of four pools: FUSE writes, reads, the object server, appends. The rest is for
+    /// idle journal slots and small requests.
+    pub(crate) fn buffers_per_pool(&self) -> usize {
+        (self.buffer_mib.saturating_sub(16) / 5).max(2)
+    }
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            io_timeout: Duration::from_secs(60),
+            buffer_mib: Options::BUFFER_MIB,
+            storage: true,
+            store_registry: None,
+            incarnation: None,
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The layout of an object's checksum file. Pure.
+//!
+//! ```text
+//!  0               8              16           24              28         32   64
+//!  | stable length | intent start | intent end | tail checksum | checksum | 0 | 4 bytes for each block ...    little-endian
+//! ```
+//!
+//! Data and checksums reach the disk in any order. So the header, like a RAID write-intent bitmap, names the blocks where
+//! they may differ after a crash: those past the stable length, and those in the intent range. It is widened durably before
+//! such a write and narrowed after a sync. An empty file is a valid header: nothing is stable.
+
+use crate::checksum::{self, BLOCK};
+use std::ops::Range;
+
+pub const HEADER_BYTES: usize = 32;
+const FIRST_CHECKSUM: u64 = 64;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Header {
+    /// So many bytes were synced with their checksums.
+    pub stable_length: u64,
+    /// Block numbers below the stable length that may be overwritten.
+    pub intent: Range<u64>,
+    /// The checksum of the stable part of a last, partial block. It lets appends go without an intent.
+    pub tail: u32,
+}
+
+impl Header {
+    pub fn encode(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        let words = [self.stable_length, self.intent.start, self.intent.end, self.tail.into()];
+        bytes.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+        let own = checksum::of_block(&bytes);
+        bytes[28..].copy_from_slice(&own.to_le_bytes());
+        bytes
+    }
+
+    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<Header> {
+        let word = |index: usize| u64::from_le_bytes(bytes.as_chunks().0[index]);
+        let header = Header { stable_length: word(0), intent: word(1)..word(2), tail: word(3) as u32 };
+        (header.encode() == *bytes).then_some(header)
+    }
+
+    /// The header that must be durable before `bytes` are changed; `None` if this one will do. The intent at least doubles
+    /// each time, so rewriting an object costs a logarithmic number of syncs.
+    pub fn covering(&self, bytes: &Range<u64>) -> Option<Header> {
+        let blocks = checksum::blocks(&(bytes.start..bytes.end.min(self.stable_length)));
+        let Range { start, end } = self.intent;
+        if bytes.start >= self.stable_length || (start <= blocks.start && blocks.end <= end) {
+            return None;
+        }
+        let margin = end.saturating_sub(start).saturating_mul(4);
+        let intent = match margin {
+            0 => blocks,
+            _ => start.min(blocks.start).saturating_sub(margin)..end.max(blocks.end).saturating_add(margin),
+        };
+        Some(Header { intent, ..*self })
+    }
+
+    /// The same with only the whole blocks below `length` stable.
+    pub fn stable_below(&self, length: u64) -> Header {
+        Header { stable_length: length / BLOCK * BLOCK, intent: self.intent.clone(), tail: 0 }
+    }
+}
+
+/// Where the checksum of a block is in the file.
+pub fn position(block: u64) -> u64 {
+    FIRST_CHECKSUM + block * 4
+}
+
+pub fn encode_checksums(checksums: &[u32]) -> Vec<u8> {
+    checksums.iter().flat_map(|checksum| checksum.to_le_bytes()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_header_round_trips_and_a_flipped_bit_is_noticed(stable_length: u64, start: u64, end: u64, tail: u32, bit in 0..HEADER_BYTES * 8) {
+            let header = Header { stable_length, intent: start..end, tail };
+            let mut bytes = header.encode();
+            prop_assert_eq!(Header::decode(&bytes), Some(header));
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            prop_assert_eq!(Header::decode(&bytes), None);
+        }
+    }
+
+    #[test]
+    fn appends_need_no_sync_and_a_rewrite_needs_few() {
+        let mut header =
+            Header { stable_length: (1 << 30) + 5, ..Header::decode(&[0; HEADER_BYTES]).unwrap() };
+        assert_eq!(header.covering(&(header.stable_length..1 << 31)), None);
+        let mut syncs = 0;
+        for block in 0..1 << 18 {
+            if let Some(wider) = header.covering(&(block * BLOCK..(block + 1) * BLOCK)) {
+                (header, syncs) = (wider, syncs + 1);
+            }
+            assert!(header.intent.contains(&block) && header.intent.contains(&0));
+        }
+        assert_eq!(syncs, 9);
+    }
+}

@@ -1,0 +1,236 @@
+//! To and from the metadata server.
+
+use super::{ObjectRef, ObjectStat, Response, Sender};
+use crate::layout::Layout;
+use crate::wire::{Handle, MetaReply, MetaRequest, Setattr};
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct MetadataRequest {
+    #[prost(message, required, tag = "32")]
+    pub sender: Sender,
+    #[prost(oneof = "MetadataCall", tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43")]
+    pub call: Option<MetadataCall>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum MetadataCall {
+    /// An operation on names, attributes or handles.
+    #[prost(message, tag = "33")]
+    Namespace(MetaRequest),
+    /// Until this handle is released, size and mtime come from the objects.
+    #[prost(message, tag = "34")]
+    OpenForWriting(Handle),
+    /// Give an object a server, durably, before its first write.
+    #[prost(message, tag = "35")]
+    Assign(ObjectRef),
+    #[prost(message, tag = "36")]
+    SetTimes(SetTimes),
+    /// Make all metadata durable and return this file's inode.
+    #[prost(uint64, tag = "37")]
+    SyncFile(u64),
+    #[prost(message, tag = "38")]
+    Lock(LockRequest),
+    #[prost(message, tag = "39")]
+    Reclaim(Reclaim),
+    /// Whether the sender accepts new objects.
+    #[prost(bool, tag = "40")]
+    Register(bool),
+    /// The live nodes that accept new objects.
+    #[prost(message, tag = "41")]
+    Servers(()),
+    /// Count the files with objects on a node.
+    #[prost(uint32, tag = "42")]
+    FilesOn(u32),
+    /// A path of an inode, for messages.
+    #[prost(uint64, tag = "43")]
+    Path(u64),
+}
+
+/// A setattr that sets mtime, with the objects as they were before: only later writes override that time.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SetTimes {
+    #[prost(message, required, tag = "1")]
+    pub set: Setattr,
+    #[prost(message, repeated, tag = "2")]
+    pub stats: Vec<ObjectStat>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct MetadataResponse {
+    #[prost(uint32, tag = "1")]
+    pub errno: u32,
+    #[prost(uint32, tag = "32")]
+    pub protocol: u32,
+    #[prost(message, required, tag = "33")]
+    pub reply: MetaReply,
+    /// Of the regular file in `reply`.
+    #[prost(message, optional, tag = "34")]
+    pub objects: Option<ObjectMap>,
+    /// The lock that prevents the requested one.
+    #[prost(message, optional, tag = "35")]
+    pub conflict: Option<FileLock>,
+    /// Its holder has just closed a descriptor, so its release may be on the way.
+    #[prost(bool, tag = "36")]
+    pub closing: bool,
+    /// What the sender's node holds now: on this file, or after `Reclaim` on all.
+    #[prost(message, repeated, tag = "37")]
+    pub held: Vec<FileLock>,
+    #[prost(uint32, repeated, tag = "38")]
+    pub servers: Vec<u32>,
+}
+
+impl From<MetaReply> for MetadataResponse {
+    fn from(reply: MetaReply) -> MetadataResponse {
+        MetadataResponse { reply, ..MetadataResponse::default() }
+    }
+}
+
+impl Response for MetadataResponse {
+    fn protocol(&self) -> u32 {
+        self.protocol
+    }
+
+    fn errno(&self) -> u32 {
+        self.errno
+    }
+}
+
+/// The objects of a file that may exist. All others are holes. Stored in the inode.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ObjectMap {
+    /// Of map and layout. Grows when an object is assigned, a writer comes or goes, or mtime is set.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub objects: Vec<ObjectRecord>,
+    /// The recorded lengths and times may be out of date: the object servers know.
+    #[prost(bool, tag = "3")]
+    pub stale: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ObjectRecord {
+    /// As last seen.
+    #[prost(message, required, tag = "1")]
+    pub stat: ObjectStat,
+    /// It was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
+    #[prost(bool, tag = "2")]
+    pub durable: bool,
+    /// Nodes with a copy besides the one in the layout. Reserved: always empty.
+    #[prost(uint32, repeated, tag = "3")]
+    pub replicas: Vec<u32>,
+}
+
+impl ObjectRecord {
+    pub fn new(stripe: u32) -> ObjectRecord {
+        ObjectRecord { stat: ObjectStat { stripe, ..ObjectStat::default() }, ..ObjectRecord::default() }
+    }
+
+    pub fn reference(&self, ino: u64) -> ObjectRef {
+        ObjectRef { ino, stripe: self.stat.stripe, must_exist: self.durable }
+    }
+}
+
+impl ObjectMap {
+    pub fn get(&self, stripe: u32) -> Option<&ObjectRecord> {
+        self.objects.iter().find(|object| object.stat.stripe == stripe)
+    }
+
+    pub fn get_mut(&mut self, stripe: u32) -> Option<&mut ObjectRecord> {
+        self.objects.iter_mut().find(|object| object.stat.stripe == stripe)
+    }
+
+    /// The furthest end of an object.
+    pub fn size(&self, layout: &Layout) -> u64 {
+        self.objects
+            .iter()
+            .map(|object| layout.file_end(object.stat.stripe, object.stat.length))
+            .max()
+            .unwrap_or(0)
+    }
+
+    pub fn blocks(&self) -> u64 {
+        self.objects.iter().map(|object| object.stat.blocks).sum()
+    }
+
+    /// Records the objects that are present, and returns the time of the latest write since they were last recorded. An
+    /// object was written if its mtime *differs*, so a time that was set in the future does not hide a write.
+    pub fn update(&mut self, stats: &[ObjectStat]) -> Option<i64> {
+        let mut written = None;
+        for stat in stats.iter().filter(|stat| stat.state() == super::ObjectState::Present) {
+            if let Some(object) = self.get_mut(stat.stripe)
+                && std::mem::replace(&mut object.stat, *stat).mtime != stat.mtime
+            {
+                written = written.max(Some(stat.mtime));
+            }
+        }
+        written
+    }
+}
+
+/// An flock, fcntl or OFD lock.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct FileLock {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(message, required, tag = "2")]
+    pub owner: LockOwner,
+    /// flock(2), which is independent of the other two kinds.
+    #[prost(bool, tag = "3")]
+    pub flock: bool,
+    #[prost(bool, tag = "4")]
+    pub exclusive: bool,
+    #[prost(uint64, tag = "5")]
+    pub first: u64,
+    #[prost(uint64, tag = "6")]
+    pub last: u64,
+    /// The cluster pid; 0 outside a node view.
+    #[prost(uint32, tag = "7")]
+    pub pid: u32,
+    /// The handle through which it was taken. It ends with that handle at the latest.
+    #[prost(uint64, tag = "8")]
+    pub handle: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
+pub struct LockOwner {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    /// The kernel's id of the process or open file.
+    #[prost(fixed64, tag = "3")]
+    pub id: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct LockRequest {
+    #[prost(enumeration = "LockAction", tag = "1")]
+    pub action: i32,
+    #[prost(message, required, tag = "2")]
+    pub lock: FileLock,
+}
+
+/// All of them fail with EBUSY while nodes are reclaiming their locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum LockAction {
+    Test = 0,
+    /// Grant it now, or report the conflict.
+    Try = 1,
+    Unlock = 2,
+    /// Unlock, because a descriptor was closed.
+    Close = 3,
+    /// Reply when another `Try` is worthwhile. It grants nothing, so it can be abandoned at any time.
+    Wait = 4,
+    CancelWait = 5,
+}
+
+/// Sent when a mount starts, and after the metadata server's node has restarted and may have lost recent changes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Reclaim {
+    /// False from a daemon that has just started: the server's records stand.
+    #[prost(bool, tag = "1")]
+    pub known: bool,
+    #[prost(message, repeated, tag = "2")]
+    pub held: Vec<FileLock>,
+}

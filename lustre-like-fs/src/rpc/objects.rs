@@ -1,0 +1,184 @@
+//! To and from the object servers.
+
+use super::{Response, Sender};
+use crate::wire::{Operation, Space};
+
+/// The largest payload of one read or write.
+pub const TRANSFER_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ObjectRequest {
+    #[prost(message, required, tag = "32")]
+    pub sender: Sender,
+    /// Unused by the calls on a list or on the whole store.
+    #[prost(message, required, tag = "33")]
+    pub object: ObjectRef,
+    /// Where the payload is, or is to be placed. Without it the payload is the bulk of the message.
+    #[prost(message, optional, tag = "34")]
+    pub buffer: Option<RemoteBuffer>,
+    /// Of the payload: see [`crate::checksum::of_range`].
+    #[prost(fixed32, repeated, tag = "35")]
+    pub checksums: Vec<u32>,
+    #[prost(oneof = "ObjectCall", tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48")]
+    pub call: Option<ObjectCall>,
+}
+
+impl ObjectRequest {
+    pub fn new(object: ObjectRef, call: ObjectCall) -> ObjectRequest {
+        ObjectRequest { object, call: Some(call), ..ObjectRequest::default() }
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum ObjectCall {
+    /// Returns fewer bytes where the object ends.
+    #[prost(message, tag = "36")]
+    Read(Extent),
+    /// At this offset.
+    #[prost(uint64, tag = "37")]
+    Write(u64),
+    /// At the end of the file. Sent to the server of object 0, which orders all appends.
+    #[prost(message, tag = "38")]
+    Append(Operation),
+    #[prost(uint64, tag = "39")]
+    Truncate(u64),
+    #[prost(message, tag = "40")]
+    Allocate(Allocate),
+    #[prost(uint64, tag = "41")]
+    SeekData(u64),
+    #[prost(uint64, tag = "42")]
+    SeekHole(u64),
+    #[prost(message, tag = "43")]
+    Sync(()),
+    #[prost(message, tag = "44")]
+    Stat(ObjectList),
+    /// Make them durable, then as `Stat`.
+    #[prost(message, tag = "45")]
+    SyncAndStat(ObjectList),
+    #[prost(message, tag = "46")]
+    Destroy(ObjectList),
+    /// ENODEV on a node without storage, as all calls.
+    #[prost(message, tag = "47")]
+    Statfs(()),
+    #[prost(message, tag = "48")]
+    SyncStore(()),
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct ObjectRef {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(uint32, tag = "2")]
+    pub stripe: u32,
+    /// If it is absent, fail instead of creating it or reading a hole.
+    #[prost(bool, tag = "3")]
+    pub must_exist: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ObjectList {
+    #[prost(message, repeated, tag = "1")]
+    pub objects: Vec<ObjectRef>,
+}
+
+/// A range of a client's registered memory.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RemoteBuffer {
+    /// An encoded [`fabric::RemoteKey`].
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(uint32, tag = "3")]
+    pub length: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Extent {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub length: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Allocate {
+    #[prost(enumeration = "AllocateMode", tag = "1")]
+    pub mode: i32,
+    #[prost(message, required, tag = "2")]
+    pub extent: Extent,
+}
+
+/// The supported modes of fallocate(2), with the kernel's values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum AllocateMode {
+    Extend = 0,
+    KeepSize = 1,
+    PunchHole = 3,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ObjectResponse {
+    #[prost(uint32, tag = "1")]
+    pub errno: u32,
+    #[prost(uint32, tag = "32")]
+    pub protocol: u32,
+    /// The cause of an EIO, for the client's log.
+    #[prost(string, tag = "33")]
+    pub cause: String,
+    /// Bytes read or written.
+    #[prost(uint64, tag = "34")]
+    pub length: u64,
+    #[prost(fixed32, repeated, tag = "35")]
+    pub checksums: Vec<u32>,
+    /// The request's buffer could not be reached. Read data is in the bulk; a write must be sent again, inline.
+    #[prost(bool, tag = "36")]
+    pub transfer_failed: bool,
+    /// In the order of the request.
+    #[prost(message, repeated, tag = "37")]
+    pub stats: Vec<ObjectStat>,
+    /// What a seek found.
+    #[prost(uint64, optional, tag = "38")]
+    pub offset: Option<u64>,
+    #[prost(message, optional, tag = "39")]
+    pub space: Option<Space>,
+}
+
+impl Response for ObjectResponse {
+    fn protocol(&self) -> u32 {
+        self.protocol
+    }
+
+    fn errno(&self) -> u32 {
+        self.errno
+    }
+
+    fn transfer_failed(&self) -> bool {
+        self.transfer_failed
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct ObjectStat {
+    #[prost(uint32, tag = "1")]
+    pub stripe: u32,
+    #[prost(enumeration = "ObjectState", tag = "2")]
+    pub state: i32,
+    #[prost(uint64, tag = "3")]
+    pub length: u64,
+    /// Of 512 bytes.
+    #[prost(uint64, tag = "4")]
+    pub blocks: u64,
+    /// Nanoseconds since 1970.
+    #[prost(sint64, tag = "5")]
+    pub mtime: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum ObjectState {
+    /// Never written.
+    Absent = 0,
+    Present = 1,
+    /// It should exist and cannot be opened.
+    Lost = 2,
+}

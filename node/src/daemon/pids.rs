@@ -1,0 +1,47 @@
+//! The node view's processes, as the filesystem needs them. For pids of other nodes the data daemon uses the service `pids`
+//! of `ssid`: it sends one pid, and gets whether that exists in the view now.
+
+use crate::admin::server::{Connection, next_frame};
+use base::{FrameReader, Pid, encode_frame};
+use std::io;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+
+pub const SERVICE: &str = "pids";
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// `ssid`'s end.
+pub async fn serve(Connection { mut stream, mut reader, .. }: Connection, pm: pm::Handle) {
+    if let Ok(Some(pid)) = next_frame::<u32>(&mut stream, &mut reader).await {
+        let _ = stream.write_all(&encode_frame(&pm.represent(Pid(pid)).await)).await;
+    }
+}
+
+pub struct ViewProcesses {
+    /// ssi-init, in the daemon's pid namespace.
+    pub init: rustix::process::Pid,
+    pub admin_socket: PathBuf,
+}
+
+impl ViewProcesses {
+    async fn represent(&self, pid: Pid) -> io::Result<bool> {
+        let mut stream = super::connect_service(&self.admin_socket, SERVICE).await?;
+        stream.write_all(&encode_frame(&pid.0)).await?;
+        Ok(next_frame(&mut stream, &mut FrameReader::default()).await? == Some(true))
+    }
+}
+
+impl lustre_like_fs::mount::Processes for ViewProcesses {
+    fn procfs(&self) -> PathBuf {
+        format!("/proc/{}/root/run/ssi/localproc", self.init).into()
+    }
+
+    fn make_visible(&self, pid: Pid) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        Box::pin(async move {
+            self.procfs().join(pid.0.to_string()).exists()
+                || matches!(tokio::time::timeout(TIMEOUT, self.represent(pid)).await, Ok(Ok(true)))
+        })
+    }
+}
