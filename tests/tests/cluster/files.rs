@@ -1,9 +1,30 @@
 //! One filesystem at one path: every node sees the same files at once, and what was fsynced stays.
 
-use ssi_tests::{cluster, kill, wait_until};
+mod clients;
+mod locks;
+mod python;
+mod stores;
+
+use ssi_tests::{Cluster, cluster, kill, wait_until};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+fn data_log(cluster: &Cluster, node: u32) -> String {
+    std::fs::read_to_string(cluster.node_dir(node).join("ssid-data.log")).unwrap()
+}
+
+fn restart_daemon(cluster: &Cluster, node: u32, name: &str) {
+    let old = cluster.process(node, name);
+    old.iter().copied().for_each(kill);
+    wait_until("a new daemon runs", PATIENCE, || {
+        cluster.process(node, name).iter().any(|pid| !old.contains(pid))
+    });
+}
 
 #[test]
 fn what_one_node_writes_every_node_reads_at_once() {

@@ -1,0 +1,104 @@
+//! Where and how programs reach the filesystem: host mounts, nodes without storage, transports, hung servers.
+
+use super::{PATIENCE, is_root, restart_daemon};
+use rustix::process::Signal;
+use serde_json::Value;
+use ssi_tests::faults::signal;
+use ssi_tests::{Cluster, cluster, ssi_binary, wait_until};
+
+fn counter(cluster: &Cluster, node: u32, name: &str) -> u64 {
+    serde_json::from_str::<Value>(&cluster.ok(node, "ssi fs stats --json")).unwrap()[name].as_u64().unwrap()
+}
+
+#[test]
+fn a_host_mount_shares_files_and_locks_and_survives_a_restart() {
+    if !is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(2);
+    let (dir, binary) = (cluster.dir.display(), ssi_binary());
+    let line = |script: &str| {
+        format!(
+            "set -e; cd {dir}; PATH={}:$PATH; export SSI_DIR={dir}; {script}",
+            binary.parent().unwrap().display()
+        )
+    };
+    let host = |script: &str| cluster.inside_ok(None, &line(script));
+    host("mkdir m; ssi mount --node 2 m; ssi mount --node 2 m; echo host > m/f; ssi fs getstripe m/f");
+    assert_eq!(cluster.ok(1, "cat /ssi/f; echo view > /ssi/f"), "host");
+    restart_daemon(&cluster, 2, "ssid-data");
+    assert_eq!(
+        host("cat m/f; flock m/f ssi shell -- flock -n /ssi/f true || echo held; umount m; ls m"),
+        "view\nheld\n"
+    );
+
+    // mount(8) looks for its helper in /sbin, which is covered in the cluster's mount namespace for this.
+    host("mkdir sbin; ln -s $(command -v ssi) sbin/mount.ssi; mount --bind sbin /sbin");
+    let fstab = format!(
+        "echo 'local {dir}/m ssi ro,_netdev,nofail,dir={dir},node=2 0 0' > fstab; unset SSI_DIR; mount -a -T fstab"
+    );
+    assert_eq!(
+        host(&format!("{fstab}; cat m/f; touch m/g || echo read-only; umount m")),
+        "view\nread-only\n"
+    );
+    for (script, message) in [
+        ("mount -t ssi other m", "belongs to the cluster \"local\""),
+        ("mount -t ssi -o colour=red local m", "unknown mount option \"colour=red\""),
+        ("ssi mount --node 7 m", "node 7 does not run"),
+        ("ssi mount none", "cannot mount on none: No such file"),
+    ] {
+        let ran = cluster.inside_sh(None, &line(script));
+        assert!(ran.code != 0 && ran.err.contains(message), "{script}: {}", ran.err);
+    }
+}
+
+#[test]
+fn a_node_may_store_nothing_and_large_payloads_move_one_sided() {
+    let cluster = cluster!(1);
+    let key = cluster.node_dir(1).join("key");
+    let disk = format!("sed -i '1i ost_dir = \"{0}/disk\"' {0}/node3/node.toml", cluster.dir.display());
+    let tcp =
+        format!("sed -i 's/^providers.*/providers = [\"tcp\"]/' {}/node3/node.toml", cluster.dir.display());
+    for (node, rest) in [(2, "--no-storage".to_owned()), (3, format!("&& {disk} && {tcp}"))] {
+        let (network, dir) = (cluster.plug_in(node), cluster.node_dir(node));
+        let join = format!(
+            "node join 10.77.0.1:7100 --cluster local --key {} --address 10.77.0.{node} --name node{node}",
+            key.display()
+        );
+        cluster.inside_ok(
+            Some(&network),
+            &format!("{} --dir {} {join} {rest}", ssi_binary().display(), dir.display()),
+        );
+        cluster.start_node(&network);
+        wait_until("the node serves", PATIENCE, || {
+            cluster.state(1, node) == "UP" && cluster.sh(node, "ssi fs stats").code == 0
+        });
+    }
+    let copy = "yes | head -c 4M | dd of=/ssi/f bs=1M iflag=fullblock; dd if=/ssi/f bs=1M | cmp - <(yes | head -c 4M)";
+    cluster.ok(2, copy);
+    assert_eq!([1, 2, 3].map(|node| counter(&cluster, node, "one_sided_bytes")), [4 << 20, 0, 4 << 20]);
+    assert_eq!(cluster.ok(2, "ssi fs df | cut -c1"), "N\n1\n3");
+    assert_eq!(
+        ["node2/ost", "node3/ost", "disk/objects"].map(|path| cluster.dir.join(path).exists()),
+        [false, false, true]
+    );
+}
+
+#[test]
+fn a_process_that_waits_for_a_server_can_be_killed_and_is_not_disturbed_otherwise() {
+    let cluster = cluster!(2);
+    cluster.ok(2, "echo data > /ssi/f");
+    let server = cluster.process(1, "ssid-data");
+    signal(&server, Signal::STOP);
+    let mut patient = cluster
+        .command(2, &["bash", "-c", "trap : USR1; (sleep 0.2; kill -USR1 $$) & test -e /ssi/f"])
+        .spawn()
+        .unwrap();
+    let killed = cluster.ok(
+        2,
+        "for s in KILL TERM; do timeout --foreground --preserve-status -s $s 0.3 cat /ssi/f; echo $?; done",
+    );
+    assert_eq!(killed, "137\n143");
+    signal(&server, Signal::CONT);
+    assert!(patient.wait().unwrap().success());
+}

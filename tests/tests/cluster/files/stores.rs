@@ -1,0 +1,152 @@
+//! What happens to stores: they go missing, get damaged, lose power, or come from format 1.
+
+use super::python::Python;
+use super::{PATIENCE, data_log, is_root};
+use ssi_tests::faults::Network;
+use ssi_tests::{Cluster, cluster, kill, wait_until};
+use std::path::Path;
+
+/// Kills the nodes, runs `script` in the cluster's directory, and starts them again.
+fn reboot(cluster: &Cluster, nodes: &[u32], script: &str) {
+    let networks = halt(cluster, nodes);
+    on_host(cluster, script);
+    networks.iter().for_each(|network| cluster.start_node(network));
+    await_up(cluster);
+}
+
+fn halt(cluster: &Cluster, nodes: &[u32]) -> Vec<Network> {
+    let networks = nodes.iter().map(|&node| cluster.network(node)).collect();
+    wait_until("the nodes have ended", PATIENCE, || {
+        nodes.iter().flat_map(|&node| cluster.pids(node)).inspect(|&pid| kill(pid)).count() == 0
+    });
+    networks
+}
+
+fn await_up(cluster: &Cluster) {
+    let all_up = "test $(ssi nodes | grep -cw UP) = 3 && ssi fs stats && ! ssi fs df | grep -w down";
+    wait_until("all nodes are up", 2 * PATIENCE, || (1..=3).all(|node| cluster.sh(node, all_up).code == 0));
+}
+
+fn on_host(cluster: &Cluster, script: &str) -> String {
+    cluster.inside_ok(None, &format!("set -e; cd {}; {script}", cluster.dir.display()))
+}
+
+#[track_caller]
+fn assert_eio(cluster: &Cluster, script: &str) {
+    let ran = cluster.sh(2, script);
+    assert!(ran.err.contains("Input/output error"), "{script}: {}", ran.err);
+}
+
+#[test]
+fn lost_stores_and_damaged_objects_are_errors() {
+    let cluster = cluster!(3);
+    let fill = "cd /ssi; mkdir d; ssi fs setstripe -c 1 -i 3 d; for f in whole flipped cut gone; do seq 50000 > d/$f; done; ssi fs sync";
+    cluster.ok(2, fill);
+    assert_eq!(on_host(&cluster, "stat -c %a node1/mdt node3/ost"), "700\n700\n");
+    let [flipped, cut, gone] = ["flipped", "cut", "gone"].map(|name| {
+        cluster.ok(2, &format!("printf 'node3/ost/objects/*/%016x.0' $(stat -c %i /ssi/d/{name})"))
+    });
+
+    reboot(&cluster, &[3], "mv node3/ost saved");
+    assert_eio(&cluster, "cat /ssi/d/whole");
+    assert!(
+        cluster.ok(2, "ssi fs df").contains("missing or empty") && !cluster.node_dir(3).join("ost").exists()
+    );
+
+    let damage = format!(
+        "printf X | dd of=$(echo {flipped}) bs=1 seek=9000 conv=notrunc; truncate -s 4096 {cut}; rm {gone}"
+    );
+    reboot(&cluster, &[3], &format!("mv saved node3/ost; {damage}"));
+    for name in ["flipped", "cut", "gone"] {
+        assert_eio(&cluster, &format!("cat /ssi/d/{name} > /dev/null"));
+        assert!(
+            data_log(&cluster, 2)
+                .lines()
+                .any(|line| line.contains(&format!("/d/{name}")) && line.contains("node 3"))
+        );
+        assert_eq!(cluster.ok(2, &format!("echo again > /ssi/d/{name}; cat /ssi/d/{name}")), "again");
+    }
+
+    reboot(&cluster, &[1], "mv node1/mdt saved; mkdir node1/mdt");
+    assert_eio(&cluster, "echo new > /ssi/new");
+    assert!(data_log(&cluster, 1).contains("mdt: this node's store is missing or empty"));
+    reboot(&cluster, &[1], "rmdir node1/mdt; mv saved node1/mdt");
+    cluster.ok(2, "seq 50000 | cmp - /ssi/d/whole");
+}
+
+/// Stops ext4 on the nodes' loop devices without a flush (FS_IOC_SHUTDOWN), and mounts what reached them.
+fn cut_power(cluster: &Cluster, nodes: &[u32]) {
+    let shut_down = "import fcntl, os, struct, sys; fd = os.open(sys.argv[1], 0); \
+        assert os.path.ismount(sys.argv[1]) and os.major(os.fstat(fd).st_dev) == 7; fcntl.ioctl(fd, 0x8004587d, struct.pack(\"I\", 2))";
+    let each = |node| {
+        format!(
+            "python3 -c '{shut_down}' m{node}; cp disk{node} next; umount -l m{node}; mv next disk{node}; mount -o loop disk{node} m{node}; "
+        )
+    };
+    reboot(cluster, nodes, &nodes.iter().map(each).collect::<String>());
+}
+
+#[test]
+fn a_power_cut_keeps_synced_data_locks_and_inode_numbers() {
+    if !is_root() || !Path::new("/dev/loop-control").exists() {
+        return println!("skipped: needs root and loop devices");
+    }
+    let cluster = cluster!(3);
+    let disks = "for k in 1 2 3; do truncate -s 256M disk$k; mkfs.ext4 -q disk$k; mkdir m$k; mount -o loop disk$k m$k; \
+        for s in node$k/[om][sd]t; do mv $s m$k; ln -s ../m$k/${s#*/} $s; done; sync -f m$k; done";
+    reboot(&cluster, &[1, 2, 3], disks);
+
+    cluster.ok(
+        2,
+        "cd /ssi; ssi fs setstripe -c 1 -i 2 .; for f in old new removed; do echo $f > $f; done; ssi fs sync",
+    );
+    let [mut holder, mut tester] = [2, 3].map(|node| Python::on(&cluster, node, "lock"));
+    holder.ok("lock(f, F_SETLK, F_WRLCK, 0, 1) or os.fsync(f)");
+    cluster.ok(2, "cd /ssi; mv new old; rm removed");
+    wait_until("the purge has run", PATIENCE, || on_host(&cluster, "grep -rl removed m2 || true").is_empty());
+    holder.ok("lock(f, F_SETLK, F_WRLCK, 1, 1) or lock(f, F_SETLK, F_UNLCK, 0, 1)");
+    let unsynced: u64 = holder.eval("os.fstat(opened('unsynced')).st_ino").parse().unwrap();
+    cut_power(&cluster, &[1]);
+    assert_eq!(tester.eval("holder(f, 0), holder(f, 1)[:2]"), "('nobody', [1, 1])");
+    assert_eq!(cluster.ok(3, "cd /ssi; test ! -e removed && cat old"), "new");
+    assert!(tester.eval("os.fstat(opened('later')).st_ino").parse::<u64>().unwrap() > unsynced);
+
+    cluster.ok(
+        3,
+        "cd /ssi; seq 100000 > changing; ssi fs sync; seq 5 50000 1<> changing; \
+        for flag in sync dsync; do echo $flag | dd of=$flag oflag=$flag status=none; done",
+    );
+    cut_power(&cluster, &[1, 2, 3]);
+    assert_eq!(cluster.ok(1, "cd /ssi; cat sync dsync; cat changing | wc -c"), "sync\ndsync\n588895");
+}
+
+#[test]
+fn state_of_format_1_opens_whole_also_if_the_upgrade_is_killed() {
+    let cluster = cluster!(3);
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files/format1");
+    let networks = halt(&cluster, &[1, 2, 3]);
+    on_host(
+        &cluster,
+        &format!(
+            "rm -r node1 node2 node3; tar xzf {fixture}.tar.gz; mkdir expected; cd expected; sh {fixture}.sh"
+        ),
+    );
+    // A named pipe among the objects holds up node 2's upgrade until it is killed.
+    on_host(&cluster, "mkfifo node2/ost/objects/ff/pipe");
+    networks.iter().for_each(|network| cluster.start_node(network));
+    wait_until("the upgrade is under way", PATIENCE, || {
+        !on_host(&cluster, "find node2 -path '*/checksums/*' -type f").is_empty()
+    });
+    wait_until("node 1 is upgraded", PATIENCE, || {
+        on_host(&cluster, "grep -sc ready node1/stores || true") == "2\n"
+    });
+    // Node 1 as if it was killed just before its last step.
+    reboot(&cluster, &[1, 2], "rm node2/ost/objects/ff/pipe; sed -i s/ready/upgrade/ node1/stores");
+
+    let expected = cluster.dir.join("expected").display().to_string();
+    let list = "find . ! -type d -printf '%p %y %m %n %s\n' | sort; stat -c %Y small large; \
+        python3 -c 'import os; print(os.getxattr(\"small\", \"user.kept\"))'";
+    assert_eq!(cluster.ok(3, &format!("cd /ssi; {list}")), cluster.ok(3, &format!("cd {expected}; {list}")));
+    let grow = "echo 4 >> dir/log; cat large >> small; cat large >> empty; echo x 1<> sparse";
+    cluster.ok(2, &format!("set -e; diff -r /ssi {expected}; for d in /ssi {expected}; do cd $d; {grow}; done; diff -r /ssi {expected}"));
+}
