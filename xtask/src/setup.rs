@@ -73,6 +73,7 @@ const NEEDS: &[Need] = &[
     Need { what: "strace", package: "strace", purpose: Purpose::Run },
     Need { what: "busybox", package: "busybox", purpose: Purpose::Run },
     Need { what: "/usr/bin/python3", package: "python3", purpose: Purpose::Run },
+    Need { what: "/sbin/mkfs.ext4", package: "e2fsprogs", purpose: Purpose::Run },
     Need { what: "zsh", package: "zsh", purpose: Purpose::Run },
     Need { what: "script", package: "bsdutils", purpose: Purpose::Run },
     Need { what: "newuidmap", package: "uidmap", purpose: Purpose::Run },
