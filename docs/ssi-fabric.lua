@@ -5,7 +5,7 @@
 --
 -- It knows a connection by its first eight bytes, so the capture must hold the connection's beginning. Frames are shown of connections
 -- with security = "authenticated"; of encrypted ones no more than the records' lengths can be seen.
--- The layouts are drawn in fabric/README.md.
+-- The layouts are drawn in docs/design/fabric.md.
 
 local ssi = Proto("ssifab", "SSI fabric")
 
