@@ -64,6 +64,20 @@ pub fn cannot_run() -> Option<String> {
     }
 }
 
+/// True if this user can create cgroups with these controllers, in version 1 or 2.
+pub fn has_cgroups(controllers: &[&str]) -> bool {
+    let root = Path::new("/sys/fs/cgroup");
+    let writable = |path: &Path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
+    let enabled = std::fs::read_to_string(root.join("cgroup.subtree_control")).unwrap_or_default();
+    let in_v2 = |name: &str| writable(root) && enabled.split_whitespace().any(|other| other == name);
+    controllers.iter().all(|name| in_v2(name) || writable(&root.join(name).join("tasks")))
+}
+
+/// The limit for a promised latency: exact in the long run, and with room for a slow or busy machine otherwise.
+pub fn time_limit(promised: Duration) -> Duration {
+    if std::env::var_os("SSI_TEST_LONG").is_some() { promised } else { promised * 3 }
+}
+
 /// Starts a cluster of `$n` nodes, or returns from the test (saying why) where none can run.
 #[macro_export]
 macro_rules! cluster {

@@ -141,11 +141,11 @@ impl Verb {
 
 /// The help of the whole program.
 pub fn overview(verbs: &[Verb]) -> String {
-    let mut text = String::from("The chores of this repository.\n\nusage: cargo xtask VERB [options]\n\n");
+    let mut text = String::from("Development tasks.\n\nusage: cargo xtask TASK [options]\n\n");
     for verb in verbs {
         let _ = writeln!(text, "  {:<10} {}", verb.name, verb.summary);
     }
-    text.push_str("\n`cargo xtask VERB --help` says more.\n");
+    text.push_str("\n`cargo xtask TASK --help` says more.\n");
     text
 }
 

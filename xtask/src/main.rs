@@ -36,7 +36,7 @@ use error::Error;
 const VERBS: &[Verb] = &[
     Verb {
         name: "demo",
-        summary: "sets up, builds, runs the main job on a local cluster, cleans up",
+        summary: "set up, build, run an MPI job on a local cluster, clean up",
         operands: "",
         details: "Seven steps, each checked. The last line is `demo ok: 6 ranks on 3 nodes, T s`.\n\
                   ^C ends it and takes the cluster down. The result picture stays in demo-out/heat.png.",
@@ -64,19 +64,19 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "sim",
-        summary: "replog, membership and dlm in simulated clusters, each alone and all together",
+        summary: "simulate Raft, membership and locks, separately and together",
         operands: "[replog|membership|dlm|cluster|all]..",
-        details: "One line each; `cluster` is whole nodes over the simulated fabric. Built with all optimisations. A failure shows what happened last, its seed, and how to see it\n\
-                  again. With --nodes large clusters are simulated instead, one, or as many as --seeds says (membership up to 10,000 nodes,\n\
-                  dlm up to 1,000; `cluster` takes any size, within reason; a log has seven voters at most, so replog runs as ever).",
+        details: "A failure prints its seed and the command that replays it. `cluster` simulates whole nodes.\n\
+                  --nodes runs one seed unless --seeds is given: up to 10,000 nodes for membership's failure detector,\n\
+                  1,000 for dlm and 100 for cluster; replog ignores it. SSI_TEST_FIRST_SEED shifts a sweep.",
         flags: &[
             Flag {
                 name: "seeds",
                 value: Some("N"),
                 help: "how many seeds of each simulation (default 2,000)",
             },
-            Flag { name: "nodes", value: Some("M"), help: "large clusters of so many nodes" },
-            Flag { name: "seed", value: Some("S"), help: "this seed alone" },
+            Flag { name: "nodes", value: Some("M"), help: "simulate large clusters of M nodes" },
+            Flag { name: "seed", value: Some("S"), help: "replay one seed" },
         ],
         run: sim::verb,
     },
@@ -89,20 +89,16 @@ const VERBS: &[Verb] = &[
                   pulls a cable. With COMMAND (one word: a line for the shell) that is run instead of the tests.\n\
                   The last line is `N passed, N failed, N skipped`.",
         flags: &[
-            Flag { name: "bench", value: None, help: "the fabric's figures beside those of perftest, too" },
+            Flag { name: "bench", value: None, help: "also benchmark against perftest" },
             Flag { name: "count", value: None, help: "1 processor, 1 ns an instruction: no noise" },
             Flag { name: "nodes", value: Some("N"), help: "how many nodes (2 to 8; default 3)" },
-            Flag {
-                name: "long",
-                value: None,
-                help: "storms and soaks too, and the main job on real nodes over verbs",
-            },
+            Flag { name: "long", value: None, help: "add fault and soak tests, and an MPI job over verbs" },
         ],
         run: verbs::verb,
     },
     Verb {
         name: "lint",
-        summary: "the formatter and the linter, warnings as errors",
+        summary: "the layer check, rustfmt and clippy, with warnings as errors",
         operands: "",
         details: "",
         flags: &[],
@@ -110,9 +106,9 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "bench",
-        summary: "our figures beside a peer's: launch, pm, fs, membership, dlm, fabric",
+        summary: "benchmark against peers: launch, pm, fs, membership, dlm, fabric",
         operands: "AREA..|all",
-        details: "One line a figure; `short` where a target is missed. Peers run in the same run on the same nodes.",
+        details: "One line per result; `short` marks a missed target. Peers run in the same run on the same nodes.",
         flags: &[],
         run: bench::verb,
     },
@@ -123,7 +119,7 @@ const VERBS: &[Verb] = &[
         details: "libdlm.so.3 and libdlm_lt.so.3 go to PREFIX/lib/ssi, beside the distribution's.",
         flags: &[
             Flag { name: "prefix", value: Some("DIR"), help: "where to (default /usr/local)" },
-            Flag { name: "from", value: Some("DIR"), help: "what stands built in DIR; nothing is built" },
+            Flag { name: "from", value: Some("DIR"), help: "install the build in DIR instead of building" },
         ],
         run: install::verb,
     },
@@ -137,9 +133,9 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "setup",
-        summary: "finds what this machine lacks and installs it",
+        summary: "install what the demo and the tests need",
         operands: "",
-        details: "On Debian and Ubuntu by apt-get (sudo where not root); elsewhere it says what is missing.",
+        details: "Uses apt-get (with sudo if needed) and never removes a package. Elsewhere it lists what is missing.",
         flags: &[],
         run: setup::verb,
     },
@@ -162,11 +158,11 @@ fn main() -> ExitCode {
 fn chore(words: &[String]) -> Result<(), Error> {
     let Some(name) = words.first().filter(|name| !["--help", "-h", "help"].contains(&name.as_str())) else {
         print!("{}", args::overview(VERBS));
-        return if words.is_empty() { Err(Error::Usage("which verb?".to_owned())) } else { Ok(()) };
+        return if words.is_empty() { Err(Error::Usage("missing task".to_owned())) } else { Ok(()) };
     };
     let verb = VERBS.iter().find(|verb| verb.name == name);
     let verb =
-        verb.ok_or_else(|| Error::Usage(format!("no verb `{name}`; `cargo xtask --help` lists them")))?;
+        verb.ok_or_else(|| Error::Usage(format!("unknown task `{name}`; `cargo xtask --help` lists them")))?;
     let Some(given) = verb.parse(&words[1..])? else {
         print!("{}", verb.help());
         return Ok(());

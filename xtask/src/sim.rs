@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::args::Given;
 use crate::error::Error;
-use crate::place::cargo;
+use crate::place::{self, cargo};
 use crate::tally::Tally;
 
 /// How long one crate's simulations may take.
@@ -174,9 +174,12 @@ fn chosen(operands: &[String]) -> Result<Vec<&'static Simulated>, Error> {
 /// Runs one crate's; one line, and more if it fails. True if all went well.
 fn simulate(simulated: &Simulated, run: &Run) -> Result<bool, Error> {
     let Simulated { name, package, .. } = simulated;
+    let test = format!("test --release --package {package} {}", run.place);
+    place::build(&format!("{test} --no-run"))?;
     let begin = Instant::now();
-    let command = cargo(&format!("test --quiet --release --package {package} {} -- --nocapture", run.place))
-        .limit(LIMIT);
+    // Canaries fail on purpose, so of a sweep only the output of failed tests is kept.
+    let shown = if run.again.is_some() { "--nocapture" } else { "" };
+    let command = cargo(&format!("{test} --quiet -- {shown}")).limit(LIMIT);
     let set =
         run.variables.iter().fold(command, |command, (name, value)| command.env(name, value.to_string()));
     let output = set.output()?;
@@ -202,11 +205,7 @@ fn replay(simulated: &Simulated, run: &Run, text: &str) -> String {
     if let Some(again) = &run.again {
         return format!("again: cargo xtask sim {name} {again}");
     }
-    let seed = text.split("seed ").skip(1).find_map(|rest| {
-        let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
-        let is_failure = rest[digits.len()..].starts_with(':');
-        (is_failure && !digits.is_empty()).then_some(digits)
-    });
+    let seed = text.lines().find_map(|line| line.strip_prefix("failing seed: "));
     match seed {
         Some(seed) => {
             let besides = &run.besides;
@@ -214,7 +213,7 @@ fn replay(simulated: &Simulated, run: &Run, text: &str) -> String {
                 "seed {seed}; again: cargo xtask sim {name}{besides} --seed {seed} ({prefix}_SEED={seed})"
             )
         }
-        None => format!("it names no seed; again: cargo xtask sim {name}"),
+        None => format!("the failure depends on no seed of the sweep; again: cargo xtask sim {name}"),
     }
 }
 
@@ -236,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_failure_says_how_to_see_it_again() {
-        let text = "2 seeds, 3 grants\nseed 17: two masters\nDLM_SEED=17 replays it";
+        let text = "SomeCanary: seed 132: two leaders\ntwo masters\nfailing seed: 17";
         let dlm = &ALL[2];
         let small = &dlm.runs(Some(20), None, None)[0];
         assert!(replay(dlm, small, text).contains("cargo xtask sim dlm --seed 17"));

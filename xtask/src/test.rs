@@ -17,7 +17,7 @@ use crate::{layers, lint, verbs};
 use runner::{Length, Test};
 
 /// Always the whole workspace: cargo skips what is unchanged, while `-p` would rebuild dependencies with other features.
-pub const BUILD: &str = "build --workspace --all-targets";
+pub const BUILD: &str = "build --workspace --lib --bins --tests";
 /// How often `--long` runs every test. The first round is at full length.
 const LONG_ROUNDS: u32 = 20;
 /// Only a hung step takes this long, even on a slow machine.

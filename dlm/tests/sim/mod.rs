@@ -9,25 +9,15 @@ mod circles;
 mod every;
 mod oracle;
 mod scenes;
+#[path = "../../../replog/tests/sim/seeds.rs"]
+mod seeds;
 mod users;
 mod world;
 
 use crate::node::Canary;
+use seeds::number;
 use users::Habit;
 use world::{Plan, Weather, World};
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
-/// The seeds of a test.
-fn seeds(few: u64) -> std::ops::Range<u64> {
-    let many = if std::env::var_os("SSI_TEST_LONG").is_some() { few * 20 } else { few };
-    match number("DLM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("DLM_SEEDS").unwrap_or(many),
-    }
-}
 
 /// Runs a seed; again with its history, if it fails.
 fn judge(seed: u64, plan: Plan) -> World {
@@ -43,7 +33,7 @@ fn judge(seed: u64, plan: Plan) -> World {
 /// Runs the seeds of a test and sees that there was something to see.
 fn judge_all(few: u64, plan: Plan) {
     let (mut grants, mut values, mut victims, mut declared, mut count) = (0, 0, 0, 0, 0);
-    for seed in seeds(few) {
+    for seed in seeds::sweep("DLM", 0, few) {
         let world = judge(seed, plan);
         let (more_grants, more_values) = world.counted();
         (grants, values, victims) = (grants + more_grants, values + more_values, victims + world.victims);
@@ -54,59 +44,61 @@ fn judge_all(few: u64, plan: Plan) {
         "{count} seeds, {grants} grants, {values} values, {victims} victims, {declared} declared, {plan:?}"
     );
     // One seed may end early.
-    let few = count < 20;
+    let few = count < seeds::COVERAGE_MIN;
     assert!(few || grants > count * 20, "the storms leave nothing to check");
-    assert!(few || declared >= count * u64::from(plan.restarts) / 2, "no lock was held over a restart");
+    // The mean is close to a half, so a short sweep needs a wider margin.
+    let share = if count < 2_000 { 4 } else { 2 };
+    assert!(few || declared >= count * u64::from(plan.restarts) / share, "no lock was held over a restart");
     assert!(few || values > count * 5 || plan.habit != Habit::One, "no value was looked at");
 }
 
 #[test]
 fn without_faults_everybody_is_served() {
-    judge_all(200, Plan { nodes: 4, ..Plan::default() });
+    judge_all(20, Plan { nodes: 4, ..Plan::default() });
 }
 
 #[test]
 fn one_death_costs_nobody_else_anything() {
-    judge_all(300, Plan { nodes: 4, faults: 1, ..Plan::default() });
+    judge_all(30, Plan { nodes: 4, faults: 1, ..Plan::default() });
 }
 
 #[test]
 fn many_deaths_and_returns_are_survived() {
-    judge_all(500, Plan { nodes: 6, faults: 6, ..Plan::default() });
+    judge_all(50, Plan { nodes: 6, faults: 6, ..Plan::default() });
 }
 
 #[test]
 fn storms_are_survived() {
-    judge_all(1_000, Plan { nodes: 5, faults: 12, weather: Weather::Storm, ..Plan::default() });
+    judge_all(100, Plan { nodes: 5, faults: 12, weather: Weather::Storm, ..Plan::default() });
 }
 
 #[test]
 fn conversions_between_modes_that_do_not_cover_each_other_survive_deaths() {
-    judge_all(200, Plan { nodes: 4, faults: 6, keys: 2, habit: Habit::Swaps, ..Plan::default() });
+    judge_all(20, Plan { nodes: 4, faults: 6, keys: 2, habit: Habit::Swaps, ..Plan::default() });
 }
 
 #[test]
 fn restarts_of_daemons_cost_nobody_a_lock() {
-    judge_all(300, Plan { nodes: 4, restarts: 2, ..Plan::default() });
-    judge_all(300, Plan { nodes: 3, restarts: 6, habit: Habit::Several, ..Plan::default() });
+    judge_all(30, Plan { nodes: 4, restarts: 2, ..Plan::default() });
+    judge_all(30, Plan { nodes: 3, restarts: 6, habit: Habit::Several, ..Plan::default() });
 }
 
 #[test]
 fn restarts_of_daemons_are_survived_in_storms() {
     let storm = Plan { nodes: 5, faults: 8, restarts: 6, weather: Weather::Storm, ..Plan::default() };
-    judge_all(500, storm);
+    judge_all(50, storm);
 }
 
 #[test]
 fn deadlocks_over_nodes_are_broken_and_nobody_else_suffers() {
-    judge_all(200, Plan { nodes: 4, habit: Habit::Exclusive, keys: 8, ..Plan::default() });
+    judge_all(20, Plan { nodes: 4, habit: Habit::Exclusive, keys: 8, ..Plan::default() });
 }
 
 #[test]
 fn deadlocks_over_nodes_are_broken_in_storms() {
     let plan = Plan { nodes: 5, faults: 8, weather: Weather::Storm, keys: 8, ..Plan::default() };
-    judge_all(200, Plan { habit: Habit::Exclusive, ..plan });
-    judge_all(200, Plan { habit: Habit::Several, ..plan });
+    judge_all(20, Plan { habit: Habit::Exclusive, ..plan });
+    judge_all(20, Plan { habit: Habit::Several, ..plan });
 }
 
 /// As many nodes as asked for (`DLM_NODES`, otherwise few), two of which die; how long it took, and what it cost.

@@ -6,7 +6,6 @@ mod garbage;
 mod ledger;
 mod network;
 mod scene;
-mod speed;
 mod world;
 
 use scene::{Sabotage, Scene};

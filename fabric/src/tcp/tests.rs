@@ -1,7 +1,6 @@
 //! Proofs about links over sockets: pairs of them, and links whose other end is a test that holds the bytes.
 
 mod broken;
-mod figures;
 mod flow;
 mod shared;
 mod whole;

@@ -114,7 +114,8 @@ async fn closing_ends_calls_and_leaves_no_socket(world: World) {
 
 async fn a_dropped_endpoint_is_a_closed_one(world: World) {
     if world.ground.is_driven() {
-        return println!("skipped: whoever drives an endpoint holds it");
+        // Does not apply: the driving thread holds the endpoint.
+        return;
     }
     let (caller, server) = world.pair().await;
     ask(&caller, b"").await.unwrap();

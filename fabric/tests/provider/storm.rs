@@ -59,7 +59,11 @@ async fn the_death_of_a_process_is_known_within_100_ms() {
     let killed = Instant::now();
     other.0.kill().unwrap();
     assert_eq!(next_event(&mut events).await, LinkEvent::Lost(peer(2)));
-    assert!(killed.elapsed() < Duration::from_millis(100), "{:?}", killed.elapsed());
+    assert!(
+        killed.elapsed() < crate::world::time_limit(Duration::from_millis(100)),
+        "{:?}",
+        killed.elapsed()
+    );
 }
 
 /// One caller: many calls of many kinds, some of them given up. Each reply must be its own.

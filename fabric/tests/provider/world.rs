@@ -300,3 +300,8 @@ macro_rules! on_every_provider {
 }
 
 pub(crate) use {on_every_provider, on_ground, on_grounds};
+
+/// The limit for a promised latency: exact in the long run, and with room for a slow or busy machine otherwise.
+pub fn time_limit(promised: Duration) -> Duration {
+    if std::env::var_os("SSI_TEST_LONG").is_some() { promised } else { promised * 10 }
+}

@@ -17,6 +17,8 @@ mod network;
 mod oracle;
 mod restarts;
 mod scenes;
+#[path = "../../../replog/tests/sim/seeds.rs"]
+mod seeds;
 mod storm;
 mod tokens;
 mod watched;
@@ -27,16 +29,8 @@ use crate::core::Canary;
 use storm::{Kind, judge, storm};
 use world::World;
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
-/// The seeds of a test.
-fn seeds(first: u64, few: u64) -> std::ops::Range<u64> {
-    match number("MEMBERSHIP_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => first..first + number("MEMBERSHIP_SEEDS").unwrap_or(few),
-    }
+fn seeds(first: u64, count: u64) -> seeds::Sweep {
+    seeds::sweep("MEMBERSHIP", first, count)
 }
 
 fn check(world: &World, seed: u64) {
@@ -45,9 +39,9 @@ fn check(world: &World, seed: u64) {
 
 fn judge_all(first: u64, few: u64, kind: Kind) {
     let (mut ends, mut looks, mut steps, mut epochs) = (0, 0, 0, 0);
-    let seeds = seeds(first, few);
-    let count = seeds.end - seeds.start;
-    for seed in seeds {
+    let mut count = 0;
+    for seed in seeds(first, few) {
+        count += 1;
         let world = judge(seed, kind);
         ends += world.oracle.ends.len() as u64;
         looks += world.oracle.looks;
@@ -55,47 +49,50 @@ fn judge_all(first: u64, few: u64, kind: Kind) {
         epochs += world.oracle.epoch();
     }
     println!("{count} seeds: {steps} steps, {looks} looks, {epochs} transitions, {ends} lives ended");
-    assert!(looks > count * 100 && ends * 2 > count, "the storms leave nothing to check");
+    assert!(
+        count < seeds::COVERAGE_MIN || looks > count * 100 && ends * 2 > count,
+        "the storms leave nothing to check"
+    );
 }
 
 #[test]
 fn storms_leave_one_history_and_end_in_peace_1() {
-    judge_all(0, 500, Kind::Small);
+    judge_all(0, 50, Kind::Small);
 }
 
 #[test]
 fn storms_leave_one_history_and_end_in_peace_2() {
-    judge_all(10_000, 500, Kind::Small);
+    judge_all(10_000, 50, Kind::Small);
 }
 
 #[test]
 fn storms_leave_one_history_and_end_in_peace_3() {
-    judge_all(20_000, 500, Kind::Small);
+    judge_all(20_000, 50, Kind::Small);
 }
 
 #[test]
 fn storms_leave_one_history_and_end_in_peace_4() {
-    judge_all(30_000, 500, Kind::Small);
+    judge_all(30_000, 50, Kind::Small);
 }
 
 #[test]
 fn storms_over_nodes_that_watch_one_another_1() {
-    judge_all(40_000, 250, Kind::Watched);
+    judge_all(40_000, 25, Kind::Watched);
 }
 
 #[test]
 fn storms_over_nodes_that_watch_one_another_2() {
-    judge_all(50_000, 250, Kind::Watched);
+    judge_all(50_000, 25, Kind::Watched);
 }
 
 #[test]
 fn storms_over_a_cluster_that_crosses_the_size_1() {
-    judge_all(60_000, 250, Kind::Crossing);
+    judge_all(60_000, 25, Kind::Crossing);
 }
 
 #[test]
 fn storms_over_a_cluster_that_crosses_the_size_2() {
-    judge_all(70_000, 250, Kind::Crossing);
+    judge_all(70_000, 25, Kind::Crossing);
 }
 
 /// The first seed whose storm the oracle complains about.

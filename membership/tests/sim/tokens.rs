@@ -123,8 +123,5 @@ fn two_machines_with_one_token_and_one_name_are_one_node_though_the_master_is_lo
     }
     let [early, late] = first;
     println!("the first to ask the new master won {early} times, the other one {late} times");
-    assert!(
-        super::number("MEMBERSHIP_SEED").is_some() || (early > 0 && late > 0),
-        "one moment was never met"
-    );
+    assert!(early + late < 60 || (early > 0 && late > 0), "one moment was never met");
 }

@@ -43,6 +43,10 @@ pub fn is_root() -> bool {
 impl Node {
     /// `None` (said on stderr): this machine does not let us make one.
     pub fn start(wish: Wish) -> Option<Node> {
+        if let Some(missing) = missing_prerequisite(&wish) {
+            eprintln!("skipped: {missing}");
+            return None;
+        }
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path();
         std::fs::create_dir(dir.join("admin")).unwrap();
@@ -75,9 +79,7 @@ impl Node {
         let deadline = Instant::now() + DEADLINE;
         while UnixStream::connect(&node.config.init_socket).is_err() {
             if let Some(status) = node.keeper.try_wait().unwrap() {
-                eprintln!("skipped: ssi-init cannot run here ({status})");
-                assert!(!is_root(), "as root it can");
-                return None;
+                panic!("ssi-init exited before it listened: {status}");
             }
             assert!(Instant::now() < deadline, "ssi-init does not listen");
             pause();
@@ -286,4 +288,17 @@ pub fn spec(argv: &[&str]) -> TaskSpec {
 
 pub fn shell(script: &str) -> TaskSpec {
     spec(&["sh", "-c", script])
+}
+
+/// What an ordinary user may lack to run ssi-init.
+fn missing_prerequisite(wish: &Wish) -> Option<&'static str> {
+    if is_root() {
+        return None;
+    }
+    let probe = Command::new("unshare").args(["-Urmpf", "--mount-proc", "true"]).output();
+    if !probe.is_ok_and(|probe| probe.status.success()) {
+        return Some("needs unprivileged user namespaces");
+    }
+    let fuse = std::fs::File::options().read(true).write(true).open("/dev/fuse");
+    (wish.fuse && fuse.is_err()).then_some("needs access to /dev/fuse")
 }

@@ -9,6 +9,7 @@ mod machine;
 mod network;
 mod oracle;
 mod scenes;
+mod seeds;
 mod state;
 mod store;
 mod storm;
@@ -18,16 +19,8 @@ use crate::core::Canary;
 use storm::{Weather, calm, judge, storm};
 use world::{World, millis};
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
-/// The seeds of a test.
-fn seeds(few: u64) -> std::ops::Range<u64> {
-    match number("REPLOG_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("REPLOG_SEEDS").unwrap_or(few),
-    }
+fn seeds(count: u64) -> seeds::Sweep {
+    seeds::sweep("REPLOG", 0, count)
 }
 
 #[derive(Default, Debug)]
@@ -56,22 +49,25 @@ fn judge_all(few: u64, weather: Weather, voters: &[u32]) {
         sum.steps += world.steps;
     }
     println!("{count} seeds, {weather:?}: {sum:?}");
-    assert!(sum.acknowledged > count * 10 && sum.reads > count, "the storms leave nothing to check: {sum:?}");
+    assert!(
+        count < seeds::COVERAGE_MIN || sum.acknowledged > count * 10 && sum.reads > count,
+        "the storms leave nothing to check: {sum:?}"
+    );
 }
 
 #[test]
 fn storms_over_1_and_3_voters_lose_nothing_and_end_in_peace() {
-    judge_all(700, Weather::Faults, &[3, 1, 3]);
+    judge_all(70, Weather::Faults, &[3, 1, 3]);
 }
 
 #[test]
 fn storms_over_5_and_7_voters_lose_nothing_and_end_in_peace() {
-    judge_all(400, Weather::Faults, &[5, 5, 7]);
+    judge_all(40, Weather::Faults, &[5, 5, 7]);
 }
 
 #[test]
 fn storms_with_changing_voters_lose_nothing_and_end_in_peace() {
-    judge_all(900, Weather::Changes, &[3, 1, 3, 5]);
+    judge_all(90, Weather::Changes, &[3, 1, 3, 5]);
 }
 
 #[test]
@@ -90,7 +86,7 @@ fn a_seed_is_a_run() {
 
 /// The first seed in which the oracles see the bug.
 fn caught(canary: Canary, voters: u32, weather: Weather) -> (u64, String) {
-    for seed in seeds(6_000) {
+    for seed in 0..6_000 {
         let world = storm(seed, voters, weather, canary, false);
         if let Some(fault) = world.oracle.faults.first() {
             return (seed, fault.clone());

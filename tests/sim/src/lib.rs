@@ -40,6 +40,8 @@ mod ground;
 #[path = "../../../dlm/tests/sim/oracle.rs"]
 mod locks;
 mod scenes;
+#[path = "../../../replog/tests/sim/seeds.rs"]
+mod seeds;
 mod storm;
 #[allow(dead_code, reason = "here programs have fewer habits")]
 #[path = "../../../dlm/tests/sim/users.rs"]
@@ -56,38 +58,22 @@ use dlm::{
 };
 use membership::{Feed, Node, Table, Transition, View};
 use replog::Disk;
+use seeds::number;
 use storm::{judge, storm};
 use world::{Plan, Wrong};
-
-/// Seeds of an ordinary run of the tests, in each of the parts.
-const FEW: u64 = 1_000;
-/// The same where there is time.
-const MANY: u64 = 10_000;
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
-/// The seeds of one part of so many.
-fn seeds(part: u64, parts: u64) -> Vec<u64> {
-    if let Some(seed) = number("CLUSTER_SEED") {
-        return if part == seed % parts { vec![seed] } else { Vec::new() };
-    }
-    let few = if std::env::var_os("SSI_TEST_LONG").is_some() { MANY } else { FEW };
-    let all = number("CLUSTER_SEEDS").unwrap_or(few * parts);
-    (0..all).filter(|seed| seed % parts == part).collect()
-}
 
 fn plan() -> Plan {
     Plan { nodes: number("CLUSTER_NODES").map(|nodes| nodes as u32), ..Plan::default() }
 }
 
-fn judge_part(part: u64) {
-    let seeds = seeds(part, 2);
+#[test]
+fn locks_obey_views_and_leases_whatever_happens() {
+    let mut count = 0;
     let (mut grants, mut values, mut ends, mut declared) = (0, 0, 0, 0);
-    for &seed in &seeds {
+    for seed in seeds::sweep("CLUSTER", 0, 100) {
+        count += 1;
         let world = judge(seed, plan());
-        if seeds.len() == 1 {
+        if count == 1 {
             let (nodes, peace, end) = (world.size(), world.peace.0 / 1_000_000, world.now.0 / 1_000_000);
             println!(
                 "seed {seed}: {nodes} nodes, faults for {peace} ms of its time, at rest {} ms later",
@@ -99,29 +85,19 @@ fn judge_part(part: u64) {
         ends += world.views.ends.len();
         declared += world.declared;
     }
-    let count = seeds.len();
     println!("{count} seeds: {grants} grants, {values} values read, {ends} lives ended, {declared} declared");
-    let few = count < 20;
+    let few = count < seeds::COVERAGE_MIN as usize;
     assert!(few || grants as usize > count * 100, "the storms leave nothing to check");
     assert!(few || ends > count / 2 && declared as usize > count / 2, "the storms are none");
-}
-
-#[test]
-fn locks_obey_views_and_leases_whatever_happens_1() {
-    judge_part(0);
-}
-
-#[test]
-fn locks_obey_views_and_leases_whatever_happens_2() {
-    judge_part(1);
 }
 
 /// Bugs that stand between membership and locks, made by wrong settings of right code.
 #[test]
 fn canaries_are_heard() {
     for wrong in [Wrong::GivesOnAtOnce, Wrong::LeaseOutlasts, Wrong::ForgetsPrograms] {
-        let heard = (0..2_000)
-            .find_map(|seed| Some((seed, storm(seed, Plan { wrong, ..plan() }, false).fault.take()?)));
+        let heard = (0..2_000).find_map(|seed| {
+            Some((seed, storm(seed, Plan { wrong, ..Plan::default() }, false).fault.take()?))
+        });
         let (seed, fault) = heard.unwrap_or_else(|| panic!("nobody hears {wrong:?}"));
         println!("{wrong:?}: seed {seed}: {}", fault.lines().next().unwrap_or_default());
     }

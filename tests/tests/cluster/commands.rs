@@ -173,8 +173,8 @@ print(len(children))
 for child in children:
     os.kill(child, 9)"#;
     let limited = cluster.sh(1, &format!("ssirun -hosts node2 --processes 6 /usr/bin/python3 -c '{many}'"));
-    if limited.err.contains("control group") {
-        println!("skipped: {}", limited.err);
+    if limited.err.contains("control group") && !ssi_tests::has_cgroups(&["pids"]) {
+        println!("skipped: needs writable cgroups");
         return;
     }
     assert_eq!(limited.out, "5\n", "{limited:?}");

@@ -39,7 +39,7 @@ fn linked(flags: &[&str]) -> Option<(TempDir, PathBuf)> {
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
     let path = dir.path().join("conformance");
     let mut gcc = Command::new("gcc");
-    gcc.args(["-Wall", "-Wextra", "-Werror", "-O1", "-pthread"]).args(flags).arg("-o").arg(&path);
+    gcc.args(["-Wall", "-Wextra", "-Werror", "-pthread"]).args(flags).arg("-o").arg(&path);
     gcc.args(files.filter(|file| file.extension().is_some_and(|e| e == "c")));
     let made = run(gcc);
     assert_eq!(made.code, 0, "{}", made.err);

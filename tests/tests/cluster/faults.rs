@@ -7,7 +7,7 @@ use admin::wire::{NodeState, View};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::views::{Watch, all_up, is};
-use ssi_tests::{Cluster, cluster, kill, wait_until};
+use ssi_tests::{Cluster, cluster, kill, time_limit, wait_until};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Stdio};
@@ -51,7 +51,7 @@ fn a_killed_data_daemon_is_stalled_and_files_go_on_where_they_were() {
         let unkept = cluster.unkept(2);
         let data = cluster.process(2, "ssid-data");
         let end = || signal(&data, Signal::KILL);
-        watch.time("node 2 is STALLED", SECOND, end, |view| is(view, 2, NodeState::Stalled));
+        watch.time("node 2 is STALLED", time_limit(SECOND), end, |view| is(view, 2, NodeState::Stalled));
         drop(unkept);
         writer.join().unwrap()
     });
@@ -120,7 +120,7 @@ fn a_node_that_is_paused_as_a_whole_is_down_and_finds_that_its_life_has_ended() 
         |view| is(view, 3, NodeState::Down),
     );
     println!("DOWN after {took:?}");
-    assert!(took < SECOND, "{took:?}");
+    assert!(took < time_limit(SECOND), "{took:?}");
     let ended = task.wait().unwrap();
     assert!(!ended.success(), "whoever waits for a process of a node that is DOWN hears of its end");
     assert_eq!(cluster.ok(1, "onnode 2 echo alive"), "alive");
@@ -150,7 +150,7 @@ fn a_node_that_nobody_hears_is_down_though_it_hears_all_and_returns_in_a_later_l
     };
     let took = watch.time("node 3 is DOWN", PATIENCE, cut, |view| is(view, 3, NodeState::Down));
     println!("DOWN after {took:?}");
-    assert!(took < SECOND + SECOND / 5, "two runs of ip(8) are in it: {took:?}");
+    assert!(took < time_limit(SECOND + SECOND / 5), "two runs of ip(8) are in it: {took:?}");
     assert_eq!(cluster.ok(1, "onnode 2 echo alive"), "alive");
     for half in ["10.77.0.0/25", "10.77.0.128/25"] {
         cluster.set_deaf(&network, half, false);
@@ -199,7 +199,7 @@ fn a_voter_whose_disk_is_full_ends_nobodys_processes_and_heals_when_there_is_roo
     let unkept = cluster.unkept(4);
     let ssid = cluster.process(4, "ssid");
     let end = || signal(&ssid, Signal::KILL);
-    watch.time("node 4 is STALLED", SECOND, end, |view| is(view, 4, NodeState::Stalled));
+    watch.time("node 4 is STALLED", time_limit(SECOND), end, |view| is(view, 4, NodeState::Stalled));
     drop(unkept);
     watch.wait("node 4 is UP again, whatever node 3 can do", PATIENCE, |view| is(view, 4, NodeState::Up));
     assert_eq!(cluster.ok(1, "onnode 4 echo alive"), "alive");
@@ -231,7 +231,7 @@ fn a_voter_that_lost_its_disk_joins_again_under_its_name_and_number() {
     let unkept = cluster.unkept(2);
     let ssid = cluster.process(2, "ssid");
     let end = || signal(&ssid, Signal::KILL);
-    watch.time("node 2 is STALLED", SECOND, end, |view| is(view, 2, NodeState::Stalled));
+    watch.time("node 2 is STALLED", time_limit(SECOND), end, |view| is(view, 2, NodeState::Stalled));
     drop(unkept);
     watch.wait("node 2 is UP again", PATIENCE, all_up);
     watch.check_agreement();

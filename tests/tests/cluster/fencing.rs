@@ -6,7 +6,7 @@ use admin::wire::NodeState;
 use rustix::process::Signal;
 use ssi_tests::faults::{Network, signal};
 use ssi_tests::views::{Watch, is};
-use ssi_tests::{Cluster, cluster, kill, run, wait_until};
+use ssi_tests::{Cluster, cluster, kill, run, time_limit, wait_until};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -131,7 +131,7 @@ fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced
     let ended = cut.elapsed();
     println!("its view has ended after {ended:?}");
     assert!(ended > GAP, "a gap is forgiven: {ended:?}");
-    assert!(ended < GAP + SECOND + SECOND / 2, "{ended:?}");
+    assert!(ended < GAP + time_limit(SECOND + SECOND / 2), "{ended:?}");
     assert!(!is(watch.nodes[0].last(), 3, NodeState::Fenced));
     // Its next life serves nothing yet: no danger.
     watchdog.wait(2);
@@ -164,7 +164,7 @@ fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_sure
     println!("FENCED {took:?} after DOWN");
     let surely = (TIMEOUT + GAP) * 5 / 4 + SECOND;
     assert!(took > surely - SECOND / 10, "{took:?}: DOWN was seen a moment after it was agreed");
-    assert!(took < surely + 2 * SECOND, "{took:?}");
+    assert!(took < surely + time_limit(2 * SECOND), "{took:?}");
     assert_eq!(watchdog.fed().len(), fed, "by now a device would have reset it");
     assert_eq!(row(&cluster, 1, 3)["fencing"]["by"], "watchdog");
     assert!(

@@ -39,8 +39,8 @@ fn session(cluster: &Cluster, limit: &str, script: &str) -> Ran {
 fn a_session_uses_no_more_than_it_may_on_any_node() {
     let cluster = cluster!(2);
     let known = session(&cluster, "--processes 9 --memory 100M --cpus 0.2", "true");
-    if known.err.contains("control group") {
-        println!("skipped: {}", known.err);
+    if known.err.contains("control group") && !ssi_tests::has_cgroups(&["pids", "memory", "cpu"]) {
+        println!("skipped: needs writable cgroups");
         return;
     }
     assert_eq!(known.code, 0, "{known:?}");

@@ -57,11 +57,8 @@ fn is_whole(cluster: &Cluster, watch: &mut Watch) {
 }
 
 #[test]
+#[ignore = "long"]
 fn thirty_two_nodes_bear_what_befalls_some_of_them() {
-    if std::env::var_os("SSI_TEST_LONG").is_none() {
-        println!("skipped: 32 nodes: SSI_TEST_LONG is not set");
-        return;
-    }
     let cluster = cluster!(NODES, "--no-shm");
     let parts: [(&str, Part); 5] = [
         ("four nodes killed at once", four_are_killed_at_once),

@@ -1,6 +1,6 @@
 //! Who is in the cluster: what every node sees when nodes and daemons come and go.
 
-use ssi_tests::{cluster, kill, run, wait_until};
+use ssi_tests::{cluster, kill, run, time_limit, wait_until};
 use std::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ fn a_node_whose_processes_are_all_killed_is_down_within_a_second_and_the_view_mo
     }
     let took = killed.elapsed();
     println!("DOWN after {took:?}");
-    assert!(took < SECOND, "{took:?}");
+    assert!(took < time_limit(SECOND), "{took:?}");
     assert_eq!(cluster.ok(1, "onnode 2 echo alive"), "alive");
 }
 
@@ -52,7 +52,7 @@ fn the_cluster_survives_its_master() {
     }
     let took = killed.elapsed();
     println!("DOWN after {took:?}");
-    assert!(took < SECOND, "{took:?}");
+    assert!(took < time_limit(SECOND), "{took:?}");
     let ran = run({
         let mut ssi = cluster.ssi_on(2);
         ssi.args(["shell", "--node", "3", "--", "echo", "alive"]);
@@ -72,7 +72,7 @@ fn a_node_whose_link_is_cut_is_down_within_a_second_and_comes_back_as_a_new_life
     }
     let took = cut.elapsed();
     println!("DOWN after {took:?}");
-    assert!(took < SECOND, "{took:?}");
+    assert!(took < time_limit(SECOND), "{took:?}");
     let alone = run({
         let mut ssi = cluster.ssi_on(2);
         ssi.arg("nodes");

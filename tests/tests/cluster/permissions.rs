@@ -18,7 +18,7 @@ fn up_without(flags: &[&str], before: &str) -> Option<Ran> {
     let start = Instant::now();
     let ran = run(unshare);
     if ran.code == 99 {
-        println!("skipped: {}", ran.err);
+        println!("skipped: needs mounts and sysctls in a user namespace: {}", ran.err);
         return None;
     }
     assert_eq!(ran.code, 1, "{ran:?}");

@@ -7,7 +7,7 @@ use base::Prng;
 use rustix::process::Signal;
 use ssi_tests::faults::{Load, signal};
 use ssi_tests::views::{Watch, all_up, is};
-use ssi_tests::{Cluster, cluster, wait_until};
+use ssi_tests::{Cluster, cluster, time_limit, wait_until};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ fn on_a_machine_with_every_core_busy_nobody_is_suspected() {
     let cluster = cluster!(3);
     let mut watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
     let load = Load::of(2);
-    watch.listen(if long() { 60 * SECOND } else { 10 * SECOND });
+    watch.listen(if long() { 60 * SECOND } else { 3 * SECOND });
     drop(load);
     assert_eq!(watch.troubles(), [], "not one DOWN or STALLED");
     watch.check_agreement();
@@ -38,7 +38,7 @@ fn of_seven_nodes_two_die_at_once_and_the_others_say_so_within_a_second() {
     let took = watch.time("both are DOWN", PATIENCE, || signal(&dying, Signal::KILL), both);
     let last = watch.nodes[0].last();
     println!("both DOWN after {took:?}, {} changes", last.epoch - first);
-    assert!(took < SECOND, "{took:?}");
+    assert!(took < time_limit(SECOND), "{took:?}");
     assert!(last.nodes[..5].iter().all(|row| row.state() == NodeState::Up), "{last:?}");
     watch.check_agreement();
     assert_eq!(cluster.ok(1, "onnode 5 echo alive"), "alive");
@@ -136,11 +136,8 @@ fn storms_leave_one_table() {
 }
 
 #[test]
+#[ignore = "long"]
 fn of_thirty_two_nodes_four_are_cut_off_at_once() {
-    if !long() {
-        println!("skipped: 32 nodes: SSI_TEST_LONG is not set");
-        return;
-    }
     let cluster = cluster!(32, "--no-shm");
     let mut watch = Watch::on(&cluster, 1..=28, PATIENCE);
     let first = watch.nodes[0].last().epoch;

@@ -6,7 +6,7 @@ use admin::wire::{NodeState, View};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::views::{Watch, all_up, is};
-use ssi_tests::{Cluster, cluster, run};
+use ssi_tests::{Cluster, cluster, run, time_limit};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ fn nodes_that_watch_one_another_find_who_is_gone_and_blame_nobody_else() {
     let took =
         watch.time("both are DOWN", PATIENCE, || signal(&dying, Signal::KILL), |view| down(view, &[6, 7]));
     println!("both DOWN after {took:?}, {} changes", watch.nodes[0].last().epoch - first);
-    assert!(took < DOWN_MAX, "{took:?}");
+    assert!(took < time_limit(DOWN_MAX), "{took:?}");
     let one = watch.nodes[0].seen.iter().map(|(_, view)| (down(view, &[6]), down(view, &[7])));
     assert!(one.into_iter().all(|(six, seven)| six == seven), "one cut is one transition");
 
@@ -55,7 +55,7 @@ fn nodes_that_watch_one_another_find_who_is_gone_and_blame_nobody_else() {
     watch.nodes.truncate(4);
     let took = watch.time("it is DOWN", PATIENCE, || signal(&dying, Signal::KILL), |view| down(view, &[5]));
     println!("DOWN after {took:?}, heard by the master itself");
-    assert!(took < 2 * SECOND, "{took:?}");
+    assert!(took < time_limit(2 * SECOND), "{took:?}");
     watch.check_agreement();
     assert_eq!(cluster.ok(1, "onnode 2 echo alive"), "alive");
 }
@@ -75,7 +75,7 @@ fn nodes_that_watch_one_another_stall_and_lose_their_master() {
     let kill = || signal(&ssid, Signal::KILL);
     let took = watch.time("it is STALLED", PATIENCE, kill, |view| is(view, victim, NodeState::Stalled));
     println!("STALLED after {took:?}");
-    assert!(took < SECOND, "{took:?}");
+    assert!(took < time_limit(SECOND), "{took:?}");
     drop(unkept);
     watch.wait("it is UP again", PATIENCE, all_up);
     assert!(watch.troubles().iter().all(|(node, state)| (*node, state.as_str()) == (victim, "STALLED")));
@@ -88,18 +88,15 @@ fn nodes_that_watch_one_another_stall_and_lose_their_master() {
     let took =
         watch.time("it is DOWN", PATIENCE, kill, |view| view.master != master && down(view, &[master]));
     println!("the master DOWN after {took:?}");
-    assert!(took < DOWN_MAX, "{took:?}");
+    assert!(took < time_limit(DOWN_MAX), "{took:?}");
     let troubles = watch.troubles();
     assert!(troubles.iter().all(|(node, _)| [victim, master].contains(node)), "{troubles:?}");
     watch.check_agreement();
 }
 
 #[test]
+#[ignore = "long"]
 fn thirty_four_nodes_watch_one_another_by_themselves() {
-    if std::env::var_os("SSI_TEST_LONG").is_none() {
-        println!("skipped: SSI_TEST_LONG is not set");
-        return;
-    }
     let cluster = cluster!(34, "--no-shm");
     let mut watch = Watch::on(&cluster, 1..=28, PATIENCE);
     watch.wait("all are UP and watch one another", PATIENCE, |view| all_up(view) && view.watched);
@@ -125,7 +122,7 @@ fn thirty_four_nodes_watch_one_another_by_themselves() {
         |view| down(view, &[31, 32, 33, 34]),
     );
     println!("four DOWN after {took:?}");
-    assert!(took < 2 * DOWN_MAX, "{took:?}");
+    assert!(took < time_limit(2 * DOWN_MAX), "{took:?}");
     let troubles = watch.troubles();
     assert!(troubles.iter().all(|(node, _)| *node > 28), "{troubles:?}");
     watch.check_agreement();

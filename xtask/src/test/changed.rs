@@ -14,6 +14,7 @@ const READERS: &[(&str, &str)] = &[
     ("capi/libssi/man", "node"),
     ("examples", "ssi-tests"),
     ("replog/tests/sim", "membership"),
+    ("replog/tests/sim", "dlm"),
     ("replog/tests/sim", "ssi-sim"),
     ("membership/tests/sim", "ssi-sim"),
     ("membership/tests/scale", "ssi-benches"),

@@ -11,11 +11,16 @@ use crate::error::Error;
 use crate::run::{self, Run};
 use crate::tally::Tally;
 
-/// Prefixes of `PACKAGE TEST` for tests that time failure detection or saturate the machine.
-const ALONE: &[&str] =
-    &["ssi-tests membership::", "ssi-tests faults::", "ssi-tests storms::", "ssi-tests many::"];
+/// Prefixes of `PACKAGE TEST` for tests that saturate the machine or need it idle.
+const ALONE: &[&str] = &[
+    "ssi-tests storms::on_a_machine_with_every_core_busy",
+    "ssi-tests proc::thousands",
+    "ssi-tests proc::one_of_thousands",
+];
+/// The same at full length, where clusters are large and latency limits exact.
+const ALONE_IF_LONG: &[&str] = &["ssi-tests ", "fabric load::", "fabric storm::"];
 /// The same for tests in virtual time, which no delay can disturb.
-const BACKGROUND: &[&str] = &["ssi-sim ", "replog sim::", "membership sim::", "dlm sim::"];
+const BACKGROUND: &[&str] = &["ssi-sim ", "replog sim::", "membership sim::", "dlm sim::", "dlm shapes::"];
 /// Only a hung test takes this long, even on a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The timeout of tests that run at full length or at the lowest priority.
@@ -75,10 +80,11 @@ impl Test {
         format!("{} {}", self.package, self.name)
     }
 
-    fn class(&self) -> Class {
+    fn class(&self, length: Length) -> Class {
         let title = self.title();
         let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| title.starts_with(prefix));
-        match (is_in(ALONE), is_in(BACKGROUND)) {
+        let long = matches!(length, Length::Long { .. });
+        match (is_in(ALONE) || long && is_in(ALONE_IF_LONG), is_in(BACKGROUND)) {
             (true, _) => Class::Alone,
             (_, true) => Class::Background,
             _ => Class::Ordinary,
@@ -86,7 +92,7 @@ impl Test {
     }
 
     fn run(&self, length: Length) -> Result<Tally, Error> {
-        let (run, timeout) = match self.class() {
+        let (run, timeout) = match self.class(length) {
             Class::Background => (Run::line("nice -n 19").args([&self.program]), LONG_TIMEOUT),
             _ => (Run::new([&self.program]), TIMEOUT),
         };
@@ -143,19 +149,20 @@ impl Progress {
 
 /// Runs the tests. Returns their tally and the duration of each.
 pub fn run(tests: &[Test], length: Length) -> Result<(Tally, Vec<(Duration, String)>), Error> {
-    let workers = thread::available_parallelism().map_or(1, usize::from).min(WORKERS_MAX);
+    let cores = thread::available_parallelism().map_or(1, usize::from);
     let progress =
         Progress { tally: Tally::default(), times: Vec::new(), total: tests.len(), printed: Instant::now() };
     let progress = Mutex::new(progress);
     let run_class = |class: Class, workers: usize| {
-        in_parallel(tests.iter().filter(|test| test.class() == class), workers, |test| {
+        in_parallel(tests.iter().filter(|test| test.class(length) == class), workers, |test| {
             let begin = Instant::now();
             let tally = test.run(length)?;
             progress.lock().expect("no worker panics").record(test.title(), begin.elapsed(), tally);
             Ok(())
         })
     };
-    in_parallel([Class::Background, Class::Ordinary].into_iter(), 2, |class| run_class(class, workers))?;
+    let together = [(Class::Background, cores), (Class::Ordinary, (2 * cores).min(WORKERS_MAX))];
+    in_parallel(together.into_iter(), together.len(), |(class, workers)| run_class(class, workers))?;
     run_class(Class::Alone, 1)?;
     let Progress { tally, times, .. } = progress.into_inner().expect("no worker panics");
     Ok((tally, times))

@@ -332,15 +332,12 @@ fn who_breaks_the_protocol_is_told_how() {
         (request(2, 3, 0), "a request in a slot that was not granted"),
         (request(1, 0, 0), "a request in a slot that was not granted"),
         (request(0, 2, 0), "a slot that is used before it was answered"),
-        (request(1, 4, 0), "a sequence whose turn it cannot be"),
-        (request(1, 1, 0), "a sequence whose turn it cannot be"),
+        (request(1, 4, 0), "sequence number out of order"),
+        (request(1, 1, 0), "sequence number out of order"),
         (request(1, 2, 9000), "a request beyond the credit"),
-        (request(0, 1, 9000), "a request that is not as long as it was"),
-        (
-            Header { sequence: 1, ..Header::new(Kind::Taken, Data) },
-            "a reply that was taken before it was given",
-        ),
-        (Header::new(Kind::Reply, Data), "a frame that no caller sends"),
+        (request(0, 1, 9000), "a retransmitted request changed length"),
+        (Header { sequence: 1, ..Header::new(Kind::Taken, Data) }, "acknowledgement of an unsent reply"),
+        (Header::new(Kind::Reply, Data), "unexpected frame from a caller"),
     ];
     for (header, complaint) in frames {
         let mut ends = Ends::new(2, 9);
@@ -352,9 +349,9 @@ fn who_breaks_the_protocol_is_told_how() {
     let reply = |slot, sequence, credit| Header { slot, sequence, credit, ..Header::new(Kind::Reply, Data) };
     let frames: [(Header, &str); 4] = [
         (reply(1, 1, 0), "a reply in a slot that was never used"),
-        (reply(0, 2, 0), "a reply to what was never asked"),
+        (reply(0, 2, 0), "reply to an unknown request"),
         (reply(0, 1, 11), "credit for more than was sent"),
-        (Header::new(Kind::Cancel, Data), "a frame that no callee sends"),
+        (Header::new(Kind::Cancel, Data), "unexpected frame from a callee"),
     ];
     for (header, complaint) in frames {
         let mut ends = Ends::new(2, 9);

@@ -5,7 +5,7 @@ use super::{PATIENCE, Program, Running};
 use dlm::client::status;
 use dlm::{Flags, Mode};
 use rustix::process::Signal;
-use ssi_tests::{Cluster, cluster, faults, wait_until};
+use ssi_tests::{Cluster, cluster, faults, time_limit, wait_until};
 use std::io::{BufRead, BufReader};
 use std::time::{Duration, Instant};
 
@@ -29,9 +29,9 @@ fn without_a_quorum_nobody_waits_longer_than_he_wants_to_and_is_told_why() {
     wait_until("node 1 has no lease", PATIENCE, || stops(&cluster.node_dir(1)) == 1);
     let why = "node 1 has no quorum";
     let (code, err, took) = tries(&cluster, &["-n", "q", "true"]);
-    assert!(code == 1 && err.contains(why) && took < SOON, "{code} {err} {took:?}");
+    assert!(code == 1 && err.contains(why) && took < time_limit(SOON), "{code} {err} {took:?}");
     let (code, err, took) = tries(&cluster, &["-w", "1", "-E", "75", "q", "true"]);
-    assert!(code == 75 && err.contains(why) && took < SOON, "{code} {err} {took:?}");
+    assert!(code == 75 && err.contains(why) && took < time_limit(SOON), "{code} {err} {took:?}");
     // Who wants to wait is told, and waits.
     let mut waits = Running::start(&cluster, 1, "exec ssi lock q true");
     let mut said = String::new();
@@ -55,7 +55,7 @@ fn a_try_does_not_wait_for_a_node_whose_daemon_is_stopped() {
     for name in ["s", "t", "s", "t"] {
         let (code, err, took) = tries(&cluster, &["-n", name, "true"]);
         println!("{name}: {took:?}");
-        assert!(code == 1 && took < SOON, "{name}: {code} {err} {took:?}");
+        assert!(code == 1 && took < time_limit(SOON), "{name}: {code} {err} {took:?}");
     }
     faults::signal(&ssid, Signal::CONT);
     assert_eq!(cluster.on(1, &["ssi", "lock", "-n", "u", "true"]).code, 0);

@@ -3,7 +3,7 @@
 //! Invariant: each is one rule after the other, as the README says them.
 
 use super::{Outcome, Pending, Spec, SpecLock, meets};
-use crate::history::LOSS_KEPT;
+use crate::model::history::LOSS_KEPT;
 use dlm::mode::{ValueMove, value_move};
 use dlm::{Convert, Flags, Gone, Mode, Owner, Refusal, Request, Scope, Status, Unlock};
 

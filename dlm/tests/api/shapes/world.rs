@@ -6,8 +6,8 @@ mod lives;
 mod orphans;
 mod stalls;
 
-use crate::oracle::Oracle;
-use crate::users::{Doing, Orphan, User};
+use crate::shapes::oracle::Oracle;
+use crate::shapes::users::{Doing, Orphan, User};
 use base::{Epoch, Incarnation, NodeId, Prng, Time};
 use dlm::node::{Effect, Event, Member, MemberState};
 use dlm::{Effect as Told, Envelope, Key, Node, Owner};

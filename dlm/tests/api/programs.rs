@@ -1,7 +1,6 @@
 //! Programs on lock managers of several nodes in one process: what their sockets tell them.
 
-#[path = "cluster/nodes.rs"]
-mod nodes;
+use crate::cluster::nodes;
 
 use base::Epoch;
 use dlm::client::wire::{Open, Release, Told, What};

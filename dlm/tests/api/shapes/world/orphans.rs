@@ -1,7 +1,7 @@
 //! Users whose processes end, and what they leave behind.
 
 use super::{Happening, World};
-use crate::users::Doing;
+use crate::shapes::users::Doing;
 use base::NodeId;
 use dlm::node::Event;
 use dlm::{LockId, Owner};

@@ -1,8 +1,6 @@
 //! Lock managers of several nodes in one process, with real endpoints between them: what threads and tasks that lock see.
 
-#[path = "cluster/nodes.rs"]
-mod nodes;
-#[path = "cluster/shares.rs"]
+pub mod nodes;
 mod shares;
 
 use base::Epoch;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: what was true keeps the time at which it ended.
 
-use crate::users::bytes;
+use crate::shapes::users::bytes;
 use base::Time;
 use dlm::Key;
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the oracle knows only what users ask and are told, who is dead, and who is fenced; nothing of how it came about.
 
-use crate::users::{GUARDED, bytes};
-use crate::values::{Truth, Truths};
+use crate::shapes::users::{GUARDED, bytes};
+use crate::shapes::values::{Truth, Truths};
 use base::{Epoch, NodeId, Time};
 use dlm::mode::{ValueMove, value_move};
 use dlm::{Event, Grant, Key, Mode, Owner, Scope};

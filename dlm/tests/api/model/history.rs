@@ -2,8 +2,8 @@
 //!
 //! Invariant: a step names locks by the number of the request that made them, so the same step means the same to both.
 
-use crate::laws::Laws;
-use crate::spec::{Outcome, Spec, Told};
+use crate::model::laws::Laws;
+use crate::model::spec::{Outcome, Spec, Told};
 use base::{NodeId, Time};
 use dlm::{
     Config, Convert, Effect, Event, Flags, Gone, LockId, Lockspace, Mode, Name, Owner, Refusal, Request,

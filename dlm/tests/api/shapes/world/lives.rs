@@ -3,7 +3,7 @@
 //! Invariant: a later life begins only after the earlier one is over.
 
 use super::{Happening, LEASE, Machine, USERS, World};
-use crate::users::{GUARDED, User};
+use crate::shapes::users::{GUARDED, User};
 use base::{Incarnation, NodeId, Time};
 use dlm::Node;
 use dlm::node::{Config, Member, MemberState, Remaster};

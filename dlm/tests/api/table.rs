@@ -1,6 +1,5 @@
 //! Stories about one table: each test is one thing that a user of locks relies on.
 
-#[path = "table/scopes.rs"]
 mod scopes;
 
 use base::{Epoch, NodeId, Time};

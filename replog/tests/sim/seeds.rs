@@ -1,0 +1,50 @@
+//! Chooses the seeds of a simulation. Shared by the simulations of all crates.
+
+use std::ops::Range;
+
+/// Coverage checks are statistical: they hold only for a sweep of at least this many seeds.
+pub const COVERAGE_MIN: u64 = 20;
+/// The long run sweeps this many times the seeds of the default one.
+const LONG_FACTOR: u64 = 100;
+
+/// The number in an environment variable.
+pub fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().and_then(|text| text.parse().ok())
+}
+
+/// `count` seeds from `first`, unless `PREFIX_SEED` names one, `PREFIX_SEEDS` sets the count or this is the long run.
+/// `SSI_TEST_FIRST_SEED` shifts the range.
+pub fn sweep(prefix: &str, first: u64, count: u64) -> Sweep {
+    if let Some(seed) = number(&format!("{prefix}_SEED")) {
+        return Sweep { rest: seed..seed + 1, current: None };
+    }
+    let first = first + number("SSI_TEST_FIRST_SEED").unwrap_or(0);
+    let count = if std::env::var_os("SSI_TEST_LONG").is_some() { count * LONG_FACTOR } else { count };
+    let range = first..first + number(&format!("{prefix}_SEEDS")).unwrap_or(count);
+    println!("seeds {range:?}");
+    Sweep { rest: range, current: None }
+}
+
+/// Iterates over seeds, and prints the current one if the test panics, wherever that happens.
+pub struct Sweep {
+    rest: Range<u64>,
+    current: Option<u64>,
+}
+
+impl Iterator for Sweep {
+    type Item = u64;
+
+    fn next(&mut self) -> Option<u64> {
+        self.current = self.rest.next();
+        self.current
+    }
+}
+
+impl Drop for Sweep {
+    fn drop(&mut self) {
+        if let Some(seed) = self.current.filter(|_| std::thread::panicking()) {
+            // `cargo xtask sim` reads this line.
+            println!("\nfailing seed: {seed}");
+        }
+    }
+}
