@@ -176,10 +176,10 @@ impl Cluster {
                 return self.place.ask(Ask::Stop(())).map(drop);
             }
             (State::Up | State::Shutdown, State::GoingDown) => {
-                return Err(Error::Unsupported("a node is stopped by a process that runs there"));
+                return Err(Error::Unsupported("a node can be stopped only by a process on that node"));
             }
             (State::ComingUp, State::Up) | (State::UserCleanup, State::Down) | (_, State::KernelCleanup) => {
-                return Err(Error::Unsupported("the system makes this change by itself"));
+                return Err(Error::Unsupported("this state change is automatic and cannot be requested"));
             }
             (from, to) => {
                 let why = format!("node {id} cannot go from {} to {}", from.name(), to.name());

@@ -21,7 +21,7 @@ pub enum Error {
     },
     /// The daemon takes too long.
     #[error(
-        "ssid at {} has not answered for {} s: it hangs or is stopped, and the others take its node for STALLED; ask another node (--dir)",
+        "ssid at {} has not answered for {} s: it is hung or stopped, and its node is STALLED; try another node (--dir)",
         path.display(), waited.as_secs()
     )]
     Silent {
@@ -34,10 +34,10 @@ pub enum Error {
     #[error("ask ssid: {0}")]
     Broken(#[source] io::Error),
     /// The daemon ended before it answered.
-    #[error("ssid closed the connection before it answered; ask again")]
+    #[error("ssid closed the connection before replying; try again")]
     Closed,
     /// The other end speaks something else.
-    #[error("the other end of the admin socket does not speak our protocol: {0}")]
+    #[error("protocol error on the admin socket: {0}")]
     Frame(#[from] base::FrameError),
     /// The daemon says no.
     #[error("{text}")]
@@ -60,7 +60,7 @@ pub enum Error {
     #[error("there is no such transition")]
     NoTransition,
     /// What followed this transition is no longer kept: look at the membership anew.
-    #[error("the transitions after {0} are no longer kept; ask for the membership anew")]
+    #[error("the transitions after {0} are no longer kept; query the current membership again")]
     TooOld(u64),
 }
 

@@ -1,13 +1,20 @@
-//! The admin protocol: what commands and programs ask of the daemons of their node, and the asking end of it.
+//! The cluster API, and the protocol between programs and their node's daemons.
 //!
-//! A client connects to a Unix socket in the node's run directory, names the service it wants
-//! (`base::codec::ServiceHello`), and from then on both ends speak that service's frames. This crate has the service
-//! `admin`: its requests and answers ([`wire`]), where its sockets are ([`Place`]), a client that blocks and needs no
-//! runtime ([`Client`]), and over it the cluster API of OpenSSI's libcluster ([`Cluster`]). Who may ask what is decided by
-//! the daemon, by the peer credentials of the socket.
+//! ```no_run
+//! let cluster = admin::Cluster::here()?;
+//! println!("node {} of cluster {}", cluster.number()?, cluster.name()?);
 //!
-//! Invariant: whoever follows transitions by [`Cluster::wait`] gets every one, in order and once, or is told
-//! [`Error::TooOld`]; a daemon that is restarted meanwhile makes no difference.
+//! let node = cluster.find("node2")?;
+//! if cluster.is_up(node)? {
+//!     println!("{:?}", cluster.node(node)?);
+//! }
+//! # Ok::<(), admin::Error>(())
+//! ```
+//!
+//! [`Place`] finds the node's Unix sockets, and [`Client`] exchanges the messages of [`wire`] over them, blocking and without
+//! a runtime. The daemon checks permissions by the socket's peer credentials.
+//!
+//! [`Cluster::wait`] returns every transition once and in order, also across daemon restarts, or fails with [`Error::TooOld`].
 
 pub mod api;
 mod client;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A resource name is empty or too long.
-    #[error("a resource name has {length} bytes: give it 1 to 64")]
+    #[error("a resource name has {length} bytes: it must have 1 to 64")]
     NameLength {
         /// Its bytes.
         length: usize,
@@ -23,11 +23,12 @@ pub enum Error {
         most: u32,
     },
     /// What a peer says is no message.
-    #[error("a message of another node's lock manager is malformed: {0}")]
+    #[error("malformed message from another node's lock manager: {0}")]
     Wire(&'static str),
     /// A peer speaks another version.
     #[error(
-        "another node's lock manager speaks version {spoken}, this one {} to {}: locks between the two wait until one of them is upgraded",
+        "another node's lock manager uses protocol version {spoken}, this one {} to {}: locks between the two \
+            wait until one is upgraded",
         known.start(),
         known.end()
     )]
@@ -52,14 +53,12 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The lock manager refuses a call.
-    #[error("the lock manager of this node refuses: {}", crate::client::status::words(*status))]
+    #[error("the lock manager refused the request: {}", crate::client::status::words(*status))]
     Refused {
         /// Why (see [`crate::client::status`]).
         status: u32,
     },
     /// The conversation with the lock manager broke.
-    #[error(
-        "the conversation with the lock manager of this node broke, and the locks that it was for are gone: {0}"
-    )]
+    #[error("the connection to the lock manager failed and its locks are lost: {0}")]
     Broken(std::io::Error),
 }

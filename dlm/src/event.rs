@@ -266,16 +266,16 @@ pub struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Refusal {
     /// NOQUEUE, and it cannot be granted at once.
-    #[error("it cannot be granted at once: somebody else has it")]
+    #[error("the lock is held by another owner")]
     Again,
     /// Its deadline passed.
-    #[error("its deadline passed while it waited")]
+    #[error("timed out waiting for the lock")]
     TimedOut,
     /// It was cancelled.
     #[error("it was cancelled")]
     Cancelled,
     /// It would wait for ever.
-    #[error("it waits for somebody who waits for it")]
+    #[error("deadlock detected")]
     Deadlock,
     /// No such lock, or it is not the caller's.
     #[error("the caller has no such lock")]
@@ -284,16 +284,16 @@ pub enum Refusal {
     #[error("the lock is waiting or converting: cancel that first")]
     Busy,
     /// There is nothing to cancel.
-    #[error("the lock waits for nothing")]
+    #[error("the lock has no pending request")]
     NotPending,
     /// There are locks below it.
-    #[error("locks below it are still there: unlock them first")]
+    #[error("the lock still has child locks: unlock them first")]
     HasChildren,
     /// No orphan of that name.
     #[error("there is no orphan to adopt")]
     NoOrphan,
     /// Flags, mode, scope or parent do not fit together.
-    #[error("what it asks for is contradictory: {0}")]
+    #[error("invalid request: {0}")]
     Invalid(&'static str),
     /// A limit is reached.
     #[error("the limit {0} is reached")]

@@ -1,10 +1,24 @@
-//! Who may touch what: a lock manager with VMS's semantics. Resources are opaque names with value blocks.
+//! A distributed lock manager with VMS semantics: six modes on named resources, value blocks and fencing tokens.
 //!
-//! Invariant: no two holders of one resource have incompatible modes on anything they have in common; what is granted carries a token that
-//! only grows. See `README.md` for the whole contract.
+//! ```
+//! use dlm::{Flags, Handle, Mode, Name};
 //!
-//! The surface: [`Table`] takes [`Event`]s and gives [`Effect`]s, and reads no clock, socket or file. [`server`] lets the programs of a node
-//! at it over a local socket, [`client`] is their end.
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! // A cluster of one node. A daemon uses `Handle::start` with its fabric endpoint.
+//! let locks = Handle::alone(1, None).await?;
+//! let (space, name) = (dlm::server::lockspace(b"app"), Name::new(b"table 7")?);
+//!
+//! let writer = locks.lock(space, name, Mode::EX, Flags::NONE).await?;
+//! assert!(locks.lock(space, name, Mode::PR, Flags::NOQUEUE).await.is_err());
+//! drop(writer);
+//! assert!(locks.lock(space, name, Mode::PR, Flags::NONE).await.is_ok());
+//! # Ok(()) }
+//! ```
+//!
+//! [`Locking`] adds a timeout, a scope or a parent to a request, and [`Lock`] has the token, conversions and the blocking
+//! callback. Other processes reach a node's [`server`] through [`client`]. [`Table`] is the pure core, from [`Event`]s to
+//! [`Effect`]s. `docs/design/locks.md` has the invariants and the protocol.
 
 pub mod client;
 pub mod deadlock;

@@ -108,7 +108,7 @@ pub fn put(message: &Message, out: &mut Vec<u8>) {
 /// [`Error::Wire`].
 pub fn header(bytes: &[u8]) -> Result<(Header, u32), Error> {
     if bytes.len() > HEAD_BYTES_MAX {
-        return Err(Error::Wire("a batch is longer than a message may be"));
+        return Err(Error::Wire("batch exceeds the message size limit"));
     }
     let mut reader = Reader::new(bytes);
     let (version, known) = (reader.u8()?, versions());
@@ -125,7 +125,7 @@ pub fn header(bytes: &[u8]) -> Result<(Header, u32), Error> {
         return Err(Error::Wire("unknown flags"));
     }
     if count > RECORDS_MAX || (number == 0) != (count == 0) {
-        return Err(Error::Wire("a batch counts its records wrongly"));
+        return Err(Error::Wire("wrong record count in a batch"));
     }
     let header = Header {
         version,

@@ -107,7 +107,7 @@ impl Bystander {
                 let Some(length) = self.buffer.first_chunk::<2>().copied() else { return Ok(false) };
                 let length = usize::from(u16::from_le_bytes(length));
                 if !(TAG_BYTES..=TERMS_BYTES_MAX).contains(&length) {
-                    return Err(WireError("terms of a length that they cannot have"));
+                    return Err(WireError("invalid length of session parameters"));
                 }
                 if self.take(2 + length).is_none() {
                     return Ok(false);
@@ -132,7 +132,7 @@ impl Bystander {
             // Another node is to pass it on: the rest is as if that were not there.
             return match speaker {
                 Speaker::Dialling if begins(ONWARD_MAGIC) => Ok(self.take(ONWARD_BYTES).is_some()),
-                _ => Err(WireError("it does not begin as this protocol does")),
+                _ => Err(WireError("invalid preamble")),
             };
         }
         let length = match speaker {
@@ -140,7 +140,7 @@ impl Bystander {
             Speaker::Accepting => ANSWER_BYTES,
         };
         let Some(bytes) = self.take(length) else { return Ok(false) };
-        let unread = || WireError("its first words have another length");
+        let unread = || WireError("invalid handshake length");
         seen.push(match speaker {
             Speaker::Dialling => Seen::Preamble(Preamble::read_from_bytes(&bytes).map_err(|_| unread())?),
             Speaker::Accepting => Seen::Answer(Answer::read_from_bytes(&bytes).map_err(|_| unread())?),

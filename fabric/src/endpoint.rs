@@ -137,7 +137,7 @@ impl Endpoint {
     /// is carried out once, whatever happens to links meanwhile.
     ///
     /// # Errors
-    /// [`Error`]; which of them means what is told in the crate's README.
+    /// [`Error`]; docs/design/fabric.md explains each.
     pub async fn call(
         &self,
         peer: Peer,

@@ -224,7 +224,7 @@ impl Engine {
         let mut ready = std::mem::take(&mut self.ready);
         ready.clear();
         if let Err(error) = self.reactor.wait(Some(std::time::Duration::ZERO), &mut ready) {
-            tracing::error!(%error, "cannot look what is ready");
+            tracing::error!(%error, "polling for I/O failed");
         }
         for ready in &ready {
             self.ready(*ready, now);

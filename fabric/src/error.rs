@@ -71,15 +71,15 @@ pub enum Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Refusal::Stranger => "it does not speak the cluster's protocol",
+            Refusal::Stranger => "the peer does not use the cluster's protocol",
             Refusal::WrongKey => "the cluster keys differ",
             Refusal::WrongCluster => "the cluster names differ",
-            Refusal::Version => "no version of the protocol is spoken by both",
-            Refusal::Garbage => "it broke the protocol",
-            Refusal::TooSlow => "it did not prove in time that it holds the cluster key",
-            Refusal::Crowded => "too many others were connecting",
-            Refusal::WrongPeer => "another member of the cluster answers there",
-            Refusal::NoService => "it does not offer that service",
+            Refusal::Version => "no common protocol version",
+            Refusal::Garbage => "protocol violation",
+            Refusal::TooSlow => "authentication timed out",
+            Refusal::Crowded => "too many pending connections",
+            Refusal::WrongPeer => "a different node answers at that address",
+            Refusal::NoService => "the peer does not offer that service",
             Refusal::Crashed => "its service failed on this request; see its log",
         })
     }
@@ -113,7 +113,7 @@ pub enum Error {
         after: Duration,
     },
     /// The other end, or this one, will not talk, or the request was not carried out.
-    #[error("{target} is refused or refuses: {why}")]
+    #[error("connection or request to {target} refused: {why}")]
     Refused {
         /// Whom the call was meant for.
         target: Target,
@@ -140,19 +140,19 @@ pub enum Error {
         target: Target,
     },
     /// The key is none of that region for this endpoint, or does not allow this.
-    #[error("{target} does not allow this with its region: the key is another's, or lacks the right")]
+    #[error("{target} denied access to its region: the key belongs to another peer or lacks the right")]
     Denied {
         /// Whose region it is.
         target: Target,
     },
     /// The region is shorter than that.
-    #[error("the region of {target} is shorter than that")]
+    #[error("access beyond the end of the region of {target}")]
     OutOfBounds {
         /// Whose region it is.
         target: Target,
     },
     /// There is no memory for a region, or there are too many of them.
-    #[error("no memory can be registered: {0}")]
+    #[error("cannot register memory: {0}")]
     NoMemory(Arc<io::Error>),
     /// This endpoint was closed.
     #[error("the endpoint is closed")]

@@ -1,4 +1,4 @@
-//! Frames: what every provider carries, byte by byte. All numbers are little-endian. README.md draws the same.
+//! Frames: what every provider carries, byte by byte. All numbers are little-endian. docs/design/fabric.md draws the same.
 //!
 //! ```text
 //!  header of a frame

@@ -15,10 +15,10 @@ pub enum KeyError {
     #[error("a cluster key is 64 hexadecimal digits, this text has {0} characters")]
     Length(usize),
     /// A character is no hexadecimal digit.
-    #[error("a cluster key is 64 hexadecimal digits, character {0} is none")]
+    #[error("a cluster key is 64 hexadecimal digits, character {0} is not one")]
     Digit(usize),
     /// The machine gives no random bytes.
-    #[error("the machine gives no random bytes for a cluster key")]
+    #[error("cannot get random bytes for a cluster key")]
     NoRandomness,
 }
 

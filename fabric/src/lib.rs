@@ -1,18 +1,37 @@
-//! Moving bytes between the nodes of one cluster: calls with credits that are carried out once, one-sided reads and writes of
-//! registered memory, over whatever both ends have. README.md holds the contract.
+//! RPC and one-sided transfers between the nodes of a cluster, over shared memory, RDMA or TCP.
 //!
-//! Owns: links and how they are set up and protected, sessions, registered memory. Knows nothing of what a message means.
-//!
-//! Invariant: not a byte of a message is read from a connection whose other end has not proved, for this very connection, that it
-//! holds the cluster key; everything that can wait is bounded in number, in bytes and in time; a request is carried out once.
-//!
-//! ```text
-//!   endpoint    call, send, register, read, write        a task of a runtime, or whoever waits, drives
-//!      engine   remotes, guests, ways, setups            one lock, never blocks
-//!        session, transfer, region                       pure cores: frames in, frames out
-//!        tcp, shm, verbs                                 links: they carry frames
-//!          reactor                                       descriptors
 //! ```
+//! use base::NodeId;
+//! use fabric::{ClusterKey, Config, Endpoint, Message, Peer, Priority, Reply, Role, Service, ServiceId};
+//! use std::{net::SocketAddr, sync::Arc, time::Duration};
+//!
+//! const ECHO: ServiceId = ServiceId(100);
+//! struct Echo;
+//! impl Service for Echo {
+//!     fn handle(self: Arc<Self>, _from: Peer, request: Message) -> Reply {
+//!         Reply::Now(request)
+//!     }
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let key = ClusterKey::generate()?;
+//! let bind = |node| {
+//!     let peer = Peer { node: NodeId(node), role: Role::Control };
+//!     Endpoint::bind(Config::new(peer, SocketAddr::from(([127, 0, 0, 1], 0)), key.clone(), "example"))
+//! };
+//! let (client, server) = (bind(1).await?, bind(2).await?);
+//! server.serve(ECHO, Arc::new(Echo));
+//! client.set_address(server.local(), server.address());
+//!
+//! let request = Message { head: "hello".into(), ..Message::default() };
+//! let reply = client.call(server.local(), ECHO, Priority::Meta, request, Duration::from_secs(30)).await?;
+//! assert_eq!(reply.head, "hello");
+//! # Ok(()) }
+//! ```
+//!
+//! No message is read before the peer has proved that it holds the cluster key. Every queue is bounded in count, bytes and
+//! time, and a request executes once. `docs/design/fabric.md` has the contract and the wire format.
 
 pub mod bystander;
 mod config;

@@ -92,7 +92,7 @@ impl Reactor {
         let ring = match io {
             Io::Epoll => None,
             Io::Uring => Ring::new()
-                .inspect_err(|error| tracing::info!(%error, "no io_uring here: streams move by epoll"))
+                .inspect_err(|error| tracing::info!(%error, "io_uring is unavailable; using epoll"))
                 .ok(),
         };
         let mut reactor = Reactor {

@@ -71,7 +71,7 @@ impl Found {
     pub fn all_started(self) {
         let Found { service, handler: Some(handler) } = self else { return };
         if catch_unwind(AssertUnwindSafe(|| handler.all_started())).is_err() {
-            tracing::error!(service = service.0, "a service panicked behind its requests");
+            tracing::error!(service = service.0, "a service panicked after a batch of requests");
         }
     }
 
@@ -111,7 +111,7 @@ fn checked(service: ServiceId, from: Peer, reply: Message) -> Outcome {
     if reply.head.len() <= HEAD_BYTES_MAX && reply.bulk.len() <= BULK_BYTES_MAX {
         return (Verdict::Answered, reply);
     }
-    tracing::error!(service = service.0, %from, "a service answered more than a message may hold");
+    tracing::error!(service = service.0, %from, "a service's reply exceeds the message size limit");
     (Verdict::Crashed, Message::default())
 }
 

@@ -347,7 +347,7 @@ impl Link for TcpLink {
             }
             _ => {
                 if let Err(error) = reactor.forget_stream(&self.socket, self.token) {
-                    tracing::debug!(%error, "a socket was watched no more already");
+                    tracing::debug!(%error, "socket was already deregistered");
                 }
             }
         }

@@ -90,7 +90,7 @@ pub struct Finished {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotTaken {
     /// [`WAITING_MAX`] transfers wait already.
-    #[error("{WAITING_MAX} transfers to this peer wait already")]
+    #[error("{WAITING_MAX} transfers to this peer are already queued")]
     Full,
     /// More than [`PIECES_MAX`] pieces.
     #[error("a transfer of more than {PIECES_MAX} pieces")]

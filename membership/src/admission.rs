@@ -82,7 +82,7 @@ impl Handle {
         let known = tokio::time::timeout(CHANGE_DEADLINE, known).await.ok().and_then(Result::ok);
         known
             .map(|view| view.clone())
-            .ok_or_else(|| Error::Undecided("it is decided, but this node is not told of it".into()))
+            .ok_or_else(|| Error::Undecided("the change is committed but has not reached this node".into()))
     }
 }
 
@@ -97,7 +97,9 @@ fn seeds(view: &View, local: &Node) -> Vec<SocketAddr> {
 fn settled_key(shared: &Shared) -> Result<ClusterKey, String> {
     match shared.keys.lock().unwrap_or_else(PoisonError::into_inner).as_slice() {
         [key] => Ok(ClusterKey::from_bytes(*key)),
-        _ => Err("the cluster's key is being changed: try again when `ssi cluster rekey` is through".into()),
+        _ => {
+            Err("the cluster's key is being changed: try again when `ssi cluster rekey` has finished".into())
+        }
     }
 }
 
@@ -109,7 +111,7 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: Request) -> Answer {
             session,
             ..
         })) => admit(shared, enter, session).await,
-        _ => Err(Error::Refused("a machine with a join token can join and do nothing else".into())),
+        _ => Err(Error::Refused("a join token permits only joining".into())),
     };
     match admitted {
         Ok(decided) => Say::Decided(decided).answer(),
@@ -123,7 +125,7 @@ async fn admit(shared: &Arc<Shared>, enter: Enter, session: u64) -> Result<Decid
     let (Some(id), Ok(machine)) =
         (TicketId::read(&enter.ticket), MachineNumber::try_from(enter.machine.as_slice()))
     else {
-        return Err(Error::Malformed("a ticket's name and a machine's number have 16 bytes".into()));
+        return Err(Error::Malformed("ticket and machine ids must have 16 bytes".into()));
     };
     let tickets = shared.history.view().tickets.clone();
     tickets.check(&key, id, &machine, &enter.row, &enter.proof, now()).map_err(refused)?;
@@ -164,7 +166,7 @@ pub async fn enter(
         match call.await {
             Ok(reply) => match taken(token, reply.head)? {
                 Some(entered) => return Ok(entered),
-                None => drop(tried.insert(seed, "has no majority of the nodes behind it".into())),
+                None => drop(tried.insert(seed, "has no quorum".into())),
             },
             Err(fabric::Error::Refused { why: Refusal::WrongCluster, .. }) => {
                 let why = format!("the token is of cluster {}, and {seed} belongs to another", token.cluster);
@@ -216,7 +218,8 @@ fn no_good(token: &Token) -> String {
         return TokenError::Expired(token.id).to_string();
     }
     format!(
-        "no member of cluster {} takes this token: it was revoked, or the cluster's key was changed since; make another one with `ssi addnode`",
+        "no member of cluster {} accepts this token: it was revoked, or the cluster's key was changed since; \
+            create a new one with `ssi addnode`",
         token.cluster
     )
 }

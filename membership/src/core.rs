@@ -263,9 +263,9 @@ impl Core {
 
     /// Applies a request; `None` if it is answered later.
     fn requested(&mut self, now: Time, id: RequestId, from: NodeId, request: Request) -> Option<Say> {
-        let Some(ask) = request.ask else { return Some(Say::Refused("nothing is asked".into())) };
+        let Some(ask) = request.ask else { return Some(Say::Refused("empty request".into())) };
         if request.sender != from.0 {
-            return Some(Say::Refused(format!("node {from} speaks as node {}", request.sender)));
+            return Some(Say::Refused(format!("node {from} claims to be node {}", request.sender)));
         }
         if from.0 != 0 && from != self.me() && has_ended_in(self.view(), from, request.incarnation) {
             return Some(Say::Evicted(self.view().clone()));
@@ -273,7 +273,7 @@ impl Core {
         match ask {
             Ask::Newer(newer) => Some(Say::News(self.known.feed(newer.than))),
             Ask::Change(change) => self.change(now, id, from, change),
-            _ if from.0 == 0 => Some(Say::Refused("a machine that is no node yet can only join".into())),
+            _ if from.0 == 0 => Some(Say::Refused("a machine that is not a member can only join".into())),
             Ask::Replace(replace) => self.replace(now, id, replace),
             Ask::Lead(lead) => Some(Say::Followed(self.led(now, from, lead))),
             Ask::Hello(hello) => Some(self.greeted(now, from, hello, request.epoch)),
@@ -287,10 +287,10 @@ impl Core {
 
     fn greeted(&mut self, now: Time, from: NodeId, hello: Hello, knows: u64) -> Say {
         let (Some(row), Some(condition)) = (hello.row, hello.condition) else {
-            return Say::Refused("a hello says who and how".into());
+            return Say::Refused("incomplete hello message".into());
         };
         if row.id != from.0 {
-            return Say::Refused(format!("node {from} says hello as node {}", row.id));
+            return Say::Refused(format!("node {from} sent a hello as node {}", row.id));
         }
         if let Err(why) = table::check_row(&row) {
             return Say::Refused(why);
@@ -386,6 +386,6 @@ fn has_ended_in(view: &View, node: NodeId, incarnation: u64) -> bool {
 
 fn refuse_all(event: Event) -> Vec<Effect> {
     let Event::Request { id, .. } = event else { return Vec::new() };
-    let why = Say::Refused("this node's life in the cluster has ended".into());
+    let why = Say::Refused("this node's incarnation has ended".into());
     vec![Effect::Answer { id, answer: why.answer() }]
 }

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A datagram that is no heartbeat of this cluster.
-    #[error("a heartbeat is refused: {0}")]
+    #[error("heartbeat rejected: {0}")]
     Heartbeat(&'static str),
     /// A message of another node does not decode.
-    #[error("a membership message does not decode: {0}")]
+    #[error("malformed membership message: {0}")]
     Malformed(String),
     /// The saved table cannot be read or written.
     #[error("cannot {action} the cluster table {path}: {source}")]
@@ -31,7 +31,9 @@ pub enum Error {
         why: String,
     },
     /// There is no saved table: this machine is in no cluster.
-    #[error("no cluster table in {0}: this machine is in no cluster yet (ssi cluster init, ssi node join)")]
+    #[error(
+        "no cluster table in {0}: this machine is not in a cluster yet (ssi cluster init, ssi node join)"
+    )]
     NoTable(PathBuf),
     /// The log of the table cannot be opened or written.
     #[error("the log of the cluster table: {0}")]
@@ -41,7 +43,7 @@ pub enum Error {
     NotInTable(NodeId),
     /// The life that shall start is older than one that the table knows (the clock was set back).
     #[error(
-        "life {life} of node {node} is not later than life {known} in the cluster table; is the clock right?"
+        "incarnation {life} of node {node} is not later than incarnation {known} in the cluster table; is the clock right?"
     )]
     OldLife {
         /// This node.
@@ -63,7 +65,7 @@ pub enum Error {
     #[error("{0}")]
     Refused(String),
     /// Nobody answered in time, or nobody who could decide.
-    #[error("the cluster did not decide within the deadline: {0}")]
+    #[error("the cluster did not commit the change in time: {0}")]
     Undecided(String),
     /// This node's membership has ended (evicted, left, failed).
     #[error("membership on this node has ended: {0}")]

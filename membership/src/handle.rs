@@ -244,7 +244,7 @@ impl Handle {
                 _ => {}
             }
         }
-        Err(Error::Undecided("there is no master with a majority of the nodes behind it".into()))
+        Err(Error::Undecided("no quorum: there is no master with a majority of the voters".into()))
     }
 }
 

@@ -89,11 +89,10 @@ fn open<'a, const LENGTH: usize>(
     key: &[u8; 32],
     cluster: &str,
 ) -> Result<&'a [u8], Error> {
-    let bytes: &[u8; LENGTH] =
-        bytes.try_into().map_err(|_| Error::Heartbeat("it has not the length of one"))?;
+    let bytes: &[u8; LENGTH] = bytes.try_into().map_err(|_| Error::Heartbeat("wrong length"))?;
     let (signed, code) = bytes.split_at(LENGTH - CODE_BYTES);
     if signed[..4] != magic || signed[4..8] != [VERSION, 0, 0, 0] {
-        return Err(Error::Heartbeat("it is of no version known here"));
+        return Err(Error::Heartbeat("unknown version"));
     }
     signature(signed, key, cluster)
         .verify_truncated_left(code)

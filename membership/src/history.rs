@@ -14,7 +14,7 @@ use tokio::sync::watch;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Missed {
     /// What lies before this number is forgotten here: begin again with the present view.
-    #[error("transitions before {oldest} are forgotten here; begin again with the present view")]
+    #[error("transitions before {oldest} are no longer kept; restart from the current membership view")]
     TooOld {
         /// The oldest that is still known.
         oldest: u64,

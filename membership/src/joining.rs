@@ -35,7 +35,7 @@ pub fn init_table(state_dir: &Path, cluster: &str, first: Node, pid_region: u32)
         return Err(Error::Refused(why));
     }
     if cluster.is_empty() || cluster.len() > table::NAME_BYTES_MAX {
-        return Err(Error::Refused(format!("{cluster:?} is no name for a cluster")));
+        return Err(Error::Refused(format!("invalid cluster name {cluster:?}")));
     }
     table::check_row(&first).map_err(Error::Refused)?;
     let path = saved::path(state_dir);
@@ -85,10 +85,7 @@ pub async fn join(
                     return Ok((NodeId(decided.outcome.unwrap_or_default().node), view));
                 }
                 Some(Say::Refused(why)) => return Err(Error::Refused(why)),
-                _ => {
-                    last =
-                        format!("the cluster of {seed} has no master with a majority of its nodes behind it")
-                }
+                _ => last = format!("the cluster of {seed} has no quorum"),
             },
             // A member that is starting offers nothing yet; every other refusal is final.
             Err(error @ fabric::Error::Refused { why, .. }) if why != fabric::Refusal::NoService => {

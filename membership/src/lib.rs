@@ -6,7 +6,7 @@
 //! Invariant: every node sees the same transitions in the same order and without holes. A life of a node that was DOWN in
 //! an agreed view is never UP again, and its lease was over before it was DOWN.
 //!
-//! [`Core`] is the pure state machine (`handle(now, event) -> effects`); `README.md` draws it.
+//! [`Core`] is the pure state machine (`handle(now, event) -> effects`); see docs/design/membership.md.
 
 mod admission;
 mod callers;

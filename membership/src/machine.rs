@@ -42,9 +42,7 @@ impl Machine {
             }
             // Its own words come back; they decode.
             Turn::Repeat(outcome) => Outcome::decode(outcome).unwrap_or_default(),
-            Turn::Stale => {
-                Outcome { refused: "a later request was carried out".into(), ..Outcome::default() }
-            }
+            Turn::Stale => Outcome { refused: "superseded by a later request".into(), ..Outcome::default() },
         })
     }
 

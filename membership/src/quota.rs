@@ -95,10 +95,10 @@ impl Quotas {
     /// Why not, as a sentence.
     pub(crate) fn set_limit(&mut self, uid: u32, processes: u32) -> Result<(), String> {
         if uid == 0 {
-            return Err("root's processes keep the machines alive: root has no limit".into());
+            return Err("root cannot be limited: the nodes depend on its processes".into());
         }
         if self.limit(uid).is_none() && processes > 0 && self.limits().count() >= LIMITS_MAX {
-            return Err(format!("{LIMITS_MAX} users have a limit, the most that can"));
+            return Err(format!("at most {LIMITS_MAX} users can have a limit"));
         }
         let shares: Vec<(NodeId, u32)> = self.shares(uid).collect();
         let given: u64 = shares.iter().map(|(_, share)| u64::from(*share)).sum();

@@ -88,11 +88,11 @@ fn decode(bytes: &[u8]) -> Result<Table, String> {
         return Err("it is too short".into());
     };
     if header[..4] != MAGIC || header[4..8] != VERSION.to_le_bytes() {
-        return Err("it is no cluster table of a version known here".into());
+        return Err("unknown format or version".into());
     }
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes();
     if body.len() > FRAME_BYTES_MAX || header[8..12] != length || header[12..20] != check(body) {
-        return Err("its length or its check is wrong".into());
+        return Err("wrong length or checksum".into());
     }
     Table::decode(body)
 }

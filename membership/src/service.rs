@@ -70,7 +70,7 @@ impl Desk {
                 // A full inbox loses it as a cut link would.
                 let _ = self.shared.inbox.try_send(Input::Event(Event::Log(envelope)));
             }
-            Ok((_, envelope)) => tracing::warn!("{from} speaks in the name of {}", envelope.from),
+            Ok((_, envelope)) => tracing::warn!("{from} claims to be {}", envelope.from),
             Err(error) => tracing::warn!("a message of {from}: {error}"),
         }
     }
@@ -92,7 +92,7 @@ impl Service for Desk {
         Reply::later(async move {
             let answer = match decoded {
                 Ok(request) => self.answer(from.node, request).await,
-                Err(error) => Say::Refused(format!("a request of {from} does not decode: {error}")).answer(),
+                Err(error) => Say::Refused(format!("malformed request from {from}: {error}")).answer(),
             };
             Message { head: Bytes::from(answer.encode_to_vec()), bulk: Bytes::new() }
         })

@@ -140,7 +140,7 @@ impl Table {
             Some(Ok(done)) => done,
             Some(Err(refused)) => return Outcome { refused, number: self.view.epoch, ..Outcome::default() },
             None => {
-                let refused = "nothing is wanted".into();
+                let refused = "empty command".into();
                 return Outcome { refused, number: self.view.epoch, ..Outcome::default() };
             }
         };
@@ -232,7 +232,7 @@ impl Table {
         let mut number = view.epoch;
         for step in resting.history.iter().rev() {
             if step.number != number || number == 0 {
-                return Err(format!("transition {} stands in the place of {number}", step.number));
+                return Err(format!("found transition {} where {number} was expected", step.number));
             }
             number -= 1;
         }
@@ -252,7 +252,7 @@ fn carry_out(draft: &mut View, act: &Act, at_ms: u64) -> Result<Done, String> {
     match act {
         Act::Found(view) => {
             if draft.epoch > 0 {
-                return Err("the cluster is founded already".into());
+                return Err("the cluster is already initialised".into());
             }
             *draft = view.clone();
             done(Kind::Founded, view.master, "")
@@ -380,7 +380,7 @@ fn grant(draft: &mut View, act: &Act) -> Result<Done, String> {
             let why = format!("may let user {} have {granted} processes", wanted.uid);
             Ok(Done { kind: ChangeKind::Shared, node: wanted.life.node, why, granted })
         }
-        _ => Err("this is about a life".into()),
+        _ => Err("this command needs an incarnation".into()),
     }
 }
 

@@ -77,22 +77,22 @@ pub enum TokenError {
     #[error("a join token begins with {PREFIX:?}")]
     Prefix,
     /// A character that no token has.
-    #[error("character {0} of the token is none that a token has (a to z, 2 to 7)")]
+    #[error("character {0} of the token is invalid (expected a to z, 2 to 7)")]
     Character(usize),
     /// It is too long.
-    #[error("the token has {0} characters, {TEXT_BYTES_MAX} are the maximum")]
+    #[error("the token has {0} characters; the maximum is {TEXT_BYTES_MAX}")]
     Length(usize),
     /// Its checksum is wrong.
     #[error("the token is mistyped, or a part of it is missing (its checksum is wrong)")]
     Checksum,
     /// It is of a later version of this software.
-    #[error("the token is of version {0}, this software knows version 1")]
+    #[error("the token has version {0}; only version 1 is supported")]
     Version(u8),
     /// Its fields make no sense, though its checksum is right.
-    #[error("the token holds something that is no {0}")]
+    #[error("the token contains an invalid {0}")]
     Field(&'static str),
     /// There is no such ticket.
-    #[error("ticket {0} is not known: it was used up and forgotten, or revoked, or is of another cluster")]
+    #[error("ticket {0} is not known: it was used up or revoked, or belongs to another cluster")]
     Unknown(TicketId),
     /// Its time is over.
     #[error("ticket {0} has expired; make another one with `ssi addnode`")]
@@ -107,7 +107,7 @@ pub enum TokenError {
     #[error("{TICKETS_MAX} tickets are open: wait until some expire, or revoke some")]
     TooMany,
     /// The machine gives no random bytes.
-    #[error("the machine gives no random bytes for a ticket")]
+    #[error("cannot get random bytes for a ticket")]
     NoRandomness,
 }
 

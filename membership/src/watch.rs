@@ -1,7 +1,7 @@
 //! Watching at scale: who hears whom, what many watchers' alarms mean, and how the master reaches ten thousand nodes.
 //!
 //! Up to [`pace::DIRECT_MAX`] nodes every voter hears every node itself ([`crate::detection`]). In larger clusters each node has K = 10
-//! watchers, and a tree carries the master's beats. `watch/README.md` draws it.
+//! watchers, and a tree carries the master's beats. See docs/design/membership.md.
 //!
 //! Invariant: all of it is pure; what a node does is a function of the view, of what it was told, and of the time it was told.
 

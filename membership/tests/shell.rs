@@ -259,7 +259,7 @@ async fn starting_without_a_table_or_twice_is_a_clear_error() {
     };
     let socket = UdpSocket::bind(LOCALHOST).unwrap();
     let error = Membership::start(config, endpoint.clone(), socket).err().unwrap().to_string();
-    assert!(error.contains("this machine is in no cluster yet"), "{error}");
+    assert!(error.contains("this machine is not in a cluster yet"), "{error}");
     membership::init_table(dir.path(), CLUSTER, local.clone(), 16_384).unwrap();
     let error = membership::init_table(dir.path(), CLUSTER, local, 16_384).unwrap_err().to_string();
     assert!(error.contains("in a cluster already"), "{error}");

@@ -1,5 +1,7 @@
 //! The command line: one definition of every verb and flag, from which parsing, help, man pages and completion come.
 
+mod examples;
+mod man;
 mod names;
 
 pub use names::{COMMANDS, called_as, normalize};
@@ -18,7 +20,7 @@ their own names inside the cluster (`ssi shell` enters it), and so do cluster_na
 cluster_detailedtransition, clusternode_num, clusternode_avail, clusternode_info and clusternode_setinfo, the commands of OpenSSI."
 )]
 pub struct Cli {
-    /// Directory of a local cluster, or state directory of a node [default: the view we are in, /tmp/ssi-<uid>, /var/lib/ssi].
+    /// Directory of a local cluster, or state directory of a node [default: the current node view, /tmp/ssi-<uid>, /var/lib/ssi].
     #[arg(long, global = true, env = DIR_VARIABLE, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// What to do.
@@ -33,7 +35,7 @@ pub enum Verb {
     Nodes(verb::nodes::Nodes),
     /// Show the load of every node.
     Loads(verb::loads::Loads),
-    /// Name the least loaded node.
+    /// Print the least loaded node.
     Fastnode(verb::loads::Fastnode),
     /// Run a command on the least loaded node.
     Fast(verb::onnode::Fast),
@@ -43,14 +45,14 @@ pub enum Verb {
     Onall(verb::onall::Onall),
     /// Run a command on every node of a class.
     Onclass(verb::onall::Onclass),
-    /// A bash whose commands run where the load is least.
+    /// Start a bash that runs each command on the least loaded node.
     #[command(name = "bash-ll")]
     BashLl(verb::bash_ll::BashLl),
     /// List the processes of all nodes as a tree.
     Ps(verb::ps::Ps),
     /// Watch the nodes and their processes, full-screen.
     Top(verb::top::Top),
-    /// Tell on which node a process runs.
+    /// Print the node on which a process runs.
     #[command(name = "where_pid", alias = "where-pid")]
     WherePid(verb::where_pid::WherePid),
     /// The same as where_pid, under the name of OpenSSI's library.
@@ -60,25 +62,25 @@ pub enum Verb {
     Migrate(verb::migrate::Migrate),
     /// Run a command that sees this node's own /proc only.
     Localview(verb::onnode::Localview),
-    /// Run a command that takes the whole cluster for its machine: free, top, nproc show all nodes together.
+    /// Run a command that sees the total CPUs, memory and load of the cluster.
     View(verb::view::View),
     /// Run an MPI program (or any command) as a job of N ranks.
     Ssirun(verb::ssirun::Ssirun),
     /// Open a shell, or run a command, inside the cluster on one node.
     Shell(verb::shell::Shell),
-    /// Show how the cluster is; make, start and end clusters.
+    /// Show, create, start or stop a cluster.
     Cluster(verb::cluster::Cluster),
-    /// Show what a process may do in the cluster, or run a command that may do less.
+    /// Show a process's cluster rights, or run a command with fewer.
     Cap(verb::cap::Cap),
     /// Show or set how many processes a user may have in the whole cluster.
     Limit(verb::limit::Limit),
-    /// Show what finished commands have used: time, processors, memory.
+    /// Show the time, CPU and memory used by finished commands.
     Usage(verb::usage::Usage),
-    /// List what changed in the cluster, and go on with what happens.
+    /// List or follow membership changes.
     Transitions(verb::transitions::Transitions),
-    /// Let machines join: make a token and print the command.
+    /// Create a join token and print the join command.
     Addnode(verb::addnode::Addnode),
-    /// Take a node out of the cluster for good.
+    /// Remove a node permanently.
     Rmnode(verb::membership::Rmnode),
     /// Join a machine to a cluster; start, stop, drain, name its node.
     #[command(subcommand)]
@@ -94,9 +96,9 @@ pub enum Verb {
     /// The fabric: links, rates, refused connections.
     #[command(subcommand)]
     Fabric(verb::fabric::Fabric),
-    /// Hold a lock of the cluster around a command, as flock(1) does.
+    /// Run a command under a cluster-wide lock, like flock(1).
     Lock(verb::lock::Lock),
-    /// List locks: who holds them, who waits, who waits in a circle.
+    /// List lock holders, waiters and deadlocks.
     Locks(verb::locks::Locks),
     /// Check a configuration file.
     #[command(subcommand)]
@@ -107,7 +109,7 @@ pub enum Verb {
     /// Print the numbers of the nodes that are UP.
     #[command(name = "cluster_membership", hide = true)]
     ClusterMembership(verb::api::ClusterMembership),
-    /// Print the next transition by which a node becomes UP or no longer is.
+    /// Print the next transition of a node to or from UP.
     #[command(name = "cluster_transition", hide = true)]
     ClusterTransition(verb::api::ClusterTransition),
     /// Print any transition, in relation to another.
@@ -119,10 +121,10 @@ pub enum Verb {
     /// Print whether a node is UP.
     #[command(name = "clusternode_avail", hide = true)]
     ClusternodeAvail(verb::api::ClusternodeAvail),
-    /// Print what there is to know of a node.
+    /// Print information about a node.
     #[command(name = "clusternode_info", hide = true)]
     ClusternodeInfo(verb::api::ClusternodeInfo),
-    /// Ask for another state of a node.
+    /// Change the state of a node.
     #[command(name = "clusternode_setinfo", hide = true)]
     ClusternodeSetinfo(verb::api::ClusternodeSetinfo),
     /// Write the man pages of every command and of libssi into a directory.
@@ -140,14 +142,14 @@ pub enum Verb {
 /// Man pages.
 #[derive(Debug, Args)]
 pub struct Man {
-    /// Where to.
+    /// The output directory.
     directory: PathBuf,
 }
 
 /// Completion.
 #[derive(Debug, Args)]
 pub struct Completion {
-    /// For which shell.
+    /// The shell.
     shell: clap_complete::Shell,
 }
 
@@ -157,7 +159,8 @@ const DIR_VARIABLE: &str = "SSI_DIR";
 /// The command line's definition, given what `SSI_DIR` holds: an empty one is none, as in a shell.
 fn definition(variable: Option<&OsStr>) -> clap::Command {
     let unset = variable.is_some_and(OsStr::is_empty);
-    if unset { Cli::command().mut_arg("dir", |dir| dir.env(None)) } else { Cli::command() }
+    let command = examples::add(Cli::command());
+    if unset { command.mut_arg("dir", |dir| dir.env(None)) } else { command }
 }
 
 impl Cli {
@@ -273,9 +276,9 @@ impl Man {
     fn run(self) -> Outcome {
         std::fs::create_dir_all(&self.directory).map_err(crate::Error::step("make the directory"))?;
         let failed = || crate::Error::step("write man pages");
-        clap_mangen::generate_to(Cli::command(), &self.directory).map_err(failed())?;
+        man::write(definition(None), &self.directory).map_err(failed())?;
         for command in own_names() {
-            clap_mangen::Man::new(command).generate_to(&self.directory).map_err(failed())?;
+            man::write(command, &self.directory).map_err(failed())?;
         }
         verb::manual::write(&self.directory).map_err(failed())?;
         Ok(0)
@@ -298,7 +301,7 @@ impl Completion {
 
 /// The definitions of the commands that are called by their own names.
 fn own_names() -> Vec<clap::Command> {
-    let all = Cli::command();
+    let all = definition(None);
     let own = all.get_subcommands().filter(|command| COMMANDS.contains(&command.get_name()));
     let alone = |command: &clap::Command| {
         let name = command.get_name().to_owned();

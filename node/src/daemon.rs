@@ -86,7 +86,7 @@ pub fn claim(state: &StateDir, name: &str) -> Result<File, Error> {
     match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(lock),
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            Err(Error::Said(format!("another {name} runs already on {}", state.0.display())))
+            Err(Error::Said(format!("another {name} is already running on {}", state.0.display())))
         }
         Err(errno) => Err(Error::File { path, source: errno.into() }),
     }

@@ -74,7 +74,7 @@ pub fn wait_until_free(state: &StateDir, limit: Duration) -> Result<(), Error> {
     let lock = File::open(&path).map_err(|source| Error::File { path, source })?;
     while rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_err() {
         if Instant::now() > until {
-            return Err(Error::Said(format!("the node in {} does not end", state.0.display())));
+            return Err(Error::Said(format!("the node in {} did not stop", state.0.display())));
         }
         let _ = poll(&mut [], Some(&Timespec { tv_sec: 0, tv_nsec: 5_000_000 }));
     }
@@ -121,7 +121,7 @@ impl Keeper {
         let lock = lock.map_err(|source| Error::File { path: path.clone(), source })?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|_| {
             Error::Said(format!(
-                "{} is in use by another node that runs (see `ssi nodes`); stop it first: ssi node stop --dir {}",
+                "{} is in use by another node that is running (see `ssi nodes`); stop it first: ssi node stop --dir {}",
                 state.0.display(),
                 state.0.display()
             ))
@@ -178,7 +178,9 @@ impl Keeper {
                 End::Told => return Ok(()),
                 End::Removed => return Err(self.removed()),
                 // What was never possible here will not become so; what was possible once may be again.
-                End::NoView if !stood => return Err(Error::Said("this machine cannot hold a view".into())),
+                End::NoView if !stood => {
+                    return Err(Error::Said("cannot create a node view on this machine".into()));
+                }
                 End::NoView => {}
                 End::Evicted | End::ViewGone | End::Unleased => stood = true,
             }
@@ -234,7 +236,7 @@ impl Keeper {
             self.start_due_daemons();
             self.rest(signals);
             if self.feed(Event::Tick) {
-                note!("ssi-keeper: this node has had no lease for too long: its life ends");
+                note!("ssi-keeper: this node has had no lease for too long: killing its processes");
                 return End::Unleased;
             }
             while let Some(signal) = signals.take() {
@@ -263,7 +265,7 @@ impl Keeper {
         let ended = Life::load(&self.state).end();
         pm::cgroup::sweep(&self.state.0);
         if ended > 0 {
-            note!("ssi-keeper: ended {ended} processes of this node's former life, whose keeper had gone");
+            note!("ssi-keeper: killed {ended} processes left by this node's previous incarnation");
         }
     }
 

@@ -139,7 +139,7 @@ fn claim(dir: &Path) -> Result<(), Error> {
     let left_by_us = dir.join(LOG).is_file();
     if let Some(entry) = stranger.or(entries.first().filter(|_| !left_by_us)) {
         return Err(Error::Said(format!(
-            "{} is not empty (it holds {:?}): name an empty directory, or one that is not there yet",
+            "{} is not empty (it contains {:?}): choose an empty or new directory",
             dir.display(),
             entry.file_name()
         )));

@@ -53,7 +53,7 @@ impl Watchdog {
         let timeout = match granted {
             Ok(granted) => Duration::from_secs(u64::try_from(granted).unwrap_or(1).max(1)),
             Err(error) => {
-                tracing::warn!(device = %path.display(), %error, "the watchdog device does not say how long it waits");
+                tracing::warn!(device = %path.display(), %error, "the watchdog device does not report its timeout");
                 wanted
             }
         };
@@ -95,7 +95,7 @@ impl Watchdog {
                 }
                 Effect::Starve => tracing::error!(
                     device = %self.path.display(),
-                    "this node's lease is over: the watchdog resets the machine in {:?} unless all that it served has ended before",
+                    "this node's lease has expired: the watchdog resets the machine in {:?} unless its processes exit first",
                     self.timeout
                 ),
             }
@@ -108,7 +108,7 @@ impl Watchdog {
         if let Err(error) = &written
             && !self.failing
         {
-            tracing::error!(device = %self.path.display(), %error, "the watchdog device cannot be fed");
+            tracing::error!(device = %self.path.display(), %error, "cannot write to the watchdog device");
         }
         self.failing = written.is_err();
     }

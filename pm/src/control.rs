@@ -1,7 +1,7 @@
 //! Process control in `ssid`: which client has which task where, and everything that travels between them.
 //!
 //! [`Core`] is pure: [`Core::handle`] takes an [`Event`] and gives back [`Effect`]s. The shell ([`Pm`]) carries them out:
-//! clients' sockets, the link to `ssi-init`, the fabric. README.md has the states, messages and failure cases.
+//! clients' sockets, the link to `ssi-init`, the fabric. docs/design/processes.md has the states, messages and failure cases.
 //!
 //! ```text
 //!   client --ClientSaid--> [ home part: sessions, tasks ] --orders--> lane --> peer --> [ runner part ] --> ssi-init
@@ -204,7 +204,7 @@ impl Core {
                 if let Some(lane) = self.lanes.get_mut(&(from, track)) {
                     if lane.answered(self.now, ticket, errno) {
                         tracing::warn!(
-                            "{from} is of an earlier version: what it does not know it is not told"
+                            "{from} runs an earlier version: unsupported messages are not sent to it"
                         );
                     }
                     self.dirty.insert((from, track));

@@ -91,7 +91,7 @@ pub fn spawn(config: &InitConfig) -> io::Result<u32> {
 /// The verb `ssi-init`: takes over the configuration that [`spawn`] handed down, and serves.
 pub fn main() -> ! {
     let inherited =
-        crate::sys::clone::inherited_config().ok_or_else(|| Error::Config("none was handed down".into()));
+        crate::sys::clone::inherited_config().ok_or_else(|| Error::Config("none was inherited".into()));
     match inherited.and_then(InitConfig::from_file) {
         Ok(config) => run(config),
         Err(error) => fail(&error, EXIT_FAILED),

@@ -6,7 +6,7 @@
 //!
 //! Owns: the view and its pid 1 ([`init`], [`view`], [`filter`]), the tasks of all clients and their streams
 //! ([`control`], [`link`]), what a process does to one of another node, the view's /proc ([`procfs`], [`table`]), and a command's end of a
-//! conversation ([`client`]). [`wire`] is what these parts say to each other. README.md has states, messages and failure
+//! conversation ([`client`]). [`wire`] is what these parts say to each other. docs/design/processes.md has states, messages and failure
 //! cases.
 //!
 //! Invariant: a task's streams and its end are owned by its two ends, the client and `ssi-init`; the daemons between hold

@@ -33,18 +33,18 @@ pub enum Error {
     #[error("the connection to ssi-init broke: {0}")]
     Broken(#[from] std::io::Error),
     /// What came is no frame of the conversation.
-    #[error("ssi-init sent something that is no frame: {0}")]
+    #[error("ssi-init sent a malformed frame: {0}")]
     Frame(#[from] FrameError),
     /// The other end is too old.
     #[error(
-        "ssi-init speaks version {theirs}, this daemon {VERSION_OLDEST} to {VERSION}: restart the node's view"
+        "ssi-init uses protocol version {theirs}, this daemon {VERSION_OLDEST} to {VERSION}: restart the node"
     )]
     Version {
         /// Its version.
         theirs: u32,
     },
     /// The first answer was no welcome, or the descriptors did not come with it.
-    #[error("ssi-init's welcome is not complete: {0}")]
+    #[error("incomplete handshake from ssi-init: {0}")]
     Welcome(&'static str),
 }
 
@@ -82,7 +82,7 @@ impl Link {
             reader.push(&receive(&stream, &mut descriptors)?);
         };
         let Some(Report::Welcome(welcome)) = first.report else {
-            return Err(Error::Welcome("something else came first"));
+            return Err(Error::Welcome("unexpected first message"));
         };
         if welcome.version < VERSION_OLDEST {
             return Err(Error::Version { theirs: welcome.version });
@@ -186,9 +186,9 @@ mod tests {
     #[test]
     fn a_wrong_welcome_is_refused_with_its_reason() {
         for (answer, why) in [
-            (welcome(VERSION_OLDEST - 1, 0), "speaks version"),
+            (welcome(VERSION_OLDEST - 1, 0), "uses protocol version"),
             (welcome(VERSION, 3), "descriptors are missing"),
-            (vec![0xff; 64], "no frame"),
+            (vec![0xff; 64], "malformed frame"),
             (vec![], "closed"),
         ] {
             let (ours, mut theirs) = UnixStream::pair().unwrap();

@@ -101,7 +101,7 @@ pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle, tre
         for (uid, user) in &mut users {
             let Some(user) = user else { continue };
             if let Err(error) = user.settle(*uid, shared.node(), &membership).await {
-                tracing::debug!(%error, "the share of user {uid} stays as it is");
+                tracing::debug!(%error, "cannot change this node's share of the process limit of user {uid}");
                 break;
             }
         }
@@ -123,7 +123,7 @@ fn follow(users: &mut Users, view: &View, tree: &Tree) -> bool {
         users.entry(uid).or_insert_with(|| match Group::make(tree, uid) {
             Ok(group) => Some(Limited { group, lately: 0, pledged: None }),
             Err(error) => {
-                tracing::warn!(%error, "the limit of user {uid} does not hold on this node: it needs control groups");
+                tracing::warn!(%error, "the limit of user {uid} is not enforced on this node: it needs control groups");
                 None
             }
         });

@@ -112,7 +112,11 @@ async fn settle(shared: &Arc<Shared>, membership: &membership::Handle, present: 
             Step::Take => match membership.take_pids().await {
                 Ok(block) => {
                     let ids = block.ids();
-                    tracing::info!("the pids {present:?} run short: takes {}-{}", ids.start, ids.end - 1);
+                    tracing::info!(
+                        "pid range {present:?} is running low: adding {}-{}",
+                        ids.start,
+                        ids.end - 1
+                    );
                     // Used only when this node knows it too: a kill from here must find its way.
                     let mut views = membership.watch();
                     let node = shared.node();
@@ -122,14 +126,14 @@ async fn settle(shared: &Arc<Shared>, membership: &membership::Handle, present: 
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the pids {present:?} run short, and no spare block can be taken");
+                    tracing::warn!(%error, "pid range {present:?} is running low, and no spare block is available");
                     may_take = false;
                 }
             },
             Step::Return(block) => {
-                tracing::info!("gives the pids {:?} back", block.ids());
+                tracing::info!("returning pid range {:?}", block.ids());
                 if let Err(error) = membership.return_pids(block).await {
-                    return tracing::warn!(%error, "the pids {:?} cannot be given back", block.ids());
+                    return tracing::warn!(%error, "cannot return pid range {:?}", block.ids());
                 }
                 let mut views = membership.watch();
                 let gone = |view: &Arc<membership::View>| {

@@ -1,5 +1,5 @@
 //! One member's part in the log: Raft (Ongaro 2014) with trial votes, leases, joint changes of voters and handover, as a
-//! pure state machine. README.md draws it.
+//! pure state machine. See docs/design/raft.md.
 //!
 //! Each event is applied, then [`Core::settle`] restores what must always hold, cheaply and unconditionally: it
 //! counts what is agreed, hands it out, sends what may be sent, and orders what must be on disk.

@@ -6,7 +6,7 @@ use crate::event::Refusal;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Bytes of a peer or of a disk are not what they should be.
-    #[error("a message or record of the replicated log does not decode: {0}")]
+    #[error("malformed message or record in the replicated log: {0}")]
     Malformed(String),
     /// The disk does not do what it is told.
     #[error("cannot {action} {file} of the replicated log: {source}")]

@@ -59,17 +59,17 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Only the leader can.
-    #[error("this member does not lead{}", .0.map_or(String::new(), |leader| format!("; {leader} does")))]
+    #[error("this member is not the leader{}", .0.map_or(String::new(), |leader| format!("; {leader} does")))]
     NotLeader(Option<Member>),
     /// Too much is waiting to be agreed.
-    #[error("too much is waiting to be agreed; ask again later")]
+    #[error("too many uncommitted entries; retry later")]
     Busy,
     /// Leadership is being handed over.
-    #[error("leadership is being handed over; ask the next leader")]
+    #[error("leadership is being transferred; retry with the next leader")]
     HandingOver,
     /// Leadership was lost before the entry was agreed. Whether it will be, nobody can say: send it again with the same
     /// [`Origin`].
-    #[error("leadership was lost before it was agreed; it may still be: send it again under the same origin")]
+    #[error("leadership was lost and the entry may or may not commit: resend it with the same origin")]
     Unknown,
     /// The request itself cannot be.
     #[error("{0}")]

@@ -6,7 +6,7 @@
 //! Invariant: what was acknowledged is in the log of every later leader, at the same place; all members hand the same
 //! entries, in the same order, to their state machines.
 //!
-//! [`Core`] is the pure state machine (`handle(now, event) -> effects`); README.md draws it, its messages and its disk.
+//! [`Core`] is the pure state machine (`handle(now, event) -> effects`); see docs/design/raft.md.
 
 mod config;
 pub mod core;

@@ -102,7 +102,7 @@ impl Sessions {
             let key = (slot.session, slot.slot);
             if sessions.by_age.insert(slot.index, key).is_some() || sessions.slots.insert(key, slot).is_some()
             {
-                return Err(Error::Malformed("a session or an entry stands there twice".into()));
+                return Err(Error::Malformed("duplicate session or entry".into()));
             }
         }
         Ok(sessions)

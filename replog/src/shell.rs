@@ -112,7 +112,8 @@ pub fn create(
 ) -> Result<Member, Error> {
     let mut random = [0; 16];
     let fault = |error: getrandom::Error| std::io::Error::other(error.to_string());
-    getrandom::fill(&mut random).map_err(|error| disk_error("draw an identity for", dir)(fault(error)))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| disk_error("generate an identity for", dir)(fault(error)))?;
     let member = Member { node, disk: DiskId(u128::from_le_bytes(random)) };
     let mut disk = Directory::at(dir).map_err(disk_error("open", dir))?;
     Store::create(&mut disk, member.disk, first(member))?;

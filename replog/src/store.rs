@@ -242,7 +242,7 @@ impl<D: Disk> Store<D> {
         self.commit()?;
         let whole = |incoming: &Incoming| incoming.stamp == meta.stamp && incoming.length == incoming.size;
         let Some(incoming) = self.incoming.take().filter(whole) else {
-            return Err(Error::Malformed(format!("the snapshot {:?} did not come in whole", meta.stamp)));
+            return Err(Error::Malformed(format!("the received snapshot {:?} is incomplete", meta.stamp)));
         };
         let sum = incoming.sum.to_le_bytes();
         let made = self.disk.append(INCOMING, &sum).and_then(|()| self.disk.sync(INCOMING));

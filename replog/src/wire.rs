@@ -1,4 +1,4 @@
-//! How messages and entries look on the wire and on disk: tagged messages (prost). The drawing is in README.md.
+//! How messages and entries look on the wire and on disk: tagged messages (prost). See docs/design/raft.md.
 //!
 //! Invariant: what decodes is within the limits; everything else is an [`Error`], whoever sent it.
 

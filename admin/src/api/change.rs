@@ -62,7 +62,7 @@ impl FromStr for TransId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<TransId, String> {
-        let wrong = || format!("{text:?} is no transition: 42, or 42.1");
+        let wrong = || format!("invalid transition id {text:?}: expected a form such as 42 or 42.1");
         let (number, place) =
             text.split_once('.').map_or((text, None), |(number, place)| (number, Some(place)));
         let number: u64 = number.parse().map_err(|_| wrong())?;

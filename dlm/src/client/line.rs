@@ -93,7 +93,7 @@ fn welcome(calls: &UnixStream, replies: &mut FrameReader) -> Result<OwnedFd, Err
         replies.push(&buffer[..got.bytes]);
         let Some(reply) = replies.next::<Reply>().map_err(malformed)? else { continue };
         refused(&reply)?;
-        return second.ok_or_else(|| Error::Broken(io::Error::other("no second socket came")));
+        return second.ok_or_else(|| Error::Broken(io::Error::other("the event socket was not received")));
     }
 }
 
@@ -110,7 +110,7 @@ impl Line {
             let part = self.next_reply(&mut replies)?;
             refused(&part)?;
             if part.tag != tag {
-                return Err(Error::Broken(io::Error::other("a reply to another call")));
+                return Err(Error::Broken(io::Error::other("reply does not match the request")));
             }
             let more = part.more;
             whole = Reply {

@@ -69,24 +69,24 @@ pub fn of(why: Refusal) -> u32 {
 pub fn words(status: u32) -> &'static str {
     match status {
         OK => "granted",
-        NOT_PERMITTED => "not permitted: only root, or who runs the node, may",
+        NOT_PERMITTED => "not permitted: requires root or the user who runs the node",
         NOT_THERE => "there is no such lock or lockspace",
-        AGAIN => "somebody else has it",
+        AGAIN => "the lock is held by another owner",
         NO_ROOM => "a limit is reached",
-        NO_ACCESS => "the lockspace's mode does not let this user in",
+        NO_ACCESS => "the lockspace's mode denies access to this user",
         BUSY => "it is in use, waiting or converting",
-        EXISTS => "the lockspace is there already",
-        NO_SPACE => "the lockspace has been taken away",
-        INVALID => "what was asked for is contradictory",
+        EXISTS => "the lockspace already exists",
+        NO_SPACE => "the lockspace was removed",
+        INVALID => "invalid request",
         NOT_KEPT => {
-            "the lock manager cannot write to the disk of its node, so its restart would lose the lock: is there space left?"
+            "the lock manager cannot write to the node's disk, so a restart would lose the lock; check the free space"
         }
-        DEADLOCK => "it waits for somebody who waits for it",
-        NO_QUORUM => "the node has no quorum: it may grant nothing until it is back among most of the others",
-        HAS_CHILDREN => "locks below it are still there",
-        GONE => "the lock manager of this node has ended, and the locks of this connection with it",
-        TIMED_OUT => "it was not granted in time",
-        UNLOCKING => "it is being unlocked already",
+        DEADLOCK => "deadlock detected",
+        NO_QUORUM => "the node has no quorum and cannot grant locks until it rejoins the majority",
+        HAS_CHILDREN => "the lock still has child locks",
+        GONE => "the lock manager of this node exited; this connection's locks are lost",
+        TIMED_OUT => "timed out waiting for the lock",
+        UNLOCKING => "an unlock is already in progress",
         CANCELLED => "it was cancelled",
         UNLOCKED => "unlocked",
         UNDER_WAY => "under way",

@@ -68,9 +68,11 @@ impl Node {
     pub(super) fn declare(&mut self, declare: &Declare) {
         let request = declare.request;
         let admitted = match () {
-            () if !self.restart.is_declaring => Err(Refusal::Invalid("the time to declare locks is over")),
+            () if !self.restart.is_declaring => {
+                Err(Refusal::Invalid("the grace period for reclaiming locks has ended"))
+            }
             () if request.scope.policy() != Policy::Plain => {
-                Err(Refusal::Invalid("a lock with a scope ends with its daemon"))
+                Err(Refusal::Invalid("scoped locks do not survive a daemon restart"))
             }
             () => self.key_for(&request).and_then(|(key, above)| {
                 self.ensure_token(key, above, &request)?;

@@ -124,7 +124,7 @@ impl Node {
             return Err(Refusal::Invalid("the owner is on another node"));
         }
         if !Key::may_be(request.lockspace) {
-            return Err(Refusal::Invalid("no lockspace has such a number"));
+            return Err(Refusal::Invalid("invalid lockspace id"));
         }
         if request.flags.has(Flags::GUARD) && !self.guards(request.lockspace) {
             return Err(Refusal::Invalid(

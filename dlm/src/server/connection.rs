@@ -149,7 +149,7 @@ async fn serve_all(listener: UnixListener, server: Arc<Server>) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "the lock manager's socket does not accept");
+                tracing::warn!(%error, "accept failed on the lock manager's socket");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }

@@ -24,7 +24,7 @@ impl Service for Desk {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         let Some(shared) = self.shared.upgrade() else { return Reply::Now(Message::default()) };
         if from.role != shared.endpoint.local().role {
-            tracing::warn!(%from, "somebody else than a lock manager speaks of locks");
+            tracing::warn!(%from, "lock message from a peer that is not a lock manager");
             return Reply::Now(Message::default());
         }
         if let Some(ask) = listing::asked(&request.head) {
@@ -42,7 +42,7 @@ impl Service for Desk {
             return Reply::Now(Message { head: shared.seen_here().encoded(), bulk: Bytes::new() });
         }
         saying::asked(&shared, from.node, request.head).unwrap_or_else(|error| {
-            tracing::warn!(%error, "what the lock manager of {from} says is not understood");
+            tracing::warn!(%error, "the lock manager of {from} sent a malformed request");
             Reply::Now(Message::default())
         })
     }

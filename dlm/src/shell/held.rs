@@ -101,7 +101,7 @@ impl State {
         if !has_right && self.tries(&event) {
             self.refuse(&event, Refusal::Again);
         } else if is_full {
-            let why = "of requests while the node has no lease, or its locks are declared";
+            let why = "of requests queued while the node has no lease or is reclaiming locks";
             self.refuse(&event, Refusal::Limit(why));
         } else {
             let try_until = self.tries(&event).then(|| now + self.core.try_within());

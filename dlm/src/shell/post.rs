@@ -93,7 +93,7 @@ impl Post {
         if !self.intakes.contains_key(&place) {
             let known = self.intakes.range((from, Incarnation(0))..=(from, Incarnation(u64::MAX))).count();
             if known >= LIVES_MAX {
-                return Err(Error::Wire("a node speaks in too many lives at once"));
+                return Err(Error::Wire("messages from too many incarnations of one node"));
             }
         }
         let intake = self.intakes.entry(place).or_default();

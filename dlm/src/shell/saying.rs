@@ -107,11 +107,11 @@ impl Saying {
         match called {
             Ok(reply) => {
                 if let Err(error) = answered(&self.shared, node, reply.head) {
-                    tracing::warn!(%error, "what the lock manager of node {node} answers is not understood");
+                    tracing::warn!(%error, "the lock manager of node {node} sent a malformed reply");
                 }
             }
             // It is said again until the node is not in the view any more.
-            Err(error) => tracing::debug!(%error, "a message to the lock manager of node {node} must wait"),
+            Err(error) => tracing::debug!(%error, "a message to the lock manager of node {node} is delayed"),
         }
     }
 }

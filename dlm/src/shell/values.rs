@@ -71,7 +71,7 @@ impl Values {
         if let Err(error) = self.put(note) {
             self.is_broken = true;
             let emptied = self.file.set_len(0).is_ok();
-            tracing::warn!(%error, emptied, "value blocks cannot be noted: a restart of ssid would lose some");
+            tracing::warn!(%error, emptied, "cannot save value blocks: a restart of ssid would lose some");
         }
     }
 

@@ -33,7 +33,7 @@ fn check_flags(flags: Flags, mode: Mode, has_deadline: bool) -> Result<(), Refus
 /// The flags of a new lock, by themselves.
 pub(crate) fn check_request(flags: Flags, mode: Mode, has_deadline: bool) -> Result<(), Refusal> {
     check_flags(flags, mode, has_deadline)?;
-    check(!flags.has_any(NOT_OF_REQUESTS), "a flag of conversions or unlocks with a new lock")
+    check(!flags.has_any(NOT_OF_REQUESTS), "a conversion or unlock flag on a new lock")
 }
 
 /// The flags of a conversion from `granted` to `mode`.
@@ -44,16 +44,16 @@ pub(crate) fn check_conversion(
     has_deadline: bool,
 ) -> Result<(), Refusal> {
     check_flags(flags, mode, has_deadline)?;
-    check(!flags.has_any(NOT_OF_CONVERSIONS), "a flag of new locks or unlocks with a conversion")?;
+    check(!flags.has_any(NOT_OF_CONVERSIONS), "a new-lock or unlock flag on a conversion")?;
     let asks_for_more = granted.may_queue(mode);
-    check(!flags.has(Flags::QUECVT) || asks_for_more, "QUECVT with a conversion that asks for no more")
+    check(!flags.has(Flags::QUECVT) || asks_for_more, "QUECVT without an up-conversion")
 }
 
 impl Table {
     /// Where the resource of an admissible request is. `owner`: the owner's place, if he has locks.
     pub(super) fn admit(&self, request: &Request, owner: Option<u32>) -> Result<Place, Refusal> {
         check_request(request.flags, request.mode, request.deadline.is_some())?;
-        check(request.scope.is_sound(), "an empty scope, or one that desires less than it requires")?;
+        check(request.scope.is_sound(), "an empty scope, or a desired range smaller than the required one")?;
         if self.locks.count() >= self.config.locks_max {
             return Err(Refusal::Limit("locks_max"));
         }
@@ -89,7 +89,7 @@ impl Table {
         let queues = granted.may_queue(convert.mode);
         if let Some(scope) = convert.scope {
             check(scope.is_sound() && lock.scope.holds(scope), "a scope that is not within the lock's")?;
-            check(scope == lock.scope || !queues, "another scope with a conversion that asks for more")?;
+            check(scope == lock.scope || !queues, "a scope change in an up-conversion")?;
         }
         let writes = value_move(Some(granted), convert.mode) == ValueMove::Write;
         let lacks_value = writes && flags.has(Flags::VALBLK) && convert.value.is_none();

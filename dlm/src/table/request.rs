@@ -42,7 +42,7 @@ impl Table {
         let resource =
             self.resource(&place, request.scope.policy()).ok_or(Refusal::Limit("resources_max"))?;
         if self.resources[resource].policy != request.scope.policy() {
-            return Err(Refusal::Invalid("another policy than the other locks of the resource"));
+            return Err(Refusal::Invalid("the policy differs from that of the resource's other locks"));
         }
         let wish = Wish {
             tag: request.tag,

@@ -30,8 +30,7 @@ impl<'a> Reader<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
-        let (front, rest) =
-            self.bytes.split_first_chunk().ok_or(Error::Wire("a record ends in its middle"))?;
+        let (front, rest) = self.bytes.split_first_chunk().ok_or(Error::Wire("truncated record"))?;
         self.bytes = rest;
         Ok(*front)
     }
@@ -61,7 +60,7 @@ impl<'a> Reader<'a> {
         let (name, rest) = self
             .bytes
             .split_at_checked(usize::from(length & !BELOW))
-            .ok_or(Error::Wire("a record ends in its middle"))?;
+            .ok_or(Error::Wire("truncated record"))?;
         self.bytes = rest;
         let name = Name::new(name)?;
         let branch = if length & BELOW == 0 { Branch::ROOT } else { Branch(self.array()?) };
@@ -90,7 +89,7 @@ impl<'a> Reader<'a> {
             }
             _ => return Err(Error::Wire("a scope of an unknown kind")),
         };
-        if scope.is_sound() { Ok(scope) } else { Err(Error::Wire("a scope that is about nothing")) }
+        if scope.is_sound() { Ok(scope) } else { Err(Error::Wire("empty scope")) }
     }
 
     /// A value block, if there is one, with these flags.
@@ -117,5 +116,5 @@ impl<'a> Reader<'a> {
 
 /// The mode with this number.
 pub fn mode(number: u8) -> Result<Mode, Error> {
-    Mode::from_number(u32::from(number)).ok_or(Error::Wire("a mode that there is not"))
+    Mode::from_number(u32::from(number)).ok_or(Error::Wire("invalid lock mode"))
 }

@@ -91,7 +91,7 @@ const REFUSALS: [Refusal; 11] = [
     Refusal::NotPending,
     Refusal::HasChildren,
     Refusal::NoOrphan,
-    Refusal::Invalid("the master of the resource says so"),
+    Refusal::Invalid("rejected by the resource's master"),
     Refusal::Limit("of the master of the resource"),
 ];
 
@@ -233,7 +233,7 @@ pub fn take(reader: &mut Reader<'_>) -> Result<Message, Error> {
         GRANTED => record.granted(reader),
         DENIED => {
             let (tag, why) = (reader.u64()?, reader.u8()?);
-            let why = *REFUSALS.get(usize::from(why)).ok_or(Error::Wire("a refusal that there is not"))?;
+            let why = *REFUSALS.get(usize::from(why)).ok_or(Error::Wire("invalid refusal code"))?;
             Ok(Message::Denied { tag, key: record.key(reader)?, why })
         }
         CALLBACK => {

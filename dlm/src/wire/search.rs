@@ -113,6 +113,6 @@ fn held(reader: &mut Reader<'_>) -> Result<Held, Error> {
     Ok(match reader.u8()? {
         0 => Held::Grant { lock: LockId(reader.u64()?), token: reader.u64()? },
         1 => Held::Wait(reader.u64()?),
-        _ => return Err(Error::Wire("a wait for something unknown")),
+        _ => return Err(Error::Wire("invalid wait target")),
     })
 }

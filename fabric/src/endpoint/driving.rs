@@ -22,7 +22,7 @@ pub async fn drive(shared: Arc<Shared>) {
     let descriptor = match descriptor {
         Ok(descriptor) => descriptor,
         Err(error) => {
-            tracing::error!(%error, "the endpoint cannot be driven; it closes");
+            tracing::error!(%error, "the endpoint's event loop failed; closing it");
             return shared.shut();
         }
     };

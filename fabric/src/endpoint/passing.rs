@@ -30,7 +30,7 @@ impl Passing {
         Some(async move {
             let to = passed.to;
             if let Err(error) = pass(passed).await {
-                tracing::debug!(%to, %error, "a connection is passed on no more");
+                tracing::debug!(%to, %error, "relayed connection closed");
             }
             drop(place);
         })

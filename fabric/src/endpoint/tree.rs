@@ -191,10 +191,7 @@ async fn ask_first(
 fn outcomes_in(first: Peer, reply: Message) -> Result<BTreeMap<Peer, Result<Message, Error>>, Error> {
     let broken = || Error::Unreachable {
         target: Target::Peer(first),
-        source: Arc::new(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "its replies to a broadcast do not decode",
-        )),
+        source: Arc::new(io::Error::new(io::ErrorKind::InvalidData, "malformed broadcast reply")),
     };
     let up = Up::decode(reply.head).map_err(|_| broken())?;
     let mut bulk = reply.bulk;

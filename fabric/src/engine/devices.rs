@@ -75,7 +75,7 @@ impl Devices {
             match adapter.expose(memory, key.length, key.rights) {
                 // What finds no place goes by frames.
                 Ok(at) => drop(key.add_device(DeviceKey { rail, at })),
-                Err(error) => tracing::debug!(%error, "a region is reached by frames only"),
+                Err(error) => tracing::debug!(%error, "a region falls back from RDMA to message transfers"),
             }
         }
     }

@@ -127,7 +127,7 @@ impl Engine {
     pub(super) fn dial_failed(&mut self, at: usize, number: u64, error: SetupError, now: Time) {
         let Some(remote) = self.remotes.get_mut(at) else { return };
         if remote.renewal_failed(number) {
-            tracing::warn!(peer = ?remote.peer, ?error, "a link cannot be made anew; the old one stays");
+            tracing::warn!(peer = ?remote.peer, ?error, "cannot renew a link; keeping the old one");
             return;
         }
         let Some((at_way, lane)) = remote.way_of_setup(number) else { return };
@@ -137,7 +137,7 @@ impl Engine {
         way.rest = (rest * 2).min(self.limits.reconnect_max);
         // A device that carries nothing now may do so later: its end would not offer it if it could not.
         way.useless |= matches!(error, SetupError::Useless(_)) && way.provider != Provider::Verbs;
-        tracing::debug!(peer = ?remote.peer, place = %way.place, ?error, "a way does not lead on");
+        tracing::debug!(peer = ?remote.peer, place = %way.place, ?error, "path is unreachable");
         let (error, deserted) = judged(target(remote), error);
         remote.ways[at_way].deserted = deserted;
         let was_direct = !remote.ways[at_way].is_round();

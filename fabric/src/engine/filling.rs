@@ -17,7 +17,7 @@ impl Engine {
             self.tell_arrivals();
         }
         while let Some(id) = self.links.next_lost() {
-            self.link_lost(id, &LinkError::from(std::io::Error::other("it was given up")), now);
+            self.link_lost(id, &LinkError::from(std::io::Error::other("the request was cancelled")), now);
         }
         while let Some(id) = self.links.next_dirty(Lane::Urgent) {
             self.fill(id, now);

@@ -106,7 +106,7 @@ impl Gate {
         }
         let host = from.rsplit_once(':').map_or(from, |(host, _)| host);
         if self.logged.insert((host.to_owned(), why)) {
-            tracing::warn!(%from, "a connection is refused: {why}; further ones like it are only counted");
+            tracing::warn!(%from, "connection refused: {why}; repeats are only counted");
         }
     }
 }

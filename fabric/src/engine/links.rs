@@ -326,7 +326,7 @@ impl Engine {
     pub(super) fn link_lost(&mut self, id: LinkId, error: &LinkError, now: Time) {
         let Some(side) = self.links.at(id).map(|linked| linked.side) else { return };
         if let (LinkError::Wire(error), Some(peer)) = (error, self.peer_of(side)) {
-            tracing::warn!(%peer, %error, "a link is closed");
+            tracing::warn!(%peer, %error, "link closed");
             self.gate.count(crate::Refusal::Garbage);
         }
         self.drop_link(id, false);

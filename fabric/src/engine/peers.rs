@@ -44,7 +44,7 @@ impl Engine {
     /// A link of a remote is over.
     pub(super) fn remote_lost(&mut self, at: usize, id: LinkId, error: &LinkError, now: Time) {
         let remote = &mut self.remotes[at];
-        tracing::debug!(peer = ?remote.peer, %error, "a link is lost");
+        tracing::debug!(peer = ?remote.peer, %error, "link lost");
         remote.caller.link_lost(id);
         remote.initiator.link_lost(id);
         remote.links.retain(|link| *link != id);

@@ -102,7 +102,7 @@ impl Engine {
             Some((remote.session, way, lane, remote.ways[way].provider))
         });
         let (session, way, lane, provider) =
-            found.ok_or_else(|| io::Error::other("nobody wants this connection any more"))?;
+            found.ok_or_else(|| io::Error::other("the connection is no longer needed"))?;
         Ok(Open {
             session,
             lane: lane as u32,
@@ -137,7 +137,7 @@ impl Engine {
                     return Err(SetupError::Useless(welcome.refused));
                 }
                 let guest = self.guests.known(opened.peer, opened.open.session);
-                let guest = guest.ok_or_else(|| io::Error::other("its session is over already"))?;
+                let guest = guest.ok_or_else(|| io::Error::other("the session has already ended"))?;
                 setup.phase = Phase::Welcoming(Box::new(opened), guest);
                 Ok(Some(None))
             }
@@ -157,7 +157,8 @@ impl Engine {
             _ => Provider::Tcp,
         };
         let carries = open.provider == provider_number(provider) && self.providers_allow(provider);
-        let mut refused = if carries { String::new() } else { format!("it does not take {provider} there") };
+        let mut refused =
+            if carries { String::new() } else { format!("{provider} is not accepted at this address") };
         let mut queue_pair = None;
         if carries && verbs {
             match self.taken(setup, open) {
@@ -232,12 +233,12 @@ impl Engine {
                 if is_silent {
                     self.gate.count(Refusal::Stranger);
                 }
-                tracing::debug!(%from, "a connection is not wanted any more");
+                tracing::debug!(%from, "dropping an unneeded connection");
             }
             Whose::Theirs { from, .. } => match error {
                 SetupError::Refused(why) => self.gate.refuse(&from, why),
                 SetupError::Io(_) => self.gate.refuse(&from, Refusal::Stranger),
-                SetupError::Useless(why) => tracing::debug!(%from, %why, "a link is not taken"),
+                SetupError::Useless(why) => tracing::debug!(%from, %why, "link rejected"),
             },
         }
     }

@@ -95,7 +95,7 @@ impl Engine {
             return Ok(());
         };
         let Some(remote) = self.remotes.get_mut(*remote) else {
-            return Err(io::Error::other("nobody wants this connection any more").into());
+            return Err(io::Error::other("the connection is no longer needed").into());
         };
         if remote.peer.is_some_and(|peer| peer != dialled.peer) {
             return Err(Refusal::WrongPeer.into());
@@ -208,7 +208,7 @@ impl Engine {
     /// have had calls that this end has forgotten since, when a late word of a former life came between: then a new session is begun with it.
     fn other_life(&mut self, at: usize, id: LinkId, resumed: bool, now: Time) {
         let target = target(&self.remotes[at]);
-        let source = Arc::new(io::Error::new(io::ErrorKind::ConnectionReset, "it has been started anew"));
+        let source = Arc::new(io::Error::new(io::ErrorKind::ConnectionReset, "the peer restarted"));
         let error = Error::Unreachable { target, source };
         for (ticket, about) in self.calls.of(at) {
             if about.purpose == Purpose::Transfer || self.remotes[at].caller.sent(ticket) {
@@ -230,7 +230,11 @@ impl Engine {
         let former: Vec<LinkId> =
             remote.links.iter().copied().filter(|link| resumed || *link != id).collect();
         for link in former {
-            self.link_lost(link, &io::Error::other("it leads to a former life").into(), now);
+            self.link_lost(
+                link,
+                &io::Error::other("the link belongs to an earlier incarnation of the peer").into(),
+                now,
+            );
         }
     }
 }

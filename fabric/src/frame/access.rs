@@ -62,11 +62,11 @@ impl Access {
     pub fn decode(bytes: &[u8; ACCESS_BYTES]) -> Result<Access, WireError> {
         let raw: Raw = zerocopy::transmute!(*bytes);
         if raw.flags.get() & !NOTIFY != 0 {
-            return Err(WireError("a flag of an access that does not exist"));
+            return Err(WireError("invalid access flag"));
         }
         let (offset, length, at) = (raw.offset.get(), raw.length.get(), raw.at.get());
         if offset.checked_add(length).is_none() || at > length {
-            return Err(WireError("an access beyond its own end"));
+            return Err(WireError("access out of bounds"));
         }
         Ok(Access {
             region: raw.region.get(),

@@ -13,7 +13,7 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// Bytes that are not what the protocol says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the protocol is broken: {0}")]
+#[error("protocol violation: {0}")]
 pub struct WireError(pub &'static str);
 
 /// What a frame is. "Caller" is the end that dialled the link, "callee" the end that accepted it.
@@ -209,13 +209,11 @@ impl Header {
     #[inline]
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, WireError> {
         let raw: Raw = zerocopy::transmute!(*bytes);
-        let kind = *KINDS.get(usize::from(raw.kind)).ok_or(WireError("a kind that does not exist"))?;
-        let channel =
-            *CHANNELS.get(usize::from(raw.channel)).ok_or(WireError("a channel that does not exist"))?;
-        let verdict =
-            *VERDICTS.get(usize::from(raw.verdict)).ok_or(WireError("a verdict that does not exist"))?;
+        let kind = *KINDS.get(usize::from(raw.kind)).ok_or(WireError("invalid frame kind"))?;
+        let channel = *CHANNELS.get(usize::from(raw.channel)).ok_or(WireError("invalid channel"))?;
+        let verdict = *VERDICTS.get(usize::from(raw.verdict)).ok_or(WireError("invalid status"))?;
         if raw.flags & !Flags::ALL != 0 {
-            return Err(WireError("a flag that does not exist"));
+            return Err(WireError("invalid flag"));
         }
         let header = Header {
             kind,
@@ -240,10 +238,10 @@ impl Header {
         match self.kind {
             Kind::Request | Kind::Reply => {
                 if head > HEAD_BYTES_MAX || bulk > BULK_BYTES_MAX {
-                    return Err(WireError("a message longer than any may be"));
+                    return Err(WireError("message exceeds the size limit"));
                 }
                 if more != (head + bulk > CHUNK_BYTES) {
-                    return Err(WireError("a message cut where it must not be"));
+                    return Err(WireError("invalid message fragmentation"));
                 }
                 Ok(())
             }
@@ -263,7 +261,7 @@ impl Header {
             {
                 Ok(())
             }
-            _ => Err(WireError("lengths that this kind of frame cannot have")),
+            _ => Err(WireError("invalid lengths for this frame kind")),
         }
     }
 }

@@ -21,7 +21,7 @@ pub const KEY_DEVICES_MAX: usize = 2;
 
 /// Bytes that are no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no remote key: {0}")]
+#[error("invalid remote key: {0}")]
 pub struct KeyError(&'static str);
 
 /// What the holder of a key may do.
@@ -156,10 +156,10 @@ impl RemoteKey {
         let role = match raw.role {
             0 => Role::Control,
             1 => Role::Data,
-            _ => return Err(KeyError("a role that does not exist")),
+            _ => return Err(KeyError("invalid role")),
         };
         if raw.rights > 3 || raw.zero.get() != 0 {
-            return Err(KeyError("a right that does not exist"));
+            return Err(KeyError("invalid access right"));
         }
         let first = device(raw.rails[0], raw.addresses[0].get(), raw.rkey_0.get())?;
         let second = device(raw.rails[1], raw.addresses[1].get(), raw.rkey_1.get())?;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 pub(super) fn whole(header: &Header, mut body: Bytes) -> Result<Message, WireError> {
     let head = header.head as usize;
     if body.len() != head + header.bulk as usize {
-        return Err(WireError("a frame that is not as long as it says"));
+        return Err(WireError("frame length mismatch"));
     }
     let bulk = body.split_off(head);
     Ok(Message { head: body, bulk })
@@ -60,7 +60,7 @@ impl Assemblies {
     pub(super) fn begin(&mut self, link: LinkId, header: &Header, body: &Bytes) -> Result<(), WireError> {
         let announced = header.head as usize + header.bulk as usize;
         if body.len() != CHUNK_BYTES || announced <= CHUNK_BYTES {
-            return Err(WireError("a first frame that is not as long as it says"));
+            return Err(WireError("first frame length mismatch"));
         }
         self.under_way.retain(|assembly| assembly.link != link);
         let mut assembly = Assembly::new(link, *header);
@@ -78,7 +78,7 @@ impl Assemblies {
         body: &Bytes,
     ) -> Result<Option<(Header, Message)>, WireError> {
         if body.len() != header.carried() || header.head != 0 {
-            return Err(WireError("a chunk that is not as long as it says"));
+            return Err(WireError("chunk length mismatch"));
         }
         let mine = |assembly: &Assembly| assembly.link == link && assembly.is(header.slot, header.sequence);
         let Some(at) = self.under_way.iter().position(mine) else {

@@ -197,7 +197,7 @@ impl Hello {
         let role = match role {
             0 => Role::Control,
             1 => Role::Data,
-            _ => return Err(WireError("a role that does not exist")),
+            _ => return Err(WireError("invalid role")),
         };
         let node = NodeId(u32::from_le_bytes([a, b, c, d]));
         Ok(Hello { peer: Peer { node, role }, version: u16::from_le_bytes([low, high]) })

@@ -30,7 +30,7 @@ impl Bell {
         let flags = fcntl_getfl(&descriptor)?;
         let fits = flags.contains(OFlags::NONBLOCK) && flags.contains(OFlags::RDWR);
         fits.then_some(Bell(descriptor)).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "the other end passed a descriptor that is no bell")
+            io::Error::new(io::ErrorKind::InvalidData, "the peer passed an invalid doorbell descriptor")
         })
     }
 

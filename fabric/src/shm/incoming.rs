@@ -156,9 +156,9 @@ impl Incoming {
     }
 
     fn more(&mut self, record: &Record, sink: &mut dyn Sink) -> Result<usize, WireError> {
-        let (header, missing) = self.partial.take().ok_or(WireError("more of no frame"))?;
+        let (header, missing) = self.partial.take().ok_or(WireError("continuation without a frame"))?;
         if record.length == 0 || record.length > missing {
-            return Err(WireError("more of a frame than it has"));
+            return Err(WireError("continuation beyond the end of a frame"));
         }
         self.ring.append_to(0, record.length, &mut self.large);
         if record.length < missing {
@@ -169,7 +169,7 @@ impl Incoming {
         let body = self.large.split().freeze();
         if is_piece(&header) {
             let (access, bytes) =
-                body.split_first_chunk().ok_or(WireError("a piece without what it touches"))?;
+                body.split_first_chunk().ok_or(WireError("transfer data without an access header"))?;
             place(&header, &Access::decode(access)?, sink, |span| span.fill(bytes))?;
         } else {
             sink.frame(header, body)?;
@@ -185,11 +185,11 @@ impl Incoming {
         sink: &mut dyn Sink,
     ) -> Result<usize, LinkError> {
         if self.partial.is_some() || record.length != LENT_RECORD_BYTES {
-            return Err(WireError("a lent piece where none can be").into());
+            return Err(WireError("unexpected shared buffer reference").into());
         }
         let header = self.header(record)?;
         if !is_piece(&header) {
-            return Err(WireError("a lent frame that is no piece").into());
+            return Err(WireError("shared buffer reference without transfer data").into());
         }
         let access = Access::decode(&self.ring.read(HEADER_BYTES))?;
         let number = u64::from_le_bytes(self.ring.read(LENT_RECORD_BYTES - 16));
@@ -197,7 +197,7 @@ impl Incoming {
         let memory = self.borrower.memory(number, socket)?;
         let offset =
             usize::try_from(offset).ok().filter(|offset| memory.holds(*offset, header.bulk as usize));
-        let offset = offset.ok_or(LinkError::Wire(WireError("a lent piece beyond its memory")))?;
+        let offset = offset.ok_or(LinkError::Wire(WireError("shared buffer reference out of bounds")))?;
         place(&header, &access, sink, |span| memory.read_span(offset, span))?;
         self.frames += 1;
         Ok(HEADER_BYTES + header.carried())
@@ -205,7 +205,7 @@ impl Incoming {
 
     fn forget(&mut self, record: &Record) -> Result<usize, WireError> {
         if record.length != 8 {
-            return Err(WireError("a forgotten memory without its number"));
+            return Err(WireError("shared buffer release without an id"));
         }
         self.borrower.forget(u64::from_le_bytes(self.ring.read(0)));
         Ok(0)

@@ -102,24 +102,22 @@ impl Borrower {
             self.take(socket)?;
         }
         let entry = self.entries.get((number % LENT_MAX as u64) as usize).filter(|entry| entry.0 == number);
-        entry
-            .and_then(|entry| entry.1.as_ref())
-            .ok_or(LinkError::Wire(WireError("a memory that was never lent or is forgotten")))
+        entry.and_then(|entry| entry.1.as_ref()).ok_or(LinkError::Wire(WireError("unknown shared buffer")))
     }
 
     fn take(&mut self, socket: impl AsFd) -> Result<(), LinkError> {
         let (message, descriptors) = passing::receive::<MESSAGE_BYTES>(socket)?
-            .ok_or(LinkError::Wire(WireError("a memory that was not passed over")))?;
+            .ok_or(LinkError::Wire(WireError("a shared buffer was not received")))?;
         let [file]: [OwnedFd; 1] = descriptors
             .try_into()
-            .map_err(|_| LinkError::Wire(WireError("a memory with no descriptor, or several")))?;
+            .map_err(|_| LinkError::Wire(WireError("a shared buffer needs exactly one descriptor")))?;
         let word =
             |at: usize| message[at..at + 8].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         let (number, length) = (word(0), word(8));
         if number != self.next {
-            return Err(WireError("a memory lent out of turn").into());
+            return Err(WireError("shared buffer id out of order").into());
         }
-        let length = usize::try_from(length).map_err(|_| WireError("a memory longer than all memory"))?;
+        let length = usize::try_from(length).map_err(|_| WireError("shared buffer too large"))?;
         check_sealed(&file, length)?;
         let entry = (number, Some(Foreign::map(&file, length)?));
         match self.entries.get_mut((number % LENT_MAX as u64) as usize) {

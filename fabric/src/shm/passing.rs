@@ -52,8 +52,6 @@ pub fn receive<const N: usize>(socket: impl AsFd) -> io::Result<Option<([u8; N],
     match received {
         0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other end closed the socket")),
         length if length == N => Ok(Some((bytes, descriptors))),
-        _ => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "the other end sent a message of another length"))
-        }
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the peer sent a message of the wrong length")),
     }
 }

@@ -63,7 +63,7 @@ impl Producer {
     pub fn refresh(&mut self) -> Result<(), WireError> {
         let head = self.track.head(&self.shared).load(Acquire);
         if head < self.head || head > self.tail || !head.is_multiple_of(LINE as u64) {
-            return Err(WireError("a ring's head where it cannot be"));
+            return Err(WireError("invalid ring head"));
         }
         self.head = head;
         Ok(())
@@ -205,7 +205,7 @@ impl Consumer {
         let (form, length) = (word >> FORM_SHIFT & 7, usize::from(word as u16));
         match FORMS.get((form as usize).wrapping_sub(1)) {
             Some(form) if length <= self.track.content_max() => Ok(Some(Record { form: *form, length })),
-            _ => Err(WireError("a record of shared memory that cannot be")),
+            _ => Err(WireError("invalid shared memory record")),
         }
     }
 

@@ -89,7 +89,7 @@ impl Setup {
             None => accept(&self.socket)?.map(Box::new),
             Some(offered) => match passing::receive::<8>(&self.socket)? {
                 Some((TAKEN, _)) => Some(offered),
-                Some(_) => return Err(bad("the other end did not answer what was offered")),
+                Some(_) => return Err(bad("the peer's reply does not match the offer")),
                 None => {
                     self.offered = Some(offered);
                     None
@@ -117,7 +117,7 @@ fn bad(what: &'static str) -> io::Error {
 /// Makes memory and bells and passes them over.
 fn offer(socket: &OwnedFd, ring_bytes: usize) -> io::Result<Offered> {
     let [to, from] = Track::pair(ring_bytes)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "there are no rings of this length"))?;
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "invalid ring size"))?;
     let file = memfd_create("ssi-link", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
     ftruncate(&file, Track::memory_bytes(ring_bytes) as u64)?;
     fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
@@ -135,13 +135,13 @@ fn accept(socket: &OwnedFd) -> io::Result<Option<Offered>> {
     let Some((message, descriptors)) = passing::receive::<16>(socket)? else { return Ok(None) };
     let (tag, length) = message.split_at(8);
     if tag != OFFER {
-        return Err(bad("the other end offered something else than shared memory"));
+        return Err(bad("the peer did not offer shared memory"));
     }
     let length = length.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     let ring_bytes = usize::try_from(length).unwrap_or(usize::MAX);
-    let [from, to] = Track::pair(ring_bytes).ok_or_else(|| bad("the other end offered impossible rings"))?;
+    let [from, to] = Track::pair(ring_bytes).ok_or_else(|| bad("the peer offered invalid rings"))?;
     let [file, theirs, ours]: [OwnedFd; 3] =
-        descriptors.try_into().map_err(|_| bad("the other end did not pass what shared memory takes"))?;
+        descriptors.try_into().map_err(|_| bad("the peer did not pass the shared memory descriptors"))?;
     check_sealed(&file, Track::memory_bytes(ring_bytes))?;
     let (ours, theirs) = (Bell::from_peer(ours)?, Bell::from_peer(theirs)?);
     let halves = halves(&file, ring_bytes, to, from)?;

@@ -216,7 +216,7 @@ impl Inbox {
                 }
             }
             (None, false) => None,
-            _ => return Err(WireError("bytes of a piece where none belong, or none where they do")),
+            _ => return Err(WireError("unexpected or missing transfer data")),
         };
         let into = into.unwrap_or_else(|| Into::Fresh(BytesMut::with_capacity(record.length)));
         self.bulk = true;
@@ -266,7 +266,7 @@ impl Inbox {
     /// The frames of a record.
     fn unpack(&mut self, mut body: Bytes, sink: &mut dyn Sink) -> Result<(), WireError> {
         if self.piece.is_some() {
-            return Err(WireError("a frame where bytes of a piece belong"));
+            return Err(WireError("a frame where transfer data was expected"));
         }
         while !body.is_empty() {
             let header = body.first_chunk().ok_or(WireError("a record that ends in a header"))?;
@@ -298,11 +298,11 @@ impl Inbox {
         let direct = length >= DIRECT_BYTES_MIN;
         let fits = if direct { body.is_empty() } else { body.len() >= length };
         if !fits {
-            return Err(WireError("a piece that is neither in its frame nor behind it"));
+            return Err(WireError("missing transfer data"));
         }
         let place = match sink.place(&header, &access)? {
             Place::Span(span) if span.length() == length => Some(span),
-            Place::Span(_) => return Err(WireError("a piece of another length than its place")),
+            Place::Span(_) => return Err(WireError("transfer data length mismatch")),
             Place::Skip => None,
         };
         if direct {

@@ -53,14 +53,14 @@ impl Record {
     pub fn decode(bytes: [u8; PREFIX_BYTES], tag: usize) -> Result<Record, WireError> {
         let word = u32::from_le_bytes(bytes);
         if word >> LENGTH_BITS > 1 {
-            return Err(WireError("a flag of a record that does not exist"));
+            return Err(WireError("invalid record flag"));
         }
         let direct = word & DIRECT != 0;
         let length = (word & (DIRECT - 1)) as usize;
         let shortest = if direct { 1 } else { HEADER_BYTES };
         match length.checked_sub(tag) {
             Some(length) if (shortest..=RECORD_BYTES_MAX).contains(&length) => Ok(Record { length, direct }),
-            _ => Err(WireError("a length that no record has")),
+            _ => Err(WireError("invalid record length")),
         }
     }
 }

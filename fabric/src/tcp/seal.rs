@@ -94,7 +94,7 @@ impl Opener {
         let nonce = self.0.nonce();
         let opened =
             self.0.key.open_in_place_separate_tag(nonce, Aad::from(prefix), Tag::from(tag), body, 0..);
-        opened.map(|_| ()).map_err(|_| WireError("a record does not open"))
+        opened.map(|_| ()).map_err(|_| WireError("cannot decrypt a record"))
     }
 }
 

@@ -41,7 +41,7 @@ pub fn fit(stream: impl AsFd) -> bool {
     let stream = stream.as_fd();
     let near = sys::round_trip(stream).is_some_and(|trip| trip <= NEAR);
     if near && let Err(error) = sockopt::set_socket_send_buffer_size(stream, NEAR_SEND_BYTES) {
-        tracing::debug!(%error, "a send buffer stays as it is");
+        tracing::debug!(%error, "cannot resize a send buffer");
     }
     near
 }

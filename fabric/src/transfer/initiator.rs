@@ -171,7 +171,7 @@ impl Initiator {
     /// Nobody asked for them: the link ends.
     pub fn place(&mut self, link: LinkId, header: &Header, access: &Access) -> Result<Place, WireError> {
         if header.kind != Kind::ReadData {
-            return Err(WireError("bytes that an initiator cannot get"));
+            return Err(WireError("unexpected data for an initiator"));
         }
         match self.named(header)? {
             Some(transfer) => transfer.place(link, header, access),
@@ -193,7 +193,7 @@ impl Initiator {
     /// The peer broke the protocol: the link ends.
     pub fn received(&mut self, header: &Header) -> Result<(), WireError> {
         if header.kind != Kind::Done {
-            return Err(WireError("a frame that an initiator cannot get"));
+            return Err(WireError("unexpected frame for an initiator"));
         }
         if let Some(transfer) = self.named(header)? {
             transfer.done(header.verdict, header.flags.has(crate::frame::Flags::AGAIN))?;

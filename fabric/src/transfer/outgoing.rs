@@ -230,7 +230,7 @@ impl Outgoing {
         access: &Access,
     ) -> Result<Place, WireError> {
         if self.write || !self.is_mine(access) || !self.said_before {
-            return Err(WireError("data of a read that nobody asked for"));
+            return Err(WireError("unsolicited read data"));
         }
         let (at, length) = (access.at, u64::from(header.bulk));
         let end = at.checked_add(length).filter(|end| *end <= self.access.length && length > 0);
@@ -259,7 +259,7 @@ impl Outgoing {
         use Verdict::{Answered, Denied, OutOfBounds, Revoked, Unheard};
         let known = matches!(verdict, Answered | Denied | OutOfBounds | Revoked);
         if !(known || self.cancelled && verdict == Unheard) || !self.is_known_there() {
-            return Err(WireError("a verdict that no transfer can have"));
+            return Err(WireError("invalid transfer status"));
         }
         let early = self.write && self.cursor < self.access.length && verdict == Answered;
         if early && !self.cancelled {

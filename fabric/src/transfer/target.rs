@@ -67,7 +67,7 @@ impl Target {
         regions: &Regions,
     ) -> Result<Place, WireError> {
         if header.kind != Kind::Write || header.bulk == 0 || header.flags.has(Flags::ONE_WAY) {
-            return Err(WireError("bytes that a target cannot get"));
+            return Err(WireError("unexpected data for a target"));
         }
         let (at, length) = (access.at, u64::from(header.bulk));
         if at.checked_add(length).is_none_or(|end| end > access.length) {
@@ -125,7 +125,7 @@ impl Target {
         let write = match header.kind {
             Kind::Write if header.bulk == 0 => true,
             Kind::Read => false,
-            _ => return Err(WireError("a frame that a target cannot get")),
+            _ => return Err(WireError("unexpected frame for a target")),
         };
         let cancel = header.flags.has(Flags::ONE_WAY);
         if write && !cancel && access.length > 0 {
@@ -242,7 +242,7 @@ impl Target {
             Ordering::Equal if slot.job.as_ref().is_some_and(|job| job.is_named(write, access)) => {
                 Ok(Turn::Same)
             }
-            Ordering::Equal => Err(WireError("a transfer that becomes another")),
+            Ordering::Equal => Err(WireError("a transfer changed its parameters")),
             // A read may be over for the initiator while data is sent that it has already.
             Ordering::Greater if slot.job.as_ref().is_none_or(|job| job.is_ended() || !job.write) => {
                 slot.sequence = header.sequence;

@@ -112,15 +112,15 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Failure::Flushed => "the queue pair had failed before",
-            Failure::RemoteAccess => "the peer's memory is not to be reached with this key",
+            Failure::RemoteAccess => "remote access error: the key does not cover this memory",
             Failure::RemoteRequest => "the peer refused the request",
             Failure::RemoteOperation => "the peer could not carry the request out",
-            Failure::LocalProtection => "our own memory is not registered for this",
-            Failure::LocalOperation => "our own device could not carry the request out",
+            Failure::LocalProtection => "local protection error: the memory is not registered",
+            Failure::LocalOperation => "local device error",
             Failure::LocalLength => "a receive buffer is too short",
             Failure::NoAnswer => "the peer does not answer",
             Failure::NotReady => "the peer has no receive buffers",
-            Failure::Foreign => "a completion of something else",
+            Failure::Foreign => "unexpected completion",
             Failure::Other { status, vendor } => {
                 return write!(f, "completion status {status}, vendor's code {vendor:#x}");
             }

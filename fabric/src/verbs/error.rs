@@ -48,7 +48,7 @@ pub enum Error {
     #[error("the memory region has been revoked")]
     Revoked,
     /// More than the device or the queue pair takes.
-    #[error("{what}: {value} is more than the {limit} that are possible")]
+    #[error("{what}: {value} exceeds the limit of {limit}")]
     TooMuch {
         /// Of what.
         what: &'static str,

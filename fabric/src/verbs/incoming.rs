@@ -97,7 +97,7 @@ impl Incoming {
             let access = Access::decode(access)?;
             let place = match sink.place(&header, &access)? {
                 Place::Span(span) if span.length() == header.bulk as usize => Some(span),
-                Place::Span(_) => return Err(WireError("a piece of another length than its place")),
+                Place::Span(_) => return Err(WireError("transfer data length mismatch")),
                 Place::Skip => None,
             };
             return self.piece(header, access, place, 0, rest, sink);

@@ -143,7 +143,7 @@ impl VerbsLink {
     fn check_life(&self, reactor: &Reactor) -> Result<(), LinkError> {
         let gone = |what| Err(io::Error::new(io::ErrorKind::ConnectionReset, what).into());
         if self.failed.load(Relaxed) {
-            return gone("the RDMA device says that the connection has failed");
+            return gone("the RDMA connection failed");
         }
         if reactor.hung_up(self.token) {
             return gone("the other end is gone");
@@ -163,7 +163,7 @@ impl VerbsLink {
         let known = match self.adapter.known(span.memory().0) {
             Ok(known) => known,
             Err(error) => {
-                tracing::debug!(%error, "a transfer goes by frames");
+                tracing::debug!(%error, "a transfer falls back from RDMA to messages");
                 self.unposted.push(work);
                 return Ok(());
             }
@@ -244,7 +244,7 @@ impl Link for VerbsLink {
             return Err(error.clone());
         }
         for work in self.unposted.drain(..) {
-            let unposted = io::Error::other("the device does not take this memory");
+            let unposted = io::Error::other("the device cannot register this memory");
             sink.posted(work, Err(unposted.into()));
             self.ends.works.done += 1;
         }

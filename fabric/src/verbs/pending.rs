@@ -140,7 +140,7 @@ impl Pending {
     /// What the other end told makes no sense, or its address cannot be reached.
     pub fn connect(&mut self, theirs: &setup::QueuePair) -> Result<(), Error> {
         let (coordinates, rail) = checked(theirs)
-            .ok_or_else(|| Error::Unavailable { why: "the other end's queue pair is none".to_owned() })?;
+            .ok_or_else(|| Error::Unavailable { why: "the peer's queue pair is invalid".to_owned() })?;
         self.pair.connect(&coordinates)?;
         (self.allowed, self.their_rail) = (theirs.receives, rail);
         Ok(())
@@ -166,7 +166,7 @@ impl Pending {
         self.completions.poll(&mut news)?;
         for completion in news.drain() {
             completion.outcome().map_err(|failure| Error::Unavailable {
-                why: format!("nothing comes through on the RDMA path: {failure}"),
+                why: format!("the RDMA path is unreachable: {failure}"),
             })?;
             match completion.work() {
                 Work::Send { sequence } => {

@@ -260,7 +260,7 @@ fn checked(mut config: QueuePairConfig, device: &Device) -> Result<QueuePairConf
     let checks = [
         ("requests of a send queue", config.depth as usize, limits.queue_depth as usize),
         ("segments of a request", config.segments as usize, segments),
-        ("power of the acknowledgement's time", usize::from(config.timeout_power), 31),
+        ("acknowledgement timeout exponent", usize::from(config.timeout_power), 31),
         ("retries", usize::from(config.retries), 7),
         ("retries of a receiver that is not ready", usize::from(config.not_ready_retries), 7),
     ];

@@ -1,6 +1,6 @@
 //! Echoes: the master answers heartbeats with leases. So the processes of a node whose `ssid` is away go on, and those of one that was cut off do not.
 //!
-//! Invariant: an echo is a lease like that of a `Lead`, under the same rules (README.md, Leases).
+//! Invariant: an echo is a lease like that of a `Lead`, under the same rules (docs/design/membership.md, Leases).
 
 use super::{Core, Effect};
 use crate::heartbeat::Echo;

@@ -151,9 +151,9 @@ impl Core {
     pub(super) fn replacement(&self, old: NodeId, new: NodeId) -> Result<BTreeSet<Member>, String> {
         let mut voters = self.log.voters().voters.clone();
         let place = voters.iter().find(|member| member.node == old).copied();
-        let place = place.ok_or_else(|| format!("node {old} does not keep the table's log"))?;
+        let place = place.ok_or_else(|| format!("node {old} is not a voter"))?;
         if voters.iter().any(|member| member.node == new) {
-            return Err(format!("node {new} keeps the table's log already"));
+            return Err(format!("node {new} is already a voter"));
         }
         let member = self.member(new).filter(|_| self.is_alive(new));
         let member = member.ok_or_else(|| format!("node {new} is not UP"))?;

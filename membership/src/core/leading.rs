@@ -241,10 +241,12 @@ impl Core {
     /// Somebody asks for a change of the table.
     pub(super) fn change(&mut self, now: Time, id: RequestId, from: NodeId, change: Change) -> Option<Say> {
         let Some(act) = change.command.and_then(|command| command.act) else {
-            return Some(Say::Refused("the master does not know this change: its version is older".into()));
+            return Some(Say::Refused(
+                "the master runs an older version that does not support this change".into(),
+            ));
         };
         if !act.may_be_asked() || (from.0 == 0 && !matches!(act, Act::Join(_))) {
-            return Some(Say::Refused("only the master itself decides that".into()));
+            return Some(Say::Refused("only the master can propose this change".into()));
         }
         if let Some(say) = self.not_master(now) {
             return Some(say);
@@ -273,7 +275,7 @@ impl Core {
             return Some(Say::NotMaster(master.map_or(0, |id| id.0)));
         }
         (self.proposed.len() >= CHANGES_MAX)
-            .then(|| Say::Refused("too many changes of the cluster are under way; try again".into()))
+            .then(|| Say::Refused("too many cluster changes are in progress; try again".into()))
     }
 
     /// Somebody wants another node to vote in the place of one that does.

@@ -80,7 +80,7 @@ impl Core {
         match Machine::decode(self.machine.index, bytes) {
             Ok(machine) => (self.machine, self.outdated) = (machine, false),
             Err(why) => {
-                let why = format!("the snapshot cannot be taken over: {why}");
+                let why = format!("cannot restore the snapshot: {why}");
                 return self.drive(now, replog::Event::StoreFailed(why));
             }
         }

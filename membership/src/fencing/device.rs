@@ -105,7 +105,8 @@ pub enum Fault {
     TooMany(&'static str, usize),
     /// A parameter that cannot be said in a line.
     #[error(
-        "parameter {0:?}: a name has no spaces and no '=', a value has no line ends and at most {VALUE_BYTES_MAX} bytes"
+        "parameter {0:?}: a name must not contain spaces or '='; a value must be one line of at most \
+            {VALUE_BYTES_MAX} bytes"
     )]
     Parameter(String),
     /// A parameter that is said already.

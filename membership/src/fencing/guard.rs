@@ -105,11 +105,11 @@ impl Guard {
             self.crew.carry_out(&effect);
             match effect {
                 Effect::Fenced { node, life, by, status } => {
-                    tracing::info!("node {node}, life {life}: fenced by {by}");
+                    tracing::info!("node {node}, incarnation {life}: fenced by {by}");
                     self.tell(node, life, Fenced { done: true, by, status, ..Fenced::default() });
                 }
                 Effect::Failed { node, life, by, status, why } => {
-                    tracing::error!("node {node}, life {life} cannot be fenced: {why}");
+                    tracing::error!("node {node}, incarnation {life} cannot be fenced: {why}");
                     self.tell(node, life, Fenced { by, status, said: why, ..Fenced::default() });
                 }
                 Effect::Run { .. } | Effect::Kill(_) => {}

@@ -104,7 +104,7 @@ impl Runner {
         let Hands { orders, outlets, .. } = self.hands;
         drop(orders);
         if disk_thread.join().is_err() {
-            tracing::error!("the thread of the table's disk has panicked");
+            tracing::error!("the membership storage thread panicked");
         }
         // Whoever waits for the end finds the store closed.
         drop(outlets);
@@ -201,7 +201,7 @@ impl Runner {
                 ),
                 Effect::Evicted(view) => self.end(view),
                 Effect::Failed(why) => {
-                    tracing::error!("node {}: membership ends: {why}", self.shared.local.id);
+                    tracing::error!("node {}: membership stopped: {why}", self.shared.local.id);
                     self.hands.outlets.ended.send_replace(Some(Ended::Failed(why)));
                 }
             }
@@ -228,7 +228,7 @@ impl Runner {
         let (id, epoch) = (self.shared.local.id, view.epoch);
         let ended = if left { Ended::Left } else { Ended::Evicted(Arc::new(view)) };
         tracing::warn!(
-            "node {id}: this life ended in view {epoch} ({})",
+            "node {id}: this incarnation ended in view {epoch} ({})",
             if left { "left" } else { "declared DOWN" }
         );
         self.hands.outlets.ended.send_replace(Some(ended));

@@ -14,9 +14,7 @@ use base::{NodeId, PidBlock};
 pub fn take_pids(view: &mut View, life: Life) -> Result<PidBlock, String> {
     let node = living(view, life)?;
     if view.ranges.pids_of(node).count() >= PID_BLOCKS_MAX {
-        return Err(format!(
-            "node {node} has {PID_BLOCKS_MAX} spare blocks of pids, the most that one may have"
-        ));
+        return Err(format!("node {node} already has the maximum of {PID_BLOCKS_MAX} spare pid blocks"));
     }
     let block =
         view.ranges.free_block(view.homes_end()).ok_or("no spare block of pids is left in the cluster")?;
@@ -51,7 +49,7 @@ pub fn take_objects(view: &mut View, life: Life) -> Result<u32, String> {
     let node = living(view, life)?;
     let number = view.ranges.objects.last().map_or(0, |grant| grant.number + 1);
     if view.ranges.objects.len() >= OBJECT_RANGES_MAX {
-        return Err(format!("all {OBJECT_RANGES_MAX} ranges of object ids are given"));
+        return Err(format!("all {OBJECT_RANGES_MAX} ranges of object ids are allocated"));
     }
     debug_assert!(object_ids(number).start < u64::MAX, "4,096 ranges of 2^40 ids");
     view.ranges.objects.push(Grant { number, node: node.0 });
@@ -71,7 +69,7 @@ fn living(view: &View, life: Life) -> Result<NodeId, String> {
     let lives = |row: &&crate::Node| row.id == life.node && row.incarnation == life.life && row.is_alive();
     match view.nodes.iter().find(lives) {
         Some(row) => Ok(row.node_id()),
-        None => Err(format!("life {} of node {} is over, or there is none", life.life, life.node)),
+        None => Err(format!("incarnation {} of node {} has ended or does not exist", life.life, life.node)),
     }
 }
 
@@ -126,7 +124,7 @@ mod tests {
         let (mut view, one, two) = two(16_384);
         let block = take_pids(&mut view, two).unwrap();
         set_states(&mut view, &[two], &[NodeState::Up], NodeState::Down);
-        assert!(take_pids(&mut view, two).unwrap_err().contains("is over"));
+        assert!(take_pids(&mut view, two).unwrap_err().contains("has ended"));
         assert!(return_pids(&mut view, ReturnPids { life: two, block: block.0 }).is_err());
         assert_ne!(take_pids(&mut view, one), Ok(block), "processes with such pids may live");
         let later = up(&mut view, 2, 6);
@@ -148,7 +146,7 @@ mod tests {
         for _ in 0..PID_BLOCKS_MAX {
             take_pids(&mut view, one).unwrap();
         }
-        assert!(take_pids(&mut view, one).unwrap_err().contains("the most that one may have"));
+        assert!(take_pids(&mut view, one).unwrap_err().contains("already has the maximum"));
         let refused = join(&mut view, &machine(3)).unwrap_err();
         assert!(refused.contains("spare blocks"), "{refused}");
         view.ranges.pids = (3_072..4_096).map(|number| Grant { number, node: 1 }).collect();
@@ -164,6 +162,6 @@ mod tests {
         assert_eq!(view.ranges.objects_of(NodeId(1)).collect::<Vec<_>>(), [0, 2]);
         assert!(take_objects(&mut view, Life { node: 1, life: 4 }).is_err());
         view.ranges.objects = vec![Grant { number: 4_095, node: 1 }; OBJECT_RANGES_MAX];
-        assert!(take_objects(&mut view, one).unwrap_err().contains("are given"));
+        assert!(take_objects(&mut view, one).unwrap_err().contains("are allocated"));
     }
 }

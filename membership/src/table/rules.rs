@@ -108,7 +108,7 @@ pub fn join(view: &mut View, wanted: &Node) -> Result<NodeId, String> {
 /// Why not, as a sentence.
 pub fn invite(view: &mut View, ticket: &Ticket, now: u64) -> Result<TicketId, String> {
     let ticket = Ticket { used: Vec::new(), ..ticket.clone() };
-    let id = ticket.ticket_id().ok_or("the name of a ticket has 16 bytes")?;
+    let id = ticket.ticket_id().ok_or("a ticket id must have 16 bytes")?;
     view.tickets.add(ticket, now).map_err(|error| error.to_string())?;
     Ok(id)
 }
@@ -118,7 +118,7 @@ pub fn invite(view: &mut View, ticket: &Ticket, now: u64) -> Result<TicketId, St
 /// # Errors
 /// Why not, as a sentence.
 pub fn revoke(view: &mut View, id: &[u8]) -> Result<TicketId, String> {
-    let id = TicketId::read(id).ok_or("the name of a ticket has 16 bytes")?;
+    let id = TicketId::read(id).ok_or("a ticket id must have 16 bytes")?;
     if view.tickets.revoke(id) { Ok(id) } else { Err(TokenError::Unknown(id).to_string()) }
 }
 
@@ -128,13 +128,13 @@ pub fn revoke(view: &mut View, id: &[u8]) -> Result<TicketId, String> {
 /// # Errors
 /// Why not, as a sentence for the machine's user.
 pub fn enter(view: &mut View, enter: &Enter, now: u64) -> Result<NodeId, String> {
-    let id = TicketId::read(&enter.ticket).ok_or("the name of a ticket has 16 bytes")?;
+    let id = TicketId::read(&enter.ticket).ok_or("a ticket id must have 16 bytes")?;
     let machine: MachineNumber =
-        enter.machine.as_slice().try_into().map_err(|_| "the number of a machine has 16 bytes")?;
+        enter.machine.as_slice().try_into().map_err(|_| "a machine id must have 16 bytes")?;
     let wanted = Node::decode(enter.row.as_slice()).map_err(|error| format!("its row: {error}"))?;
     match view.tickets.admits(id, &machine, now).map_err(|error| error.to_string())? {
         Some(node) if view.node(NodeId(node)).is_some() => Ok(NodeId(node)),
-        Some(node) => Err(format!("this machine came in as node {node}, which was removed since")),
+        Some(node) => Err(format!("this machine joined as node {node}, which has since been removed")),
         None => {
             let node = join(view, &wanted)?;
             view.tickets.spend(id, &machine, node.0).map_err(|error| error.to_string())?;
@@ -162,7 +162,7 @@ pub fn remove(view: &mut View, id: NodeId) -> Result<(), String> {
     }
     if view.voters.contains(&id.0) {
         return Err(format!(
-            "node {id} ({}) keeps the table's log: another must take its place first",
+            "node {id} ({}) is a voter: replace it first (`ssi cluster voters --replace`)",
             node.name
         ));
     }
@@ -282,14 +282,14 @@ pub fn describe(view: &mut View, id: NodeId, property: &Property) -> Result<(), 
     let Property { key, value } = property;
     if key.is_empty() || key.len() > NAME_BYTES_MAX || value.len() > INFO_BYTES_MAX {
         return Err(format!(
-            "what is written down has a key of 1 to {NAME_BYTES_MAX} bytes and a value of at most {INFO_BYTES_MAX}"
+            "a property needs a key of 1 to {NAME_BYTES_MAX} bytes and a value of at most {INFO_BYTES_MAX}"
         ));
     }
     let info = &mut row(view, id)?.info;
     info.retain(|known| known.key != *key);
     if !value.is_empty() {
         if info.len() >= INFO_MAX {
-            return Err(format!("{INFO_MAX} things are written down about node {id} already"));
+            return Err(format!("node {id} already has the maximum of {INFO_MAX} properties"));
         }
         info.push(property.clone());
         info.sort_by(|one, other| one.key.cmp(&other.key));
@@ -303,7 +303,7 @@ pub fn describe(view: &mut View, id: NodeId, property: &Property) -> Result<(), 
 /// Why not, as a sentence.
 pub fn want_voters(view: &mut View, wanted: u32) -> Result<(), String> {
     if ![1, 3, 5, 7].contains(&wanted) {
-        return Err(format!("{wanted} voters: there are 1, 3, 5 or 7"));
+        return Err(format!("{wanted} voters: the count must be 1, 3, 5 or 7"));
     }
     view.voters_wanted = wanted;
     Ok(())
@@ -316,7 +316,7 @@ pub fn want_voters(view: &mut View, wanted: u32) -> Result<(), String> {
 pub fn set_direct_max(view: &mut View, most: u32) -> Result<(), String> {
     if !DIRECT_MAX_RANGE.contains(&most) {
         let (least, largest) = (DIRECT_MAX_RANGE.start(), DIRECT_MAX_RANGE.end());
-        return Err(format!("{most} nodes that the master hears itself: {least} to {largest} are possible"));
+        return Err(format!("{most} directly monitored nodes: the count must be {least} to {largest}"));
     }
     view.direct_max = most;
     Ok(())
@@ -337,10 +337,10 @@ fn clashes(one: &Node, other: &Node) -> bool {
 pub fn check_row(row: &Node) -> Result<(), String> {
     check_name(&row.name)?;
     if row.control_addr().is_none() || row.data_addr().is_none() {
-        return Err(format!("{:?} or {:?} is no ip:port", row.control_address, row.data_address));
+        return Err(format!("{:?} or {:?} is not a valid ip:port", row.control_address, row.data_address));
     }
     if row.cpus == 0 {
-        return Err("a node gives at least one core".into());
+        return Err("a node needs at least one core".into());
     }
     Ok(())
 }
@@ -349,11 +349,11 @@ fn check_name(name: &str) -> Result<(), String> {
     let letters = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !letters || name.starts_with('-') {
         return Err(format!(
-            "{name:?} is no name for a node: letters, digits, '.', '_', '-', at most {NAME_BYTES_MAX}"
+            "invalid node name {name:?}: use letters, digits, '.', '_', '-', at most {NAME_BYTES_MAX}"
         ));
     }
     if name.chars().all(|c| c.is_ascii_digit()) {
-        return Err(format!("{name:?} is no name for a node: it would be taken for a node's number"));
+        return Err(format!("invalid node name {name:?}: it would be read as a node number"));
     }
     Ok(())
 }
@@ -424,7 +424,12 @@ mod tests {
 
     #[test]
     fn bad_rows_are_named() {
-        for (name, why) in [("", "no name"), ("12", "number"), ("a b", "no name"), ("-x", "no name")] {
+        for (name, why) in [
+            ("", "invalid node name"),
+            ("12", "number"),
+            ("a b", "invalid node name"),
+            ("-x", "invalid node name"),
+        ] {
             assert!(check_row(&machine(name, 10)).unwrap_err().contains(why), "{name}");
         }
         assert!(check_row(&Node { control_address: "x".into(), ..machine("a", 1) }).is_err());

@@ -52,7 +52,7 @@ fn a_ticket_is_spent_by_the_transition_that_adds_the_row_and_once() {
     assert_eq!(table.view().nodes.len(), 2);
     table.apply(&at_second(130, Act::Remove(2)));
     let again = table.apply(&at_second(140, entering(1, 2)));
-    assert!(again.refused.contains("removed since"), "{again:?}");
+    assert!(again.refused.contains("since been removed"), "{again:?}");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_ticket_that_has_expired_lets_nobody_in_and_is_forgotten() {
     taken.control_address = "nowhere".into();
     let row = taken.encode_to_vec();
     let enter = Enter { row, ticket: vec![2; 16], machine: vec![9; 16], proof: Vec::new() };
-    assert!(table.apply(&at_second(210, Act::Enter(enter))).refused.contains("no ip:port"));
+    assert!(table.apply(&at_second(210, Act::Enter(enter))).refused.contains("not a valid ip:port"));
     assert_eq!(table.apply(&at_second(220, entering(2, 3))).node, 3);
 }
 
@@ -211,7 +211,7 @@ fn a_fencing_that_fails_is_written_down_once_and_so_is_the_one_that_succeeds() {
 fn what_is_granted_is_told_and_a_life_that_left_is_known_to_have() {
     let mut table = founded_table();
     let life = Life { node: 1, life: 5 };
-    assert!(table.apply(&command(Act::TakePids(life))).refused.contains("is over"));
+    assert!(table.apply(&command(Act::TakePids(life))).refused.contains("has ended"));
     table.apply(&command(Act::Rise(Node { id: 1, incarnation: 5, ..machine(1) })));
     let outcome = table.apply(&command(Act::TakePids(life)));
     assert_eq!((outcome.node, outcome.granted), (1, 4_095));
@@ -235,7 +235,7 @@ fn the_share_of_a_dead_node_is_free_again() {
     let life = Life { node: 1, life: 5 };
     table.apply(&command(Act::LimitUser(LimitUser { uid: 7, processes: 9 })));
     let hold = |processes| command(Act::HoldShare(HoldShare { life, uid: 7, processes }));
-    assert!(table.apply(&hold(4)).refused.contains("is over"));
+    assert!(table.apply(&hold(4)).refused.contains("has ended"));
     table.apply(&command(Act::Rise(Node { id: 1, incarnation: 5, ..machine(1) })));
     assert_eq!((table.apply(&hold(4)).granted, table.view().quotas.free(7)), (4, 5));
     assert_eq!(table.apply(&hold(20)).granted, 9);

@@ -96,7 +96,7 @@ impl Tickets {
             return Err(TokenError::Expired(id));
         }
         if ticket.expires - now > LIFE_SECONDS_MAX + SKEW_SECONDS_MAX {
-            return Err(TokenError::Field("time within a week"));
+            return Err(TokenError::Field("expiry time (at most a week)"));
         }
         if self.ticket(id).is_some() {
             return Err(TokenError::Field("new ticket"));

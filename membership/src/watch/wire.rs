@@ -167,8 +167,8 @@ impl Say {
     /// [`Error::Malformed`]: no note, one that says nothing known here, or one beyond the limits.
     pub fn read(bytes: &[u8]) -> Result<Say, Error> {
         let note = Note::decode(bytes).map_err(|error| Error::Malformed(error.to_string()))?;
-        let say = note.say.ok_or_else(|| Error::Malformed("it says nothing".into()))?;
-        if say.fits() { Ok(say) } else { Err(Error::Malformed("it is longer than its limits".into())) }
+        let say = note.say.ok_or_else(|| Error::Malformed("empty message".into()))?;
+        if say.fits() { Ok(say) } else { Err(Error::Malformed("message exceeds its size limits".into())) }
     }
 
     /// The bytes of a note that says so.

@@ -45,7 +45,7 @@ async fn who_has_a_token_joins_once_and_can_do_nothing_else() {
             let call = machine.call_address(seed, service::MEMBERSHIP, Priority::Control, message, PATIENCE);
             let say = Answer::decode(call.await.unwrap().head).unwrap().say;
             assert!(
-                matches!(&say, Some(Say::Refused(why)) if why.contains("nothing else")),
+                matches!(&say, Some(Say::Refused(why)) if why.contains("only joining")),
                 "{ask:?}: {say:?}"
             );
         }

@@ -55,7 +55,7 @@ pub fn refuse_because(kind: Why, why: impl std::fmt::Display) -> Answer {
 
 /// The answer to who may not.
 pub fn not_permitted(what: &str) -> Answer {
-    refuse_because(Why::NotPermitted, format!("only root, or who started the node, may {what}"))
+    refuse_because(Why::NotPermitted, format!("only root, or the user who started the node, may {what}"))
 }
 
 /// True if the peer may change the node: root, or whoever runs the daemon.
@@ -89,7 +89,7 @@ pub async fn run(listener: UnixListener, desk: Arc<dyn Desk>) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "the admin socket does not accept");
+                tracing::warn!(%error, "accept failed on the admin socket");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -118,7 +118,7 @@ async fn converse(stream: UnixStream, desk: Arc<dyn Desk>) -> io::Result<()> {
         return Ok(());
     }
     if hello.version < VERSION_OLDEST {
-        let answer = refuse_because(Why::Unknown, "a command of a version that is no longer understood");
+        let answer = refuse_because(Why::Unknown, "the command's protocol version is no longer supported");
         return stream.write_all(&encode_frame(&answer)).await;
     }
     while let Some(request) = next_frame::<Request>(&mut stream, &mut reader).await? {
@@ -129,10 +129,7 @@ async fn converse(stream: UnixStream, desk: Arc<dyn Desk>) -> io::Result<()> {
                 () = hung_up(&stream) => return Ok(()),
             },
             Some(ask) => desk.answer(ask, peer).await,
-            None => refuse_because(
-                Why::Unknown,
-                "a question that this ssid does not know: it is older than the command",
-            ),
+            None => refuse_because(Why::Unknown, "unsupported request: this ssid is older than the command"),
         };
         stream.write_all(&encode_frame(&answer)).await?;
     }

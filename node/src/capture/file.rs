@@ -37,7 +37,7 @@ pub struct Capture<R> {
 }
 
 fn broken(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("not a capture that tcpdump would write: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("not a valid pcap or pcapng capture: {what}"))
 }
 
 impl<R: Read> Capture<R> {
@@ -56,7 +56,7 @@ impl<R: Read> Capture<R> {
                 capture.section()?;
                 return Ok(capture);
             }
-            _ => return Err(broken("it begins otherwise")),
+            _ => return Err(broken("wrong magic number")),
         };
         capture.big_endian = magic[0] == 0xa1;
         let head = capture.bytes(20)?;
@@ -86,7 +86,7 @@ impl<R: Read> Capture<R> {
 
     fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
         if length > PACKET_BYTES_MAX {
-            return Err(broken("a length that no packet has"));
+            return Err(broken("invalid packet length"));
         }
         let mut bytes = vec![0; length];
         self.source.read_exact(&mut bytes)?;
@@ -120,10 +120,10 @@ impl<R: Read> Capture<R> {
         self.big_endian = match head[4..8] {
             [0x4d, 0x3c, 0x2b, 0x1a] => false,
             [0x1a, 0x2b, 0x3c, 0x4d] => true,
-            _ => return Err(broken("a section in no order of bytes")),
+            _ => return Err(broken("invalid byte order mark")),
         };
         let length = self.u32(&head, 0) as usize;
-        self.bytes(length.checked_sub(12).ok_or_else(|| broken("a section shorter than any"))?)?;
+        self.bytes(length.checked_sub(12).ok_or_else(|| broken("section too short"))?)?;
         self.format = Format::Pcapng(Vec::new());
         Ok(())
     }
@@ -136,9 +136,8 @@ impl<R: Read> Capture<R> {
                 continue;
             }
             let length = self.bytes(4)?;
-            let length = (self.u32(&length, 0) as usize)
-                .checked_sub(12)
-                .ok_or_else(|| broken("a block shorter than any"))?;
+            let length =
+                (self.u32(&length, 0) as usize).checked_sub(12).ok_or_else(|| broken("block too short"))?;
             let body = self.bytes(length)?;
             self.bytes(4)?;
             match self.u32(&kind, 0) {
@@ -173,7 +172,7 @@ impl<R: Read> Capture<R> {
 
     fn packet(&self, body: &[u8], interface: usize, ticks: u64, at: usize) -> io::Result<Packet> {
         let Format::Pcapng(interfaces) = &self.format else { return Err(broken("a block in a pcap")) };
-        let interface = interfaces.get(interface).ok_or_else(|| broken("a packet of no interface"))?;
+        let interface = interfaces.get(interface).ok_or_else(|| broken("packet of an unknown interface"))?;
         let captured = if at == 20 { self.u32(body, 12) } else { self.u32(body, 0) } as usize;
         let rest = body.get(at..).ok_or_else(|| broken("a packet shorter than its header"))?;
         let ns = u128::from(ticks) * 1_000_000_000 / u128::from(interface.per_second.max(1));

@@ -61,7 +61,7 @@ impl KeyRing {
     pub fn after(&self, step: Step, key: &ClusterKey) -> Result<KeyRing, Error> {
         if self.target().is_some_and(|target| target != key) {
             return Err(Error::Said(
-                "another change of the key is under way: `ssi cluster rekey` completes it".into(),
+                "another key change is in progress: `ssi cluster rekey` completes it".into(),
             ));
         }
         let there = self.current == *key;
@@ -86,7 +86,7 @@ impl KeyRing {
             match line.split_once(' ') {
                 Some(("next", text)) if ring.next.is_none() => ring.next = Some(key(text)?),
                 Some(("former", text)) if ring.former.is_none() => ring.former = Some(key(text)?),
-                _ => return Err("a line that is neither the key, nor its next nor its former one".into()),
+                _ => return Err("invalid line: expected a key, `next KEY` or `former KEY`".into()),
             }
         }
         Ok(ring)

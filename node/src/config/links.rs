@@ -59,13 +59,13 @@ impl NodeConfig {
             ));
         }
         if self.rails.len() > RAILS_MAX {
-            return wrong(format!("rails: {} are too many, {RAILS_MAX} are the maximum", self.rails.len()));
+            return wrong(format!("rails: {} are too many; the maximum is {RAILS_MAX}", self.rails.len()));
         }
         let all: Vec<IpAddr> = std::iter::once(self.address).chain(self.rails.iter().copied()).collect();
         for (at, rail) in all.iter().enumerate().skip(1) {
             if rail.is_unspecified() || rail.is_multicast() || all[..at].contains(rail) {
                 return wrong(format!(
-                    "rails: {rail}: an address of this node that is not named before is needed"
+                    "rails: {rail}: each rail needs a distinct unicast address of this node"
                 ));
             }
         }
@@ -159,14 +159,15 @@ fn offer_memory(dir: &Path) -> Option<PathBuf> {
     if length > SOCKET_PATH_MAX {
         tracing::warn!(
             dir = %dir.display(),
-            "no shared memory: a socket's path there has {length} bytes, {SOCKET_PATH_MAX} are the maximum; name a shorter shm_dir"
+            "shared memory is disabled: its socket path has {length} bytes, the maximum is {SOCKET_PATH_MAX}; \
+                choose a shorter shm_dir"
         );
         return None;
     }
     match clear(dir) {
         Ok(()) => Some(dir.to_path_buf()),
         Err(error) => {
-            tracing::warn!(dir = %dir.display(), %error, "no shared memory: its directory cannot be used");
+            tracing::warn!(dir = %dir.display(), %error, "shared memory is disabled: its directory cannot be used");
             None
         }
     }

@@ -11,9 +11,7 @@ use std::time::Duration;
 
 /// Has the cluster decide, and tells how it did.
 pub async fn answer(membership: &Handle, rekeying: &Rekeying, wanted: ChangeWanted) -> Answer {
-    let unknown = || {
-        refuse_because(Why::Unknown, "a change that this ssid does not know: it is older than the command")
-    };
+    let unknown = || refuse_because(Why::Unknown, "unsupported change: this ssid is older than the command");
     let Some(wish) = wanted.wish else { return unknown() };
     if let Wish::Token(wanted) = wish {
         return token(rekeying, wanted).await;
@@ -44,7 +42,7 @@ async fn revoke(membership: &Handle, rekeying: &Rekeying, name: &str) -> Answer 
     let Some(id) = ids.next() else {
         return refuse_because(
             Why::Invalid,
-            format!("there is no join token {name}: it has expired, or never was"),
+            format!("there is no join token {name}: it has expired or never existed"),
         );
     };
     match rekeying.revoke(id).await {

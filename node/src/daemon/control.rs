@@ -173,12 +173,15 @@ async fn leave_when_evicted(membership: membership::Handle, node: NodeId) {
             REMOVED
         }
         Ended::Evicted(view) => {
-            tracing::warn!(epoch = view.epoch, "this node was declared DOWN; it begins a new life");
+            tracing::warn!(
+                epoch = view.epoch,
+                "this node was declared DOWN; restarting as a new incarnation"
+            );
             EVICTED
         }
         Ended::Left => return,
         Ended::Failed(why) => {
-            tracing::error!(%why, "membership cannot go on");
+            tracing::error!(%why, "membership failed");
             1
         }
     };

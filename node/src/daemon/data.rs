@@ -91,7 +91,7 @@ fn serve_mount(
     let store = move |state| {
         let sent = link.lock().expect("nobody panics with it").send(Request::FuseState(state));
         if let Err(error) = sent {
-            tracing::error!(%error, "ssi-init did not take what was agreed for /ssi: a restart will not find it");
+            tracing::error!(%error, "ssi-init did not store the FUSE parameters of /ssi: a restarted daemon will lack them");
         }
     };
     let init = super::init_pid(state).map_err(Error::step("find ssi-init"))?;

@@ -75,7 +75,7 @@ impl Desk for ControlDesk {
                 }
                 Ask::Change(_) => not_permitted("change the cluster table"),
                 Ask::Stripe(_) | Ask::SetStripe(_) | Ask::Space(()) | Ask::ReadKeys(()) => {
-                    refuse("this is a question for ssid --data")
+                    refuse("this request must go to ssid --data")
                 }
             }
         })
@@ -120,7 +120,7 @@ impl ControlDesk {
     async fn stop(&self) -> Answer {
         self.pm.end_processes().await;
         if let Err(error) = tokio::time::timeout(LEAVE_WITHIN, self.membership.leave()).await {
-            tracing::warn!(%error, "the others did not agree in time that this node leaves");
+            tracing::warn!(%error, "timed out waiting for the cluster to commit this node's departure");
         }
         match keeper() {
             Some(keeper) => {
@@ -200,7 +200,7 @@ impl Desk for DataDesk {
                     Ok(()) => Answer::default(),
                     Err(error) => refuse(error),
                 },
-                _ => refuse("this is a question for ssid"),
+                _ => refuse("this request must go to ssid"),
             }
         })
     }

@@ -72,7 +72,7 @@ fn told<'a>(steps: impl Iterator<Item = &'a Transition>) -> Answer {
 }
 
 fn too_old(after: u64) -> Answer {
-    let why = format!("the transitions after {after} are no longer kept; ask for the membership anew");
+    let why = format!("the transitions after {after} are no longer kept; query the current membership again");
     refuse_because(Why::TooOld, why)
 }
 

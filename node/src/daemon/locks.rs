@@ -38,7 +38,7 @@ pub fn start(
     };
     let locks = Handle::start(config, endpoint.clone()).map_err(Error::said)?;
     let (mut book, left) = Book::open(&state.lock_book(), membership.local().incarnation)
-        .map_err(Error::step("open the lock manager's book"))?;
+        .map_err(Error::step("open the lock manager's state directory"))?;
     locks.resume(&mut book, &left);
     tokio::spawn(locks.clone().follow(membership.clone()));
     let listener = listen(&state.lock_socket()).map_err(Error::step("open the lock manager's socket"))?;

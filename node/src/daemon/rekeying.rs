@@ -154,7 +154,7 @@ impl Rekeying {
         for step in [Step::Take, Step::Prove, Step::Finish] {
             changed = self.all_take(step, &target).await?;
         }
-        tracing::info!(nodes = changed.len(), "the cluster's key is another now");
+        tracing::info!(nodes = changed.len(), "the cluster key was changed");
         Ok(changed)
     }
 
@@ -174,7 +174,7 @@ impl Rekeying {
         }
         match (under_way, wanted) {
             (Some(target), Some(wanted)) if target != wanted => Err(Error::Said(
-                "a change to another key is under way: complete it first with `ssi cluster rekey`, without --key-file".into(),
+                "another key change is in progress: complete it first with `ssi cluster rekey`, without --key-file".into(),
             )),
             (Some(target), _) => Ok(target),
             (None, Some(wanted)) if wanted == self.keyholder.ring().current => {
@@ -208,7 +208,7 @@ impl Rekeying {
                     Err(_) if !self.alive().contains(&node) => {}
                     Err(error) => {
                         return Err(Error::Said(format!(
-                            "{error}; the change of the key is not complete, which hinders nobody: `ssi cluster rekey` completes it"
+                            "{error}; the key change is not complete, but the cluster keeps working: `ssi cluster rekey` completes it"
                         )));
                     }
                 }
@@ -234,12 +234,11 @@ impl Rekeying {
             1 => Some(Step::Take),
             2 => Some(Step::Prove),
             3 => Some(Step::Finish),
-            _ => return Err(Error::Said("a step of a newer version".into())),
+            _ => return Err(Error::Said("unsupported rekey step from a newer version".into())),
         };
         if let Some(step) = step {
             let key = self.opened(&order.key);
-            let key =
-                key.ok_or_else(|| Error::Said("there is no key in the order that opens here".into()))?;
+            let key = key.ok_or_else(|| Error::Said("cannot decrypt the key in the rekey request".into()))?;
             self.keyholder.ring().after(step, &key)?.store(&self.state)?;
             self.tell_data().await?;
             self.keyholder.read_again().await?;
@@ -282,7 +281,7 @@ impl Service for Rekeying {
             let outcome = match Order::decode(request.head) {
                 // A machine that joins has nothing to say here, nor has a data daemon.
                 _ if from.node == NodeId(0) || from.role != Role::Control => {
-                    Err(Error::Said("it is not its place".into()))
+                    Err(Error::Said("the sender may not request a key change".into()))
                 }
                 Ok(order) => self.obey(&order).await,
                 Err(error) => Err(Error::said(error)),

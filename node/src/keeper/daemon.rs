@@ -67,10 +67,7 @@ impl Daemon {
     /// It hangs: another one is to take its place. One that somebody debugs may stand still for as long as he likes.
     pub(super) fn replace(&mut self) {
         let Some(pid) = self.pid.filter(|pid| !is_traced(*pid)) else { return };
-        note!(
-            "ssi-keeper: {} hangs: it has said nothing for too long. Another one takes its place",
-            self.role
-        );
+        note!("ssi-keeper: {} hangs: no heartbeat for too long; restarting it", self.role);
         let _ = kill_process(pid, Signal::KILL);
     }
 }
@@ -88,7 +85,8 @@ fn tell_death(state: &StateDir, role: &str) {
     let log = String::from_utf8_lossy(&log);
     let last = log.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("nothing");
     note!(
-        "ssi-keeper: {role} has ended {DEATHS_TOLD} times within {} s each, and is started again. The last line of {}:\n  {last}",
+        "ssi-keeper: {role} has exited {DEATHS_TOLD} times within {} s of starting; restarting it. The last \
+            line of {}:\n  {last}",
         QUICK.as_secs(),
         path.display()
     );

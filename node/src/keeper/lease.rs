@@ -87,7 +87,7 @@ pub(crate) async fn tell(state: StateDir, life: u64, lease: membership::Lease, g
         let left = lease.left().min(TOLD_AHEAD_MAX);
         let until = if left.is_zero() { Time(0) } else { membership::now() + left };
         if !send(&socket, &path, encode(life, until)) {
-            tracing::debug!("no keeper hears this daemon");
+            tracing::debug!("cannot reach ssi-keeper");
         }
     }
 }

@@ -42,7 +42,7 @@ pub fn up(plan: &Plan, tied: bool) -> Result<Lifeline, Error> {
     if Running::find(&plan.dir).is_some() {
         let dir = plan.dir.display();
         return Err(Error::Said(format!(
-            "a cluster runs in {dir} already: `ssi cluster down --dir {dir}` ends it"
+            "a cluster is already running in {dir}: `ssi cluster down --dir {dir}` removes it"
         )));
     }
     permission::check_fuse()?;
@@ -239,7 +239,7 @@ impl Lab {
                 Err(error) => last = error.to_string(),
             }
             if self.wait(signals, Some(Duration::from_millis(10))) {
-                return Err(Error::Said("told to end before the nodes were up".into()));
+                return Err(Error::Said("interrupted before the nodes were up".into()));
             }
             if let Some(k) = self.lost {
                 return Err(Error::Said(format!("{} cannot start\n{}", node_name(k), self.log(k))));
@@ -357,7 +357,7 @@ fn end(running: &Running) -> Result<(), Error> {
             Ok(()) | Err(Errno::SRCH) => {}
             Err(errno) => {
                 let what = format!(
-                    "end ssi-local (pid {}), which only the user who started the cluster, or root, may",
+                    "stop ssi-local (pid {}), which requires root or the user who started the cluster",
                     running.pid
                 );
                 return Err(Error::step(what)(errno));
@@ -369,5 +369,5 @@ fn end(running: &Running) -> Result<(), Error> {
             return Ok(());
         }
     }
-    Err(Error::Said(format!("ssi-local (pid {}) does not end", running.pid)))
+    Err(Error::Said(format!("ssi-local (pid {}) did not stop", running.pid)))
 }

@@ -55,13 +55,13 @@ fn advice(root: bool, error: &io::Error, read: &dyn Fn(&str) -> Option<String>) 
         );
     }
     if error.raw_os_error() == Some(libc::ENOSPC) {
-        return "there are too many already; as root, raise the limits: sysctl user | grep namespaces".into();
+        return "the namespace limit is reached; as root, raise the limits: sysctl user | grep namespaces"
+            .into();
     }
     if root {
-        return "root may not make them here: in a container, start it with --privileged".into();
+        return "root may not create namespaces here: in a container, start it with --privileged".into();
     }
-    "an ordinary user may not make them here, and no sysctl that we know forbids it: a container or a security module \
-     does. Run as root, or allow them there"
+    "a container or a security module forbids unprivileged user namespaces here. Run as root, or allow them there"
         .into()
 }
 

@@ -12,21 +12,22 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Let machines join: make a token, list them, take one back.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Run what it prints on the machine that shall join, with that machine's own address. Keep the token as you keep a password while \
-                  it is good; a change of the cluster's key (`ssi cluster rekey`) voids it.\n\n--list names tokens by their ID, with which nobody can join; those that have \
-                  expired are gone. --revoke takes a token back: nobody joins with it any more, and who has joined stays."
+    after_help = "Run the printed command on the new machine, with that machine's address. Treat the token as a \
+        password until it expires. `ssi cluster rekey` invalidates all tokens.\n\n--list shows unexpired \
+        tokens by ID; an ID is not enough to join. --revoke invalidates a token; machines that have already \
+        joined stay."
 )]
 pub struct Addnode {
-    /// How long the token is good: a number and s, m, h or d; at most 7d.
+    /// Lifetime of the token: a number and s, m, h or d; at most 7d.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = seconds)]
     ttl: u32,
     /// How many machines may join with it.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(USES_MAX)))]
     uses: u32,
-    /// Show the tokens that have not expired, and who joined with them.
+    /// List unexpired tokens and the nodes that joined with them.
     #[arg(long, conflicts_with_all = ["ttl", "uses", "revoke"])]
     list: bool,
-    /// Take a token back.
+    /// Revoke a token.
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "uses", "json"])]
     revoke: Option<String>,
     /// Print JSON.
@@ -45,7 +46,7 @@ fn seconds(text: &str) -> Result<u32, String> {
         "d" => 86_400,
         _ => return Err("a number and s, m, h or d, such as 10m".into()),
     };
-    let number: u32 = number.parse().map_err(|_| format!("{number:?} is no number"))?;
+    let number: u32 = number.parse().map_err(|_| format!("{number:?} is not a number"))?;
     let seconds = number.checked_mul(factor).filter(|seconds| u64::from(*seconds) <= LIFE_SECONDS_MAX);
     seconds.filter(|seconds| *seconds > 0).ok_or_else(|| "from 1s to 7d".into())
 }
@@ -75,8 +76,8 @@ impl Addnode {
         }
         let (life, name) = (spoken(self.ttl), &table.cluster);
         match self.uses {
-            1 => say!("on the machine that shall join cluster {name}, within {life}:")?,
-            uses => say!("on each of {uses} machines that shall join cluster {name}, within {life}:")?,
+            1 => say!("run on the machine that is to join cluster {name}, within {life}:")?,
+            uses => say!("run on each of {uses} machines that are to join cluster {name}, within {life}:")?,
         }
         say!("    {command}\n    ssi node start")?;
         Ok(0)
@@ -85,9 +86,9 @@ impl Addnode {
 
 fn ask(place: &Place, ask: Ask) -> Result<Answer, Error> {
     place.ask(ask).map_err(|error| match error.why() {
-        Some(Why::Unknown) => Error::Said(
-            "the ssid of this node is older than this command and knows nothing of such tokens".into(),
-        ),
+        Some(Why::Unknown) => {
+            Error::Said("this node's ssid is older than this command and does not support such tokens".into())
+        }
         _ => error.into(),
     })
 }

@@ -5,13 +5,13 @@ use clap::Args;
 /// Limits of all its processes together, on each node.
 #[derive(Debug, Args)]
 pub struct Allowance {
-    /// Memory that it may use on each node: 500M, 2G. What goes beyond is killed.
+    /// Memory limit per node, such as 500M or 2G. Processes that exceed it are killed.
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     memory: Option<u64>,
-    /// Cores that it may use on each node: 1.5.
+    /// CPU limit per node in cores, such as 1.5.
     #[arg(long, value_name = "CORES", value_parser = permille)]
     cpus: Option<u32>,
-    /// Processes and threads that it may have on each node.
+    /// Limit on processes and threads per node.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     processes: Option<u32>,
 }
@@ -37,15 +37,15 @@ fn bytes(text: &str) -> Result<u64, String> {
         "M" => 20,
         "G" => 30,
         "T" => 40,
-        unit => return Err(format!("{unit:?} is no unit: K, M, G, T")),
+        unit => return Err(format!("unknown unit {unit:?}: use K, M, G or T")),
     };
-    let number: f64 = digits.parse().map_err(|_| format!("{text:?} is no amount of memory"))?;
+    let number: f64 = digits.parse().map_err(|_| format!("invalid memory size {text:?}"))?;
     let bytes = number * (1u64 << shift) as f64;
-    if (1_048_576.0..1e18).contains(&bytes) { Ok(bytes as u64) } else { Err("1M at least".into()) }
+    if (1_048_576.0..1e18).contains(&bytes) { Ok(bytes as u64) } else { Err("the minimum is 1M".into()) }
 }
 
 fn permille(text: &str) -> Result<u32, String> {
-    let cores: f64 = text.parse().map_err(|_| format!("{text:?} is no number of cores"))?;
+    let cores: f64 = text.parse().map_err(|_| format!("invalid number of cores {text:?}"))?;
     if (0.01..=10_000.0).contains(&cores) {
         Ok((cores * 1_000.0) as u32)
     } else {

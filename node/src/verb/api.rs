@@ -21,10 +21,10 @@ pub struct ClusterName {}
 /// Print the numbers of the nodes that are UP.
 #[derive(Debug, Args)]
 pub struct ClusterMembership {
-    /// Print the transition that made it so in place of the nodes: what comes after it is new.
+    /// Print the id of the latest transition instead of the nodes.
     #[arg(long, short)]
     transition: bool,
-    /// Print JSON: both.
+    /// Print both as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -56,8 +56,8 @@ pub struct ClusternodeInfo {
 /// Ask for another state of a node.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "SHUTDOWN drains a node that is UP (no new work, what runs there goes on), UP gives a drained one work again, GOINGDOWN stops it. Exits 0 when the \
-cluster has agreed, 2 if it refuses."
+    after_help = "SHUTDOWN drains a node (no new work; running work continues), UP undrains it, GOINGDOWN stops it. \
+        Exits 0 once the change is committed, 2 if it is refused."
 )]
 pub struct ClusternodeSetinfo {
     /// Name or number of the node.
@@ -73,7 +73,7 @@ pub struct ClusternodeSetinfo {
     after_help = "Prints what `ssi transitions` prints. Exits 0; 1 if there is none (in time); 2 if those after ID are no longer kept."
 )]
 pub struct ClusterTransition {
-    /// After which one [default: the oldest; with --wait: the present].
+    /// Start after this transition [default: the oldest; with --wait: the latest].
     id: Option<TransId>,
     #[command(flatten)]
     how: How,
@@ -85,10 +85,10 @@ pub struct ClusterTransition {
     after_help = "Prints what `ssi transitions` prints. Exits 0; 1 if there is none (in time); 2 if those after ID are no longer kept."
 )]
 pub struct ClusterDetailedtransition {
-    /// Which one.
+    /// Which transition to print, relative to ID.
     #[arg(long, short = 'w', value_enum, default_value_t = WhichName::Next)]
     which: WhichName,
-    /// In relation to which [default: the oldest; with --wait: the present].
+    /// The reference transition [default: the oldest; with --wait: the latest].
     id: Option<TransId>,
     #[command(flatten)]
     how: How,
@@ -97,7 +97,7 @@ pub struct ClusterDetailedtransition {
 /// How a transition is asked for.
 #[derive(Debug, Args)]
 pub struct How {
-    /// Wait for it, for so many seconds [default: for ever].
+    /// Wait for the transition, with an optional timeout in seconds.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true)]
     wait: Option<Option<u32>>,
     /// Print JSON.
@@ -123,7 +123,7 @@ pub enum WhichName {
 fn state(text: &str) -> Result<State, String> {
     State::of_name(text)
         .filter(|state| *state != State::None)
-        .ok_or_else(|| format!("{text:?} is no state of a node"))
+        .ok_or_else(|| format!("unknown node state {text:?}"))
 }
 
 /// Prints why not, as the command called `name`.

@@ -20,12 +20,12 @@ const START: &str = include_str!("bash_ll/start.sh");
 /// A bash whose commands run where the load is least.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Every program that is named without a slash is run by `fast`: in the shell, in a script (`bash-ll SCRIPT`) or with -c. \
-What bash does itself (cd, echo, functions) and what is named with a slash (/bin/ls) stays here, and so does what these programs start. \
-A login shell (-l) levels nothing. Exit code: bash's."
+    after_help = "Each program named without a slash runs through `fast`: interactively, in a script (`bash-ll \
+        SCRIPT`) or with -c. Builtins, functions and programs named with a slash (/bin/ls) run locally, as \
+        do their children. A login shell (-l) does no load levelling.\n\nExit code: that of bash."
 )]
 pub struct BashLl {
-    /// Arguments of bash.
+    /// Arguments for bash.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }
@@ -34,7 +34,7 @@ impl BashLl {
     /// Becomes the shell; comes back only with an error.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         if !Place::find(dir)?.in_view {
-            return Err(Error::Said("a shell lives inside the cluster: `ssi shell -- bash-ll`".into()));
+            return Err(Error::Said("bash-ll runs only inside the cluster: `ssi shell -- bash-ll`".into()));
         }
         let start =
             rustix::fs::memfd_create("bash-ll", MemfdFlags::empty()).map_err(Error::step("make a file"))?;

@@ -10,28 +10,27 @@ use std::process::Command;
 /// A right, by its name.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Named {
-    /// To be moved to another node.
+    /// Migrate to another node.
     Migrate,
-    /// To start processes on other nodes; goes with `migrate`.
+    /// Start processes on other nodes; dropping it also drops `migrate`.
     Rfork,
-    /// To see and signal processes of other nodes, but for commands that were started from this one; goes with both.
+    /// See and signal remote processes, other than commands started from this node; dropping it drops all rights.
     Cluster,
 }
 
 /// Show what a process may do in the cluster, or run a command that may do less.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Rights pass to all that the command starts, on every node, also through setuid programs. Nobody gets one back but \
-root (prlimit --locks=unlimited --pid PID).\n\n\
-  ssi cap --drop rfork make -j8     make stays on this node: onnode, fast and ssirun refuse\n  \
-ssi cap --drop cluster bash       a shell that sees this node alone\n  \
-ssi cap --pid 16400               what that process may do"
+    after_help = "Children inherit the rights on every node, also through setuid programs. Only root can restore them \
+        (prlimit --locks=unlimited --pid PID).\n\nExamples:\n  ssi cap --drop rfork make -j8     # onnode, \
+        fast and ssirun are refused\n  ssi cap --drop cluster bash       # a shell that sees only this \
+        node\n  ssi cap --pid 16400"
 )]
 pub struct Cap {
-    /// Take this right from the command, and those above it.
+    /// Run the command without this right and those that depend on it.
     #[arg(long, value_name = "RIGHT", requires = "command")]
     drop: Option<Named>,
-    /// Show the rights of this process, on whichever node.
+    /// Show the rights of this process, on any node.
     #[arg(long, value_name = "PID", conflicts_with = "command")]
     pid: Option<u32>,
     /// Print JSON.
@@ -55,7 +54,7 @@ impl Cap {
         });
         let mut command = self.command;
         if let Some(right) = right {
-            own().without(right).take_on().map_err(Error::step("give up a right"))?;
+            own().without(right).take_on().map_err(Error::step("drop a right"))?;
         }
         if matches!(right, Some(Right::Cluster)) {
             // /proc belongs to what it may no longer see.
@@ -73,7 +72,7 @@ impl Cap {
                 let text = std::fs::read_to_string(format!("/proc/{pid}/limits"));
                 let text = text.map_err(|error| Error::Said(format!("process {pid}: {error}")))?;
                 in_limits(&text)
-                    .ok_or_else(|| Error::Said(format!("process {pid} does not tell its limits")))?
+                    .ok_or_else(|| Error::Said(format!("cannot read the limits of process {pid}")))?
             }
         };
         let names: Vec<&str> =

@@ -22,9 +22,9 @@ pub struct Cluster {
 /// Clusters.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show the cluster in a few lines: name, epoch, master, voters, quorum.
+    /// Show the cluster's name, epoch, master, voters and quorum.
     Status(status::Status),
-    /// Show the voters, have another number of them, or replace one.
+    /// Show the Raft voters, set their number, or replace one.
     Voters(status::Voters),
     /// Show up to how many nodes the master hears all of them itself, or have another number.
     Watching(status::Watching),
@@ -41,7 +41,7 @@ pub enum Verb {
 /// How this machine takes part in a cluster.
 #[derive(Clone, Debug, Args)]
 pub struct Machine {
-    /// The address that the other nodes reach this machine by.
+    /// The address at which other nodes reach this machine.
     #[arg(long)]
     pub address: IpAddr,
     /// Port of ssid; ssid --data takes the next one.
@@ -62,14 +62,14 @@ pub struct Machine {
     /// Store no file data on this machine, as on a login or diskless node.
     #[arg(long)]
     pub no_storage: bool,
-    /// Further addresses of this machine, one for each further network: its rails.
+    /// An additional address of this machine on another network; may be repeated.
     #[arg(long = "rail", value_name = "ADDRESS")]
     pub rails: Vec<IpAddr>,
     /// How TCP connections to other nodes are protected; "authenticated" (not encrypted) is for networks that nobody else can touch.
     #[arg(long, value_enum, default_value_t)]
     pub security: config::Security,
-    /// Have this watchdog device reset the machine if it lives on although the others have given it up: then they know when it is harmless. Nobody
-    /// else may feed the device.
+    /// Self-fence with this watchdog device, which resets the machine if it hangs after losing its lease. No other
+    /// program may use the device.
     #[arg(long, value_name = "DEVICE", value_hint = clap::ValueHint::FilePath)]
     pub watchdog: Option<PathBuf>,
 }
@@ -80,7 +80,7 @@ pub struct Init {
     /// The cluster's name.
     #[arg(long, default_value = "ssi")]
     cluster: String,
-    /// Ids in each home region of the pid space: a power of two.
+    /// Pids per node: a power of two.
     #[arg(long, default_value_t = config::PID_REGION)]
     pid_region: u32,
     #[command(flatten)]
@@ -90,25 +90,25 @@ pub struct Init {
 /// A local cluster.
 #[derive(Debug, Args)]
 pub struct Up {
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, short, default_value_t = 3)]
     nodes: u32,
-    /// Ids in each home region of the pid space: a power of two.
+    /// Pids per node: a power of two.
     #[arg(long, default_value_t = config::PID_REGION)]
     pid_region: u32,
-    /// Cores that each node says it has [default: all of this machine's].
+    /// Cores that each node advertises [default: all of this machine's].
     #[arg(long)]
     cpus: Option<u32>,
-    /// Size limit of each node's object store, MiB (it is kept in memory then) [default: none].
+    /// Keep each node's object store in memory, limited to this many MiB [default: on disk].
     #[arg(long)]
     ost_mib: Option<u64>,
-    /// The nodes share no memory, though they could: all goes over the network.
+    /// Use the network between nodes instead of shared memory.
     #[arg(long)]
     no_shm: bool,
     /// How TCP connections between the nodes are protected.
     #[arg(long, value_enum, default_value_t)]
     security: config::Security,
-    /// Stay in the foreground; end the cluster at the end of standard input, on ^C, or when killed.
+    /// Stay in the foreground; stop the cluster at the end of standard input, on ^C, or when killed.
     #[arg(long)]
     foreground: bool,
 }
@@ -151,7 +151,7 @@ pub fn tell_of_watchdog(machine: &Machine) -> Result<(), Error> {
     const DEVICE: &str = "/dev/watchdog";
     if machine.watchdog.is_none() && Path::new(DEVICE).exists() {
         say!(
-            "this machine has a watchdog device: with `--watchdog {DEVICE}`, or [watchdog] in node.toml, others know when it is harmless"
+            "this machine has a watchdog device: use `--watchdog {DEVICE}`, or [watchdog] in node.toml, to enable self-fencing"
         )?;
     }
     Ok(())

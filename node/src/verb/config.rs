@@ -9,7 +9,7 @@ use std::path::PathBuf;
 /// Configuration.
 #[derive(Debug, Subcommand)]
 pub enum Config {
-    /// Say whether `node.toml` in a state directory is well-formed and its values can be.
+    /// Validate the `node.toml` in a state directory.
     Check {
         /// The state directory.
         directory: PathBuf,

@@ -13,7 +13,7 @@ pub struct Daemon {
     /// The data daemon instead of the control daemon.
     #[arg(long)]
     data: bool,
-    /// The node's watchdog device resets it so many milliseconds after its lease at the latest; 0: there is none.
+    /// Maximum milliseconds from lease expiry to a watchdog reset; 0 without a watchdog.
     #[arg(long, default_value_t = 0)]
     harmless_ms: u64,
 }

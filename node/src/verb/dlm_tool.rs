@@ -41,7 +41,7 @@ pub fn run(arguments: Vec<OsString>) -> Outcome {
     if let Some(space) = dumped(arguments)
         && let Err(error) = show_locks(space)
     {
-        eprintln!("{NAME}: it will not find the locks of {space}: {error}");
+        eprintln!("{NAME}: cannot provide the locks of {space}: {error}");
     }
     let Some(program) = next_program(NAME) else {
         eprintln!(
@@ -75,7 +75,7 @@ fn show_locks(space: &str) -> Result<(), Error> {
     rows.retain(|row| row.node == local && row.space == space.as_bytes());
     sys::unshare(libc::CLONE_NEWNS).map_err(Error::step("make a mount namespace"))?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-    mount_change("/", private).map_err(Error::step("keep the mounts to itself"))?;
+    mount_change("/", private).map_err(Error::step("make mounts private"))?;
     mount("tmpfs", DEBUGFS, "tmpfs", MountFlags::empty(), None)
         .map_err(Error::step(format!("mount a filesystem at {DEBUGFS}")))?;
     let directory = Path::new(DEBUGFS).join("dlm");

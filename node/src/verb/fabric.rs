@@ -10,7 +10,7 @@ use std::path::Path;
 /// The fabric.
 #[derive(Debug, Subcommand)]
 pub enum Fabric {
-    /// Show the links of this node's daemons: rails, rates, credits, and what was refused.
+    /// Show this node's links: rails, rates, credits and refused connections.
     Status(status::Status),
     /// Show the fabric's frames in a capture of network traffic (pcap or pcapng).
     Dump(dump::Dump),

@@ -12,17 +12,16 @@ use std::path::Path;
 /// Show or set how many processes a user may have in the whole cluster.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Threads count as fork(2) counts them; a command that runs on another node counts there, and once more at home, where its shadow is. \
-Who has as many as he may gets EAGAIN (\"Resource temporarily unavailable\"). HELD is what the nodes may let him have at once: they pass it on as it \
-is needed, so a burst of processes may be told EAGAIN for a moment though some are left. Processes that run already stay. Who came by su(1) is found within 5 s.\n\n  \
-ssi limit                         who has a limit\n  \
-ssi limit alice --processes 200   alice may have 200 processes, over all nodes\n  \
-ssi limit alice --processes none  as many as she likes"
+    after_help = "Threads count as processes. A remote command counts twice: where it runs, and as its shadow on the \
+        home node. At the limit fork(2) fails with EAGAIN; running processes are never killed. HELD is the \
+        part of the limit allotted to nodes. It moves on demand, so a burst may briefly get EAGAIN below the \
+        limit. Processes that change user through su(1) are counted within 5 s.\n\nExamples:\n  ssi \
+        limit\n  ssi limit alice --processes 200\n  ssi limit alice --processes none"
 )]
 pub struct Limit {
-    /// A name or a number.
+    /// User name or uid.
     user: Option<String>,
-    /// So many processes, or `none` for no limit; for root, and who started the node.
+    /// Set the limit, or remove it with `none`. Requires root or the user who started the node.
     #[arg(long, value_name = "COUNT", requires = "user", value_parser = count)]
     processes: Option<u32>,
     /// Print JSON.
@@ -35,7 +34,7 @@ fn count(text: &str) -> Result<u32, String> {
     match text.parse() {
         _ if text == "none" => Ok(0),
         Ok(count) if count > 0 => Ok(count),
-        _ => Err("a number from 1 on, or none".into()),
+        _ => Err("expected a positive number, or none".into()),
     }
 }
 

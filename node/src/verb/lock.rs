@@ -34,36 +34,37 @@ const TOKEN_VARIABLE: &str = "SSI_LOCK_TOKEN";
 #[command(
     override_usage = "ssi lock [OPTIONS] NAME COMMAND [ARGUMENT]...\n       ssi lock [OPTIONS] NAME -c COMMAND\n       \
 ssi lock [OPTIONS] NAME\n       ssi lock -u NAME",
-    after_help = "With a command the lock is held until the command ends. Without one it is kept until `ssi lock -u NAME` drops \
-it, on any node, or this node is gone. A restart of ssid costs no lock. The command finds the fencing token of its lock in $SSI_LOCK_TOKEN: a number \
-larger than that of whoever had the lock before.\n\nExit code: the command's, 128 + n if signal n ended it; 1 (or -E) if \
-the lock is not had at once (-n), in time (-w), or because of a deadlock. Failures have codes of their own, as flock(1) has them: 64 the command line \
-makes no sense, 66 there is no such lock, 69 the command cannot be run or the lock manager is away, 71 a limit is \
-reached or the node's disk is full, 74 the lock was lost while the command ran, 77 not permitted."
+    after_help = "With a command, the lock is held until the command exits. Without one, it is held until `ssi lock -u \
+        NAME` on any node, or until this node fails. Locks survive a restart of ssid. $SSI_LOCK_TOKEN gives \
+        the command its fencing token, which is larger than that of any earlier holder.\n\nExit code: the \
+        command's, or 128 + n for signal n; 1 (or -E) on a conflict (-n), timeout (-w) or deadlock; 64 usage \
+        error; 66 no such lock; 69 cannot run the command or reach the lock manager; 70 other error; 71 \
+        limit reached or disk full; 74 lock lost while the command ran; 77 not permitted."
 )]
 pub struct Lock {
-    /// Get a shared lock: nobody has an exclusive one meanwhile (PR).
+    /// Get a shared lock (PR).
     #[arg(short, long, conflicts_with_all = ["exclusive", "mode", "unlock"])]
     shared: bool,
     /// Get an exclusive lock (EX). This is the default.
     #[arg(short = 'x', visible_short_alias = 'e', long, conflicts_with_all = ["mode", "unlock"])]
     exclusive: bool,
-    /// Drop a lock that was taken without a command, on whichever node. On another node only root, who runs the node, and who took it may.
+    /// Release a lock that was taken without a command. From another node this requires root, the lock's owner or
+    /// the user who runs the node.
     #[arg(short, long)]
     unlock: bool,
     /// Fail rather than wait.
     #[arg(short, long = "nonblock", visible_alias = "nb", conflicts_with = "wait")]
     nonblock: bool,
-    /// Wait for at most so many seconds; a fraction is allowed.
+    /// Timeout in seconds; fractions are allowed.
     #[arg(short, long, visible_alias = "timeout", value_name = "SECONDS", value_parser = seconds)]
     wait: Option<Duration>,
-    /// Wait on even in a deadlock: no circle with this wait in it is broken.
+    /// Exempt this request from deadlock resolution.
     #[arg(long)]
     ignore_deadlock: bool,
-    /// Let the command not inherit the lock: it goes if this process is killed, even if the command lives on.
+    /// Do not pass the lock to the command: it is released if this process is killed.
     #[arg(short = 'o', long)]
     close: bool,
-    /// The exit code if the lock is not had.
+    /// The exit code if the lock is not acquired.
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = 1)]
     conflict_exit_code: u8,
     /// Run this with the shell.
@@ -72,15 +73,15 @@ pub struct Lock {
     /// Get a lock in this mode.
     #[arg(long, value_enum, ignore_case = true, value_name = "MODE", conflicts_with = "unlock")]
     mode: Option<ModeName>,
-    /// The lockspace: names in different ones have nothing to do with each other. Made if it is not there; then those may use it who might use a
-    /// file that you make.
+    /// The lockspace, a separate namespace of locks. Created if missing, with permissions from your umask.
     #[arg(long, value_name = "SPACE", default_value = OPEN_SPACE)]
     space: OsString,
-    /// The lock guards shared storage: if this node dies, nobody has it before the node can write no more. Those who write under it all say so, and
-    /// refuse tokens ($SSI_LOCK_TOKEN) smaller than the largest one seen. It is in the lockspace `guard`.
+    /// Protect shared storage: if this node fails, the lock is not granted again until the node is fenced or its
+    /// lease has expired. All writers must use this flag, which selects the lockspace `guard`, and should check
+    /// $SSI_LOCK_TOKEN.
     #[arg(long, conflicts_with = "space")]
     guard: bool,
-    /// The lock: 1 to 64 bytes.
+    /// The lock's name: 1 to 64 bytes.
     name: OsString,
     /// The command and its arguments.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
@@ -90,15 +91,15 @@ pub struct Lock {
 /// The modes, as users write them.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum ModeName {
-    /// Null: keeps the lock's value alive, excludes nobody.
+    /// Null: conflicts with nothing, and preserves the value block.
     Nl,
     /// Concurrent read: others may write.
     Cr,
     /// Concurrent write: others may write.
     Cw,
-    /// Protected read: nobody writes.
+    /// Protected read: no writers.
     Pr,
-    /// Protected write: nobody else writes.
+    /// Protected write: no other writers.
     Pw,
     /// Exclusive.
     Ex,
@@ -142,7 +143,7 @@ impl Lock {
                 return Ok(self.conflict_exit_code);
             }
             status::AGAIN | status::TIMED_OUT => {
-                talk.tell_why("is not had");
+                talk.tell_why("was not acquired");
                 return Ok(self.conflict_exit_code);
             }
             other => return Err(self.refused(other)),
@@ -167,7 +168,8 @@ impl Lock {
     fn lost(&self, code: u8) -> Failure {
         let name = self.name.to_string_lossy();
         let words = format!(
-            "{name}: the lock was lost while the command ran: others may have had it meanwhile (the command's own exit code is {code})"
+            "{name}: the lock was lost while the command ran: others may have acquired it (the command's own exit \
+                code is {code})"
         );
         Failure::new(LOST, words)
     }

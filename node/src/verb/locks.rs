@@ -14,19 +14,22 @@ use std::path::Path;
 /// List locks: who holds them, who waits, who waits in a circle.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "PID: the process in the cluster's view; (host) is behind numbers of the node's host. STATE: granted; converting (has GRANTED, waits for WANTED); waiting; orphan (its program is gone and left it \
-behind).\n\n--deadlocks asks all nodes twice and shows circles that were there as a whole. For that, all that a transaction has is one's \
-(`ssi lock` within `ssi lock`), or, without one, all that a process has. A deadlock of transactions is broken after about a second, unless those who \
-wait in it have said otherwise (`ssi lock --ignore-deadlock`, LKF_NODLCKWT). The exit code is 1 if there is a circle."
+    after_help = "PID is the cluster pid; (host) marks a process outside the node view. STATE is granted, converting \
+        (holds GRANTED, waits for WANTED), waiting, or orphan (a persistent lock whose owner has \
+        exited).\n\n--deadlocks queries all nodes twice and prints each confirmed deadlock cycle. Locks are \
+        grouped by transaction (nested `ssi lock` commands), otherwise by process. A deadlock between \
+        transactions is broken after about a second, unless the waiters opted out (`ssi lock \
+        --ignore-deadlock`, LKF_NODLCKWT).\n\nExit code: 0, or 1 on an error or if --deadlocks finds a \
+        cycle."
 )]
 pub struct Locks {
     /// Show only this lockspace.
     #[arg(long, value_name = "SPACE")]
     space: Option<String>,
-    /// Show only locks that wait.
+    /// Show only waiting requests.
     #[arg(long, short)]
     waiting: bool,
-    /// Show who waits for whom in a circle, over all nodes.
+    /// Show deadlock cycles across all nodes.
     #[arg(long, conflicts_with_all = ["waiting", "space"])]
     deadlocks: bool,
     /// Print JSON.

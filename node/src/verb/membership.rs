@@ -17,7 +17,7 @@ const PAGE: usize = 64;
 /// Take a node out of the cluster for good.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The node must be DOWN; with --force one that is alive is stopped first: every process of its view ends."
+    after_help = "The node must be DOWN. --force stops a running node first, which kills all its processes."
 )]
 pub struct Rmnode {
     /// Name or number of the node.
@@ -45,11 +45,11 @@ pub struct Rename {
 
 /// Something to be written down.
 #[derive(Debug, Args)]
-#[command(after_help = "KEY= takes the key away. `ssi nodes --json` shows what is written down.")]
+#[command(after_help = "KEY= removes the property. `ssi nodes --json` shows the properties.")]
 pub struct Describe {
     /// Name or number of the node.
     node: String,
-    /// What.
+    /// The properties to set.
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = property)]
     properties: Vec<Property>,
 }
@@ -68,12 +68,12 @@ impl Rmnode {
         let alive = matches!(node.state(), NodeState::Up | NodeState::Stalled);
         if alive && node.id == local {
             return Err(Error::Said(
-                "this is the node that is asked: ask another one, with --dir or from its view".into(),
+                "a node cannot remove itself: run this on another node, or select one with --dir".into(),
             ));
         }
         if alive && !self.force {
             return Err(Error::Said(format!(
-                "node {} ({}) is {}: stop it there with `ssi node stop`, or have it stopped with --force",
+                "node {} ({}) is {}: stop it there with `ssi node stop`, or use --force",
                 node.id,
                 node.name,
                 node.state_name()
@@ -101,7 +101,7 @@ pub fn stop(place: &Place, table: &View, node: u32) -> Result<(), Error> {
     if let Ok(Ending::Exited(code)) = ran
         && code != 0
     {
-        return Err(Error::Said(format!("node {node} does not let itself be stopped")));
+        return Err(Error::Said(format!("cannot stop node {node}")));
     }
     let until = Instant::now() + GONE_WITHIN;
     loop {
@@ -113,7 +113,7 @@ pub fn stop(place: &Place, table: &View, node: u32) -> Result<(), Error> {
         if left.is_zero() {
             let why = ran.err().map_or_else(String::new, |error| format!(": {error}"));
             return Err(Error::Said(format!(
-                "node {node} is {} and does not stop{why}. Switch it off; it is DOWN a moment later and can be removed then",
+                "node {node} is {} and does not stop{why}. Power it off, and remove it once it is DOWN",
                 state.name()
             )));
         }

@@ -34,25 +34,25 @@ pub enum Node {
     Join(Join),
     /// Run this machine's node in the foreground until it is stopped.
     Start,
-    /// Stop this machine's node: every process of its view ends.
+    /// Stop this machine's node and kill its processes.
     Stop,
-    /// Give a node no new work; what runs there goes on.
+    /// Stop placing new work on a node; running work continues.
     Drain(Named),
-    /// Give a drained node work again.
+    /// Resume placing work on a drained node.
     Undrain(Named),
-    /// Give a node another name; its number stays.
+    /// Rename a node; its number does not change.
     Rename(Rename),
-    /// Write something down about a node: KEY=VALUE.
+    /// Set properties of a node: KEY=VALUE.
     Describe(Describe),
 }
 
 /// A machine that joins.
 #[derive(Debug, Args)]
 pub struct Join {
-    /// Address and port of a node that is UP; not with --token, which knows them.
+    /// Address and port of a node that is UP; not used with --token.
     #[arg(required_unless_present = "token", requires = "key")]
     seed: Option<SocketAddr>,
-    /// Join token, as `ssi addnode` prints it; "-" reads it from standard input, where no other user sees it.
+    /// Join token from `ssi addnode`; "-" reads it from standard input, hidden from other users.
     #[arg(long, conflicts_with_all = ["seed", "key", "cluster"])]
     token: Option<String>,
     /// File with the cluster key.

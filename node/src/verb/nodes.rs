@@ -14,9 +14,10 @@ const LEASE_MS_MAX: u64 = 86_400_000;
 /// List the nodes.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "STATE: UP, works; STALLED, a daemon is away and its processes live; DOWN, gone; FENCED, gone and shut out; drained, gets no \
-new work. FENCING, shown where there was one: what did it or failed, when, with which exit code. PIDS: the home region, and how many blocks of 1,024 \
-it has taken beyond that. ROLE: master, decides; voter, its log counts; mds, has the filesystem's metadata; * is the node that was asked."
+    after_help = "STATE: UP; STALLED (a daemon is unavailable, processes keep running); DOWN; FENCED (DOWN and cut off \
+        from shared resources); drained (gets no new work). FENCING: the last attempt, with its agent, time \
+        and exit code. PIDS: the node's pid range and its spare blocks of 1,024. ROLE: master (Raft leader), \
+        voter, mds (metadata server); * marks the queried node."
 )]
 pub struct Nodes {
     /// Print JSON.

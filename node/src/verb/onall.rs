@@ -17,7 +17,8 @@ const CLASS_KEY: &str = "class";
 /// Run a command on every node that is UP.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "It reads nothing: its standard input is empty on every node. Exit code: the highest of all; 255 where a node could not run it or is gone. ^C ends them all."
+    after_help = "Standard input is empty on every node. ^C interrupts all commands.\n\nExit code: the highest of all \
+        nodes; 255 if a node failed or could not run the command."
 )]
 pub struct Onall {
     #[command(flatten)]
@@ -27,8 +28,8 @@ pub struct Onall {
 /// Run a command on every node of a class that is UP.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "`ssi node describe NODE class=big,gpu` puts a node into the classes big and gpu; `ssi nodes --json` shows them.\n\n\
-Exit code: as of onall."
+    after_help = "`ssi node describe NODE class=big,gpu` puts a node into the classes big and gpu; `ssi nodes --json` \
+        shows them.\n\nExit code: as for onall."
 )]
 pub struct Onclass {
     /// The class.
@@ -40,7 +41,7 @@ pub struct Onclass {
 /// The command.
 #[derive(Debug, Args)]
 struct What {
-    /// Put the node's name in front of each line.
+    /// Prefix each line with the node's name.
     #[arg(long, short = 'l')]
     label: bool,
     /// The command and its arguments.
@@ -92,7 +93,7 @@ impl What {
             nodes.into_iter().partition(|node| node.state() == NodeState::Up);
         let nodes: Vec<_> = up.iter().map(|node| (node.node_id(), node.name.clone())).collect();
         for node in others {
-            note!("{name}: {} is {}: left out", node.name, node.state_name());
+            note!("{name}: {} is {}: skipped", node.name, node.state_name());
         }
         if nodes.is_empty() {
             return Err(Error::Said("none of these nodes is UP".into()));

@@ -18,14 +18,14 @@ const PINNED: &str = "SSI_PINNED";
 #[derive(Debug, Args)]
 #[command(
     override_usage = "onnode [-np] <NODE> <COMMAND>...\n       onnode [-np] -P <PID> <COMMAND>...",
-    after_help = "Exit code: the command's; 128 + n in a shell if signal n ended it (onnode ends by the same \
-signal); 127 command not found, 126 not executable, 255 the node is gone or could not be reached."
+    after_help = "Exit code: the command's; if a signal kills it, onnode dies of the same signal; 126 not executable; \
+        127 command not found; 255 the node failed or is unreachable."
 )]
 pub struct Onnode {
-    /// Pin it there: `fast` and bash-ll keep what it starts on that node.
+    /// Pin the command: `fast` and bash-ll keep its children on that node.
     #[arg(long, short = 'p')]
     pub pin: bool,
-    /// Leave standard input alone: the command finds it at its end (as with ssh, though a loop that reads lines does not need it here).
+    /// Do not forward standard input, as with ssh -n. Not needed in `while read` loops.
     #[arg(short = 'n')]
     pub no_input: bool,
     /// Run it on the node where this process runs: `onnode -P 40000 gdb -p 40000`.
@@ -76,7 +76,7 @@ impl Onnode {
             None => There::named(&place, &self.line.remove(0).to_string_lossy())?,
         };
         if self.line.is_empty() {
-            return Err(Error::Said("which command? onnode NODE COMMAND".into()));
+            return Err(Error::Said("missing command: onnode NODE COMMAND".into()));
         }
         there.go("onnode", &place, self.line, self.pin)
     }

@@ -16,19 +16,20 @@ use std::path::Path;
 /// List the processes of all nodes: who started whom, also where they run on different nodes.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "S: R runs, S sleeps, D waits for a disk, T stopped, Z ended. %CPU: of one core, since the process began. MEM: what it has in memory.\n\n\
-Exit code: 1 if no process was found, or if a node did not answer and its processes are missing."
+    after_help = "S: R running, S sleeping, D uninterruptible, T stopped, Z zombie. %CPU: of one core, since the \
+        process started. MEM: resident memory.\n\nExit code: 0, or 1 if no process matched or a node did not \
+        reply."
 )]
 pub struct Ps {
-    /// Only these processes, and what they have started.
+    /// Only these processes and their descendants.
     pids: Vec<u32>,
-    /// Only this user's (name or number).
+    /// Only this user's processes (name or uid).
     #[arg(long, short)]
     user: Option<String>,
-    /// Only those that run on this node (name or number).
+    /// Only processes on this node (name or number).
     #[arg(long, short)]
     node: Option<String>,
-    /// Only those of this job of ssirun (its SSI_JOB_ID).
+    /// Only processes of this ssirun job (its SSI_JOB_ID).
     #[arg(long, short, value_name = "ID")]
     job: Option<String>,
     /// Print JSON.

@@ -11,7 +11,7 @@ use std::path::Path;
 /// Open a shell, or run a command, inside the cluster.
 #[derive(Debug, Args)]
 pub struct Shell {
-    /// Name or number of the node [default: the one we ask].
+    /// Name or number of the node [default: the local node].
     #[arg(long, short)]
     node: Option<String>,
     #[command(flatten)]

@@ -30,11 +30,11 @@ use std::time::Duration;
 /// Watch the nodes of the cluster and their processes.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Keys: arrows, page up and down choose a process; P, M, T, N sort by processor, memory, time, pid; n shows one node after the other, \
-then all; k ends the chosen process, after you have confirmed it; q ends top."
+    after_help = "Keys: arrows, Page Up and Page Down select a process; P, M, T, N sort by CPU, memory, time, pid; n \
+        cycles through the nodes; k kills the selected process after confirmation; q quits."
 )]
 pub struct Top {
-    /// Seconds between two looks.
+    /// Seconds between updates.
     #[arg(long, short, default_value_t = 2.0, value_parser = seconds)]
     delay: f64,
 }
@@ -58,7 +58,7 @@ impl Top {
         let signals = Signals::catch(&CAUGHT).map_err(Error::said)?;
         let feed = Feed::start(place.clone(), Duration::from_secs_f64(self.delay))?;
         let mut shown = Shown { place, signals, feed, screen: Screen::default() };
-        let mut terminal = ratatui::try_init().map_err(Error::step("take the terminal"))?;
+        let mut terminal = ratatui::try_init().map_err(Error::step("set up the terminal"))?;
         let outcome = shown.until_the_end(&mut terminal);
         ratatui::restore();
         outcome.map(|()| 0)
@@ -136,7 +136,7 @@ fn ends(signal: i32) -> bool {
 fn pause(terminal: &mut DefaultTerminal) -> Result<(), Error> {
     ratatui::restore();
     let _ = kill_process(rustix::process::getpid(), Signal::STOP);
-    *terminal = ratatui::try_init().map_err(Error::step("take the terminal again"))?;
+    *terminal = ratatui::try_init().map_err(Error::step("set up the terminal again"))?;
     Ok(())
 }
 

@@ -206,7 +206,7 @@ fn abroad(place: &Place, pids: &[u32], local: u32, table: &View) -> Result<Optio
         match found {
             Some((first, other)) if other != node => {
                 return Err(Error::Said(format!(
-                    "{first} runs on {} and {pid} on {}: look into one at a time",
+                    "{first} runs on {} and {pid} on {}: attach to one at a time",
                     table.name_of(other),
                     table.name_of(node)
                 )));

@@ -18,17 +18,18 @@ const WAIT: Duration = Duration::from_secs(1);
 /// List the transitions of the cluster table.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Columns: the number of the transition (42.1, 42.2, 42 where it changed several nodes at once), when (UTC), the node, its state before and \
-after, the cause, and more in words. The last 4,096 transitions are kept. With --follow and --json there is one object a line."
+    after_help = "Columns: transition number (42.1, 42.2, 42 if it changed several nodes), time (UTC), node, old and \
+        new state, cause, details. The last 4,096 transitions are kept. --follow --json prints one object \
+        per line."
 )]
 pub struct Transitions {
-    /// Go on with what happens, until interrupted.
+    /// Keep printing new transitions until interrupted.
     #[arg(long, short)]
     follow: bool,
-    /// Begin after this transition [default: with the last ones].
+    /// Start after this transition [default: the most recent ones].
     #[arg(long, value_name = "N")]
     since: Option<TransId>,
-    /// How many of the last ones.
+    /// Number of recent entries to show.
     #[arg(long, short = 'n', value_name = "COUNT", default_value_t = 20, conflicts_with = "since")]
     last: usize,
     /// Print JSON.

@@ -19,19 +19,19 @@ const COMMAND_SHOWN: usize = 40;
 /// Show what finished commands have used: time, processors, memory.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Commands are those that were started through the cluster: onnode, onall, fast, ssirun. One line has all their tasks. \
-ELAPSED is that of the longest task; USERCPU and SYSCPU are processor time of all, with the children that they waited for; MEMORY is the largest \
-resident set of one process. EXIT is 0, or how the first task failed. The last 10,000 commands of each node are kept. \
-Everybody sees his own commands, root sees all."
+    after_help = "Lists commands started with onnode, onall, fast or ssirun, one line each. ELAPSED is that of the \
+        longest task. USERCPU and SYSCPU are totals, including reaped children. MEMORY is the largest \
+        resident set of one process. EXIT is 0, or the status of the first failed task. Each node keeps its \
+        last 10,000 commands. Users see their own commands; root sees all."
 )]
 pub struct Usage {
-    /// Of this user only: a name or a number.
+    /// Only this user's commands (name or uid).
     #[arg(long, short, value_name = "USER")]
     user: Option<String>,
-    /// How many of the last ones.
+    /// Number of recent entries to show.
     #[arg(long, short = 'n', value_name = "COUNT", default_value_t = 20, conflicts_with = "summary")]
     last: u32,
-    /// One line a user: what all their commands have used together.
+    /// Print totals per user.
     #[arg(long, short)]
     summary: bool,
     /// Print JSON.

@@ -11,15 +11,16 @@ use std::path::Path;
 /// Open a shell, or run a command, that takes the whole cluster for its machine.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "With `cluster`, free, top, uptime, vmstat, lscpu and whatever else reads /proc/stat, meminfo, loadavg, \
-cpuinfo and uptime show the sums of all nodes, and so does nproc (by OMP_NUM_THREADS, unless you set it). What the command starts \
-sees the same. Processes still run on one node: beware of programs that start a thread for each processor."
+    after_help = "With `cluster`, programs that read /proc/stat, meminfo, loadavg, cpuinfo or uptime (free, top, \
+        vmstat, lscpu) show totals over all nodes. So does nproc, through OMP_NUM_THREADS unless you set it. \
+        Children see the same. Each process still runs on one node: beware of programs that start a thread \
+        per CPU."
 )]
 pub struct View {
-    /// Whose processors, memory and load the command sees.
+    /// Which CPUs, memory and load the command sees.
     #[arg(long, value_enum, default_value_t)]
     resources: Resources,
-    /// Name or number of the node to run on [default: the one we ask].
+    /// Name or number of the node to run on [default: the local node].
     #[arg(long, short)]
     node: Option<String>,
     /// The command and its arguments [default: $SHELL].
@@ -30,10 +31,10 @@ pub struct View {
 /// Whose resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Resources {
-    /// Those of all nodes together.
+    /// Totals over all nodes.
     #[default]
     Cluster,
-    /// Those of the node.
+    /// This node only.
     Node,
 }
 

@@ -24,10 +24,10 @@ pub enum Error {
         source: std::io::Error,
     },
     /// `ssid` sent what makes no sense.
-    #[error("ssid on this node sent what cannot be understood: {0}")]
+    #[error("ssid on this node sent a malformed message: {0}")]
     Protocol(String),
     /// More tasks than one client may have.
-    #[error("{asked} processes are asked for; one command starts at most {max}")]
+    #[error("{asked} processes requested; one command starts at most {max}")]
     TooMany {
         /// How many were asked for.
         asked: usize,

@@ -101,7 +101,7 @@ impl Scribe {
                 Ok(Ok(_)) => self.written += count,
                 Ok(Err(error)) if !told => {
                     told = true;
-                    tracing::warn!("the usage of finished commands is not written down: {error}");
+                    tracing::warn!("cannot record the usage of finished commands: {error}");
                 }
                 _ => {}
             }

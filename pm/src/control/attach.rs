@@ -33,14 +33,14 @@ static CLIENTS: AtomicU64 = AtomicU64::new(1);
 /// Takes a client over; one of whom the kernel does not say who it is is dropped.
 pub(super) fn attach(shared: &Arc<Shared>, stream: UnixStream, read: FrameReader) {
     if let Err(error) = identify(shared, stream, read) {
-        tracing::warn!("a client is turned away: {error}");
+        tracing::warn!("client rejected: {error}");
     }
 }
 
 fn identify(shared: &Arc<Shared>, stream: UnixStream, read: FrameReader) -> Result<(), Error> {
-    let peer = stream.peer_cred().map_err(machine("who a client is"))?;
+    let peer = stream.peer_cred().map_err(machine("a client's credentials"))?;
     let stream = stream.into_std().and_then(Stream::new).map_err(machine("the socket of a client"))?;
-    let groups = peer_groups(&stream).map_err(machine("which groups a client has"))?;
+    let groups = peer_groups(&stream).map_err(machine("a client's groups"))?;
     let outside = u32::try_from(peer.pid().unwrap_or(0)).unwrap_or(0);
     // The kernel's word on the pid is as old as the connection: by now the number may be another user's process, which
     // must not become this client's shadow.
@@ -77,7 +77,7 @@ fn identify(shared: &Arc<Shared>, stream: UnixStream, read: FrameReader) -> Resu
 
 /// Whoever has its socket now must not do what he may not do himself.
 fn gone() -> Error {
-    machine("who a client was")(Errno::SRCH.into())
+    machine("a client's saved identity")(Errno::SRCH.into())
 }
 
 struct Conversation {
@@ -169,7 +169,7 @@ impl Conversation {
             }
             if !batch.is_empty() {
                 self.place(&mut batch)
-                    .inspect_err(|error| tracing::warn!("a client is turned away: {error}"))
+                    .inspect_err(|error| tracing::warn!("client rejected: {error}"))
                     .ok()?;
                 return Some(batch);
             }
@@ -220,5 +220,5 @@ impl Standing {
 }
 
 fn log_nonsense(error: &base::FrameError) {
-    tracing::warn!("a client is turned away: {error}");
+    tracing::warn!("client rejected: {error}");
 }

@@ -47,7 +47,7 @@ impl Core {
     ) {
         let id = SessionId { uid: who.uid, number: hello.session };
         if id.number == 0 {
-            return self.close(client, "its session has the number 0");
+            return self.close(client, "invalid session id 0");
         }
         if !self.sessions.contains_key(&id) && !self.has_room_for(&who) {
             return self.turn_away(client);
@@ -87,7 +87,7 @@ impl Core {
             Request::Resize(size) => self.order(id, Order::Resize(size)),
             Request::Resume(resume) => self.resume(id, resume),
             Request::Forget(()) => self.forget(id),
-            Request::Hello(_) => self.close(client, "it said hello twice"),
+            Request::Hello(_) => self.close(client, "duplicate hello"),
             Request::Spawn(_) => unreachable!("spawns are taken before"),
         }
     }
@@ -149,7 +149,11 @@ impl Core {
             return Err(failed(Errno::AGAIN, what, here));
         }
         if session.confined && node != here {
-            return Err(failed(Errno::PERM, "this process may start nothing on other nodes (ssi cap)", here));
+            return Err(failed(
+                Errno::PERM,
+                "this process may not start processes on other nodes (ssi cap)",
+                here,
+            ));
         }
         if let Some(refusal) = self.routes.nodes.refusal(node) {
             return Err(refusal);
@@ -187,7 +191,7 @@ impl Core {
 
     fn take_input(&mut self, client: ClientId, id: TaskId, piece: Piece) {
         if ![STDIN, CHANNEL, TERMINAL].contains(&piece.stream) {
-            return self.close(client, "it sent input to a stream that no task has");
+            return self.close(client, "input for an unknown stream");
         }
         if let Err(error) = self.offer_input(id, piece) {
             self.close(client, &error.to_string());

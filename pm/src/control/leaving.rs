@@ -18,7 +18,7 @@ impl Core {
 
     /// Its first task fails, which it says to its user.
     pub(super) fn turn_away(&mut self, client: ClientId) {
-        let what = format!("start another command from here: {} run already", self.sessions.len());
+        let what = format!("start another command on this node: {} are already running", self.sessions.len());
         let event = Some(Told::Failed(failed(Errno::AGAIN, what, self.config.node)));
         self.effects.push(Effect::Client { client, message: ToClient { index: 0, event } });
         self.close(client, "there are too many sessions on this node");

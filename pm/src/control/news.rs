@@ -118,7 +118,7 @@ impl Core {
         if !is_known && output.misses(&piece) {
             // `ssi-init` has it still: whatever has lost it, nobody is to see a stream with a hole.
             tracing::warn!(
-                "output of a task of {} is missing before offset {}: asked for again",
+                "output of a task of {} is missing before offset {}: requesting it again",
                 task.node,
                 piece.offset
             );

@@ -155,7 +155,7 @@ impl Core {
             self.drop_shadow(id);
             if is_awaited {
                 // If the client lives, it cannot be the shadow: it is another user's process than it said.
-                let why = failed(Errno::PERM, "bear the number of the task", self.config.node);
+                let why = failed(Errno::PERM, "take the task's pid", self.config.node);
                 self.tell(id, Told::Failed(why));
             }
             if !has_heir {

@@ -240,7 +240,7 @@ impl Shared {
 
     fn close_client(&self, client: ClientId, why: &str) {
         if !why.is_empty() {
-            tracing::warn!(client = client.0, "a client is turned away: {why}");
+            tracing::warn!(client = client.0, "client rejected: {why}");
         }
         self.send_frames();
         if let Some(outbox) = self.clients.lock().remove(&client) {

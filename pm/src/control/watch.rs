@@ -305,7 +305,7 @@ impl Shared {
             && procfs.stat(pid).is_some_and(|stat| stat.start_time == start_time)
             && let Err(error) = pidfd::end_of(process).await
         {
-            tracing::warn!("the end of process {pid} is not told to those who watch it: {error}");
+            tracing::warn!("cannot report the exit of process {pid} to its watchers: {error}");
         }
         let watchers = self.watches.there.lock().remove(&(pid, start_time)).unwrap_or_default();
         for watcher in watchers {

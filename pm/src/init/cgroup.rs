@@ -106,7 +106,7 @@ fn has_room(user: &Path, uid: u32) -> Result<(), Refused> {
     match (read("pids.current"), read("pids.max")) {
         (Some(current), Some(most)) if current > 0 && current >= most => Err(Refused {
             errno: libc::EAGAIN,
-            what: format!("start one more process of user {uid}, who may have no more (see `ssi limit`)"),
+            what: format!("start another process: user {uid} has reached the limit (see `ssi limit`)"),
         }),
         _ => Ok(()),
     }

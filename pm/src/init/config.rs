@@ -110,7 +110,7 @@ impl InitConfig {
     pub fn decode(bytes: &[u8]) -> Result<InitConfig, Error> {
         let wire = Wire::decode(bytes).map_err(|error| Error::Config(error.to_string()))?;
         let regions = PidRegions::new(wire.region_size)
-            .ok_or_else(|| Error::Config(format!("{} is no size of a pid region", wire.region_size)))?;
+            .ok_or_else(|| Error::Config(format!("invalid pid region size {}", wire.region_size)))?;
         if wire.node == 0 || wire.node > regions.node_max().0 {
             return Err(Error::Config(format!("node {} has no pid region", wire.node)));
         }

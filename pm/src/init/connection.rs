@@ -22,13 +22,13 @@ pub enum Broken {
     #[error("the daemon closed its connection")]
     Closed,
     /// The daemon does not read.
-    #[error("a daemon let {QUEUE_BYTES_MAX} bytes wait")]
+    #[error("a daemon left {QUEUE_BYTES_MAX} bytes unread")]
     Hung,
     /// The socket failed.
     #[error("the daemon's connection failed: {0}")]
     Io(#[from] io::Error),
     /// What came is no frame.
-    #[error("a daemon sent what is no message: {0}")]
+    #[error("a daemon sent a malformed message: {0}")]
     Frame(#[from] FrameError),
 }
 

@@ -71,7 +71,8 @@ impl Server {
             let pid = self.bear_alone(spec, &launch)?;
             return Ok((pid, launch, None));
         };
-        let (mut place, group) = self.find_place(spec, family).map_err(refused("find its family"))?;
+        let (mut place, group) =
+            self.find_place(spec, family).map_err(refused("find its parent, group and session"))?;
         let terminal = self.terminals.get(&place.session).map(|terminal| &terminal.master);
         let seat = match group {
             Some(group) => Seat::Member { group, terminal: None },
@@ -85,7 +86,8 @@ impl Server {
             let foreground = family.foreground && spec.has_keys();
             let pty = spec.stdio() == Stdio::Pty || launch.is_on_terminal();
             let birth = Birth { pid: spec.keep_pid, group, foreground, pty, doors };
-            self.bear_below(&launch, &place, birth).map_err(refused("start a process in its family"))?
+            self.bear_below(&launch, &place, birth)
+                .map_err(refused("start a process in its group and session"))?
         };
         place.group = group.filter(|group| *group != 0).unwrap_or(pid);
         let mut needed = [place.session, place.parent, family.group];

@@ -160,7 +160,7 @@ fn strings(list: &[impl AsRef<[u8]>], what: &str) -> Result<Bytes, Refused> {
 }
 
 fn holds_zero(what: &str) -> impl Fn(HoldsZero) -> Refused {
-    move |HoldsZero| Refused::new(libc::EINVAL, format!("exec: {what} holds a zero byte"))
+    move |HoldsZero| Refused::new(libc::EINVAL, format!("exec: {what} contains a NUL byte"))
 }
 
 /// The paths that execvp(3) would try.
@@ -296,12 +296,12 @@ pub fn describe(step: Step, spec: &TaskSpec) -> String {
         Step::User => {
             format!("become user {}", spec.credentials.as_ref().map_or(0, |credentials| credentials.uid))
         }
-        Step::Groups => "take the user's groups".into(),
+        Step::Groups => "set the user's groups".into(),
         Step::LocalView => "mount the node's own /proc".into(),
         Step::Group => "enter the command's control group".into(),
         Step::Resources => "show the resources of the cluster".into(),
-        Step::Terminal => "take the terminal".into(),
-        Step::Streams => "take the streams".into(),
+        Step::Terminal => "set up the terminal".into(),
+        Step::Streams => "set up the standard streams".into(),
     }
 }
 

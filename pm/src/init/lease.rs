@@ -48,8 +48,7 @@ impl Server {
         for pid in self.freezer.freeze(&self.procfs, &spared) {
             self.send(pid, libc::SIGSTOP);
         }
-        let _ =
-            writeln!(io::stderr(), "ssi-init: this node has no lease: the processes of its view stand still");
+        let _ = writeln!(io::stderr(), "ssi-init: this node has no lease: its processes are frozen");
     }
 
     fn send(&self, pid: u32, number: i32) {
@@ -68,6 +67,6 @@ impl Server {
         for pid in self.freezer.thaw() {
             self.send(pid, libc::SIGCONT);
         }
-        let _ = writeln!(io::stderr(), "ssi-init: this node has its lease again: they go on");
+        let _ = writeln!(io::stderr(), "ssi-init: this node has its lease again: its processes resume");
     }
 }

@@ -37,7 +37,7 @@ impl Server {
             || self.procfs.stat(started.pid).is_some_and(has_left);
         let lives_on = !is_rank && !parting.killed && is_detached;
         if !lives_on && !is_known {
-            tracing::info!("process {} has no home any more: it is killed", started.pid);
+            tracing::info!("process {} lost its home node: killing it", started.pid);
             return self.kill_with_group(&started);
         }
         for endpoint in &mut task.endpoints {
@@ -45,7 +45,7 @@ impl Server {
             let _ = endpoint.watch(&self.poller);
         }
         if lives_on {
-            tracing::info!("process {} has no home any more: it lives on", started.pid);
+            tracing::info!("process {} lost its home node: it keeps running", started.pid);
             // Its parent was there, too.
             if let Some(stat) = self.procfs.stat(started.pid) {
                 self.let_go_of(stat.parent);

@@ -243,7 +243,7 @@ impl Server {
         heard.iter().for_each(|said| self.hear_of(&said.waited()));
         if answered.as_ref().is_err_and(|error| error.raw_os_error() == Some(libc::ETIMEDOUT)) {
             // Its answer would be taken for that to the next order.
-            tracing::error!("the relative {number} does not answer: it is let go");
+            tracing::error!("placeholder process {number} does not respond: releasing it");
             self.let_go_of(number);
         }
         answered

@@ -35,7 +35,7 @@ impl Server {
                 self.refuse_unknown(key, message.task, message.request_id)
             }
             _ => {
-                let error = io::Error::new(io::ErrorKind::InvalidData, "a message out of turn");
+                let error = io::Error::new(io::ErrorKind::InvalidData, "unexpected message");
                 self.hang_up(key, &Broken::Io(error));
             }
         }
@@ -43,7 +43,7 @@ impl Server {
 
     /// A request of a later version than this one.
     fn refuse_unknown(&mut self, key: Key, task: Option<TaskId>, request_id: u64) {
-        tracing::warn!("a daemon of a later version asks for what this ssi-init does not know");
+        tracing::warn!("unsupported request from a newer daemon");
         let report = Some(Report::Errno(libc::ENOSYS as u32));
         if let Some(daemon) = self.daemons.get_mut(&key).filter(|_| request_id != 0) {
             daemon.connection.send(&FromInit { task, request_id, report });
@@ -93,7 +93,10 @@ impl Server {
             fuse_state: self.heirlooms.fuse_states[usize::from(hello.data)].clone(),
         };
         if hello.version != VERSION {
-            tracing::info!("a daemon speaks version {}, this ssi-init version {VERSION}", hello.version);
+            tracing::info!(
+                "a daemon uses protocol version {}, this ssi-init version {VERSION}",
+                hello.version
+            );
         }
         let Some(daemon) = self.daemons.get_mut(&key) else { return };
         daemon.speaker = speaker;

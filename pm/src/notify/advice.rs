@@ -26,6 +26,6 @@ pub(super) fn advise(stderr: &OwnedFd, line: &str) {
         Ok(())
     };
     if let Err(error) = said() {
-        tracing::debug!("a terminal is not told \"{line}\": {error}");
+        tracing::debug!("cannot write \"{line}\" to a terminal: {error}");
     }
 }

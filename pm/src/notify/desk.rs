@@ -89,7 +89,7 @@ impl Desk {
                 Ok(Some(taken)) => self.take(&taken),
                 Ok(None) if self.is_deserted() => return,
                 Ok(None) => {}
-                Err(error) => return tracing::error!("trapped calls cannot be taken: {error}"),
+                Err(error) => return tracing::error!("cannot receive trapped system calls: {error}"),
             }
         }
     }
@@ -319,7 +319,7 @@ impl Desk {
                     Ok(_) => return Response::Errno(Errno::SRCH.raw_os_error()),
                 };
                 tracing::info!(
-                    "call {nr} of process {pid} wants process {target}, which runs on {node}: EREMOTE"
+                    "system call {nr} of process {pid} targets process {target}, which runs on {node}: EREMOTE"
                 );
                 // Nobody waits for a terminal.
                 tokio::task::spawn_blocking(move || {

@@ -73,19 +73,19 @@ impl Core {
             || learners.len() > LEARNERS_MAX
             || union > LEARNERS_MAX
         {
-            return Some(Refusal::Invalid("there are 1 to 7 voters and at most 16 learners"));
+            return Some(Refusal::Invalid("a group needs 1 to 7 voters and at most 16 learners"));
         }
         if !voters.is_disjoint(learners) {
             return Some(Refusal::Invalid("one member cannot be voter and learner at once"));
         }
         if self.commit < reign.first {
-            return Some(Refusal::ChangeUnderWay("this leader has agreed nothing yet"));
+            return Some(Refusal::ChangeUnderWay("this leader has not committed an entry yet"));
         }
         if reign.handover.is_some() {
             return Some(Refusal::HandingOver);
         }
         let busy = reign.change.is_some() || present.is_joint() || self.commit < self.log.voters_index();
-        busy.then_some(Refusal::ChangeUnderWay("another change is not agreed yet"))
+        busy.then_some(Refusal::ChangeUnderWay("another change is not committed yet"))
     }
 
     /// Takes the next step of a change, when the one before it is agreed.

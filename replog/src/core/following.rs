@@ -73,7 +73,7 @@ impl Core {
             }
             if index <= self.commit {
                 return Err(format!(
-                    "the leader of term {} denies entry {index}, which is agreed",
+                    "the leader of term {} contradicts committed entry {index}",
                     self.hard.term
                 ));
             }

@@ -97,7 +97,7 @@ impl Core {
             let refusal = match &self.part {
                 Part::Leader(reign) if reign.handover.is_some() => Some(Refusal::HandingOver),
                 Part::Leader(_) if bytes.len() > self.config.proposal_bytes_max => {
-                    Some(Refusal::Invalid("the proposal is larger than a proposal may be"))
+                    Some(Refusal::Invalid("the proposal exceeds the size limit"))
                 }
                 Part::Leader(reign) if reign.pending_bytes >= self.config.pending_bytes_max => {
                     Some(Refusal::Busy)

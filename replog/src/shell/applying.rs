@@ -56,8 +56,8 @@ impl<S: StateMachine> Applier<S> {
                 Task::Restore(bytes) => {
                     let read = bytes.recv().unwrap_or_else(|_| Err(Error::Ended("its disk fails".into())));
                     if let Err(error) = read.and_then(|bytes| self.restore(bytes)) {
-                        tracing::error!("log {}: the snapshot cannot be taken over: {error}", self.log);
-                        let why = format!("the snapshot cannot be taken over: {error}");
+                        tracing::error!("log {}: cannot restore the snapshot: {error}", self.log);
+                        let why = format!("cannot restore the snapshot: {error}");
                         // If the core is gone, nobody need know.
                         let _ = self.inbox.send(Input::Event(Event::StoreFailed(why)));
                         return;
@@ -102,7 +102,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     fn restore(&mut self, mut bytes: Bytes) -> Result<(), Error> {
-        let cut_off = || Error::Malformed("a snapshot is cut off".into());
+        let cut_off = || Error::Malformed("truncated snapshot".into());
         if bytes.len() < 8 {
             return Err(cut_off());
         }

@@ -61,7 +61,7 @@ impl Exchange {
             Err(error) => return tracing::warn!("a message of node {from}: {error}"),
         };
         if envelope.from.node != from || role != self.endpoint.local().role {
-            return tracing::warn!("log {log}: node {from} speaks in the name of {}", envelope.from);
+            return tracing::warn!("log {log}: node {from} claims to be {}", envelope.from);
         }
         let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(inbox) = logs.get(&log) {

@@ -177,7 +177,7 @@ impl<S: 'static> Handle<S> {
             let state = state.map(|state| state.downcast_ref::<S>());
             let seen = match state {
                 Ok(Some(state)) => Ok(look(state)),
-                Ok(None) => Err(Error::Ended("its state machine is another".into())),
+                Ok(None) => Err(Error::Ended("state machine type mismatch".into())),
                 Err(error) => Err(error),
             };
             // Whoever asked may have gone away.

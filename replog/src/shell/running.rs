@@ -89,7 +89,7 @@ impl Runner {
         self.orders = None;
         for thread in std::mem::take(&mut self.threads.0) {
             if thread.join().is_err() {
-                tracing::error!("log {}: a thread of it has panicked", self.log);
+                tracing::error!("log {}: a thread panicked", self.log);
             }
         }
         self.ended.send_replace(Some(why));
@@ -104,7 +104,7 @@ impl Runner {
             let mut next = match inputs.recv_timeout(rest) {
                 Ok(input) => Some(input),
                 Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return "all who could use it are gone".into(),
+                Err(RecvTimeoutError::Disconnected) => return "all handles were dropped".into(),
             };
             while let Some(input) = next {
                 self.take(input);

@@ -1,4 +1,4 @@
-//! Frames: what one group commit puts to the end of a segment, all or nothing. README.md draws it byte by byte.
+//! Frames: what one group commit puts to the end of a segment, all or nothing. docs/design/raft.md draws it byte by byte.
 //!
 //! Invariant: a frame is written only after the one before it is safe. So a broken frame with a whole one behind it is
 //! damage, and a broken one with nothing behind it is what a crash has left.
@@ -64,7 +64,7 @@ pub fn records(mut body: Bytes) -> Result<Vec<Record>, Error> {
     let mut found = Vec::new();
     while !body.is_empty() {
         if body.len() < RECORD_HEADER_BYTES {
-            return Err(Error::Malformed("a record is cut off".into()));
+            return Err(Error::Malformed("truncated record".into()));
         }
         let kind = body.get_u8();
         let length = usize::try_from(body.get_u32_le()).unwrap_or(usize::MAX);

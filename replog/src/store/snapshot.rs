@@ -64,7 +64,7 @@ pub fn check(bytes: &Bytes) -> Result<SnapshotFile, (u64, String)> {
     let length = usize::try_from(fields.get_u32_le()).unwrap_or(usize::MAX);
     let sum = fields.get_u32_le();
     let data_at = HEADER_BYTES.saturating_add(length);
-    let meta = bytes.get(HEADER_BYTES..data_at).ok_or((8, "it is cut off".to_owned()))?;
+    let meta = bytes.get(HEADER_BYTES..data_at).ok_or((8, "it is truncated".to_owned()))?;
     if crc32c::crc32c_append(crc32c::crc32c(&head[..20]), meta) != sum {
         return Err((0, "the checksum of its header is wrong".to_owned()));
     }
@@ -72,7 +72,7 @@ pub fn check(bytes: &Bytes) -> Result<SnapshotFile, (u64, String)> {
         wire::decode_meta(bytes.slice(HEADER_BYTES..data_at)).map_err(|error| (24, error.to_string()))?;
     let data_at = data_at as u64;
     if bytes.len() as u64 != data_at.saturating_add(size).saturating_add(TRAILER_BYTES) {
-        return Err((bytes.len() as u64, format!("it is not as long as it says ({size} bytes of data)")));
+        return Err((bytes.len() as u64, format!("length mismatch ({size} bytes of data)")));
     }
     let (data, mut trailer) = bytes[data_at as usize..].split_at(size as usize);
     if crc32c::crc32c(data) != trailer.get_u32_le() {

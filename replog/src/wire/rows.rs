@@ -99,7 +99,10 @@ fn rows(members: &BTreeSet<Member>) -> Vec<MemberRow> {
 
 fn members(rows: &[MemberRow], most: usize) -> Result<BTreeSet<Member>, Error> {
     if rows.len() > most {
-        return Err(malformed(format_args!("{} members in a setting; the maximum is {most}", rows.len())));
+        return Err(malformed(format_args!(
+            "{} members in a configuration; the maximum is {most}",
+            rows.len()
+        )));
     }
     Ok(rows.iter().map(|&row| row.into()).collect())
 }
@@ -175,10 +178,10 @@ impl TryFrom<EntryRow> for Entry {
                 Payload::Command { origin, bytes }
             }
             (None, Some(voters)) => Payload::Voters(voters.try_into()?),
-            (Some(_), Some(_)) => return Err(malformed("an entry says two things")),
+            (Some(_), Some(_)) => return Err(malformed("an entry has two payloads")),
         };
         if row.index == 0 || row.index == u64::MAX {
-            return Err(malformed("an entry stands at a place where none can"));
+            return Err(malformed("invalid entry position"));
         }
         Ok(Entry { stamp: stamp(row.term, row.index), payload })
     }

@@ -112,5 +112,5 @@ fn more_voters_than_may_be_are_an_error() {
         ..EntryRow::default()
     };
     let error = decode_entry(row.encode_to_vec().into()).unwrap_err();
-    assert!(error.to_string().contains("8 members in a setting; the maximum is 7"), "{error}");
+    assert!(error.to_string().contains("8 members in a configuration; the maximum is 7"), "{error}");
 }

@@ -273,7 +273,7 @@ fn a_node_is_removed_and_the_voters_are_chosen() {
     assert!(ok(&cluster, 1, "addnode").contains("ssi node join --token ssi1"));
     let refused = ssi(&cluster, 1, "rmnode 3");
     assert!(refused.code == 1 && refused.err.contains("--force"), "{}", refused.err);
-    assert!(ssi(&cluster, 1, "rmnode 1 --force").err.contains("ask another"));
+    assert!(ssi(&cluster, 1, "rmnode 1 --force").err.contains("another"));
     let removed = ok(&cluster, 1, "rmnode node3 --force");
     assert!(removed.contains("no longer in cluster"), "{removed}");
     for k in [1, 2] {

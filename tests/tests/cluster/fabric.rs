@@ -171,7 +171,7 @@ fn a_change_of_the_key_that_was_interrupted_is_completed_by_the_next() {
     wait_until("a change to another key is refused", PATIENCE, || {
         let ran = ssi(&cluster, 2, &["cluster", "rekey", "--key-file", other.to_str().unwrap()]);
         assert_eq!(ran.code, 1, "{}", ran.out);
-        ran.err.contains("under way")
+        ran.err.contains("in progress")
     });
     let ran = ssi(&cluster, 2, &["cluster", "rekey"]);
     assert_eq!(ran.code, 0, "{}", ran.err);

@@ -137,7 +137,7 @@ fn a_second_daemon_on_the_same_state_is_refused_and_disturbs_nobody() {
         second.args(["daemon", "--dir"]).arg(cluster.node_dir(1)).args(data);
         let ran = ssi_tests::run(second);
         assert_eq!(ran.code, 1);
-        assert!(ran.err.contains("runs already"), "{}", ran.err);
+        assert!(ran.err.contains("already"), "{}", ran.err);
     }
     assert_eq!(cluster.ok(1, "cat /ssi/file"), "here");
     assert_eq!(["ssid", "ssid-data"].map(|name| cluster.process(1, name)), before);

@@ -188,7 +188,7 @@ fn a_command_that_gave_up_a_right_and_what_it_starts_cannot_use_it() {
     assert_eq!(cluster.ok(1, &format!("ssi cap; kill -0 {pid}")), "cluster rfork migrate");
     let refused = cluster.sh(1, "ssi cap --drop rfork bash -c 'ssi cap; onnode 1 true && onnode 2 true'");
     assert!(refused.out.trim() == "cluster" && refused.code != 0, "{refused:?}");
-    assert!(refused.err.contains("may start nothing on other nodes"), "{refused:?}");
+    assert!(refused.err.contains("may not start processes on other nodes"), "{refused:?}");
     if rustix::process::geteuid().is_root() {
         let user = "setpriv --reuid 61003 --clear-groups";
         assert_ne!(cluster.sh(1, &format!("{user} ssi cap --drop rfork onnode 2 true")).code, 0);

@@ -261,7 +261,7 @@ fn who_may_use_a_lockspace_is_said_once_for_all_nodes() {
     };
     for (uid, gid, space) in [(65_534, 65_534, "own"), (65_534, 0, "own"), (65_534, 65_534, "groups")] {
         let ran = asks(uid, gid, space, "b");
-        assert!(ran.code == 77 && ran.err.contains("does not let this user in"), "{space}: {ran:?}");
+        assert!(ran.code == 77 && ran.err.contains("denies access to this user"), "{space}: {ran:?}");
     }
     // Whom it lets in finds the locks of node 1 there.
     for (uid, gid, space) in [(0, 0, "own"), (65_534, 0, "groups")] {

@@ -76,7 +76,7 @@ fn a_daemon_that_dies_again_and_again_is_told_where_the_operator_looks() {
     std::fs::write(&log, "not a directory").unwrap();
     let mut node = ssi("node start").stderr(Stdio::piped()).spawn().unwrap();
     let mut said = BufReader::new(node.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let told = said.find(|line| line.contains("ssid has ended 3 times"));
+    let told = said.find(|line| line.contains("ssid has exited 3 times"));
     let last = said.next();
     // In good order: its view goes with it.
     let keeper = rustix::process::Pid::from_child(&node);

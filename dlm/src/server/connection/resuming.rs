@@ -33,9 +33,7 @@ impl Server {
             tokio::time::sleep(GRACE).await;
             let lost = server.register.lock().give_up();
             for Program { ticket, pid, .. } in lost {
-                tracing::warn!(
-                    "process {pid} had locks, and has not come back within {GRACE:?}: they are lost"
-                );
+                tracing::warn!("process {pid} did not reclaim its locks within {GRACE:?}: they are released");
                 server.write(vec![Page::NoProgram(ticket)]);
             }
             server.look_whether_resumed();
@@ -50,7 +48,7 @@ impl Server {
         for (name, attributes) in spaces {
             while let Err(code) = self.record(&name, attributes).await {
                 let name = String::from_utf8_lossy(&name);
-                tracing::warn!("the record of lockspace {name} is not had again: {}", status::words(code));
+                tracing::warn!("cannot reacquire the record of lockspace {name}: {}", status::words(code));
                 if ![status::NO_QUORUM, status::TIMED_OUT].contains(&code) {
                     break;
                 }

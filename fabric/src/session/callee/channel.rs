@@ -96,7 +96,7 @@ impl Channel {
             },
             Kind::Cancel => self.cancel(header, out),
             Kind::Taken => self.taken(header),
-            _ => Err(WireError("a frame that no caller sends")),
+            _ => Err(WireError("unexpected frame from a caller")),
         }
     }
 
@@ -135,7 +135,7 @@ impl Channel {
             return Err(WireError("a slot that is used before it was answered"));
         }
         if header.sequence < self.turn || header.sequence - self.turn >= u64::from(self.slots_max) {
-            return Err(WireError("a sequence whose turn it cannot be"));
+            return Err(WireError("sequence number out of order"));
         }
         let price = self.till.price(header);
         self.till.charge(price)?;
@@ -153,7 +153,7 @@ impl Channel {
             return Ok(false);
         }
         if self.till.price(header) != slot.price {
-            return Err(WireError("a request that is not as long as it was"));
+            return Err(WireError("a retransmitted request changed length"));
         }
         if header.flags.has(Flags::AGAIN) {
             slot.link = Some(link);
@@ -248,7 +248,7 @@ impl Channel {
             return Ok(());
         };
         if !slot.replied {
-            return Err(WireError("a reply that was taken before it was given"));
+            return Err(WireError("acknowledgement of an unsent reply"));
         }
         slot.drop_reply(Verdict::Answered);
         let waits = !matches!(slot.state, State::Sent(_));

@@ -204,7 +204,7 @@ impl Channel {
                 }
             }
             Kind::Credit => {}
-            _ => return Err(WireError("a frame that no callee sends")),
+            _ => return Err(WireError("unexpected frame from a callee")),
         }
         self.purse.told(header.credit)
     }
@@ -220,7 +220,7 @@ impl Channel {
         let call = self.calls.get(usize::from(header.slot));
         let call = call.ok_or(WireError("a reply in a slot that was never used"))?;
         if header.sequence > call.sequence {
-            return Err(WireError("a reply to what was never asked"));
+            return Err(WireError("reply to an unknown request"));
         }
         let awaited = header.sequence == call.sequence && !call.is_free();
         if !header.flags.has(Flags::MORE) {

@@ -15,7 +15,7 @@ const CHANGED_WITHIN: Duration = Duration::from_secs(60);
 /// Another key.
 #[derive(Debug, Args)]
 pub struct Rekey {
-    /// File with the new key, 64 hexadecimal digits [default: a new one is made].
+    /// File with the new key, 64 hexadecimal digits [default: generate one].
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
@@ -26,7 +26,7 @@ impl Rekey {
         let key = self.key_file.as_deref().map(read_key).transpose()?;
         let key = key.map(|key| key.as_bytes().to_vec()).unwrap_or_default();
         let answer = Place::find(dir)?.ask_within(Ask::Rekey(Wanted { key }), CHANGED_WITHIN)?;
-        let view = answer.view.ok_or_else(|| Error::Said("ssid did not say which nodes there are".into()))?;
+        let view = answer.view.ok_or_else(|| Error::Said("ssid did not return the node list".into()))?;
         say!(
             "the key of cluster {} is changed on {} nodes; nothing was interrupted",
             view.cluster,
@@ -40,8 +40,8 @@ impl Rekey {
             .collect();
         if !behind.is_empty() {
             say!(
-                "not there, and so without the new key: {}. Copy the file `key` from the state directory of another node into theirs before \
-                 they start.",
+                "unreachable, and so without the new key: {}. Copy the file `key` from another node's state directory \
+                    into theirs before they start.",
                 behind.join(", ")
             )?;
         }

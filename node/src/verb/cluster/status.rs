@@ -21,14 +21,14 @@ pub struct Status {
 /// Voters.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Voters keep the log of the cluster table; a majority of them must be there for anything to change. The cluster chooses and replaces \
-them by itself; with a COUNT it has so many, with --replace OLD NEW one is put in the place of another."
+    after_help = "Voters replicate the cluster table with Raft; every change needs a majority of them. The cluster \
+        chooses and replaces them automatically. COUNT sets their number; --replace OLD NEW swaps one."
 )]
 pub struct Voters {
-    /// Have so many nodes vote: 1, 3, 5 or 7.
+    /// Number of voters: 1, 3, 5 or 7.
     #[arg(conflicts_with = "replace")]
     count: Option<u32>,
-    /// Have NEW vote in the place of OLD (names or numbers).
+    /// Replace voter OLD with NEW (names or numbers).
     #[arg(long, num_args = 2, value_names = ["OLD", "NEW"])]
     replace: Option<Vec<String>>,
     /// Print JSON.
@@ -39,11 +39,12 @@ pub struct Voters {
 /// Who watches the nodes.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "In a small cluster the master hears and reaches every node itself, and finds a dead one within a second. In a larger one each node is \
-watched by ten others, and a tree of nodes carries the master's beats: a dead node is found within two or three seconds. By default up to 32 nodes are few."
+    after_help = "In a small cluster (by default up to 32 nodes) the master monitors every node and detects a failure \
+        within a second. In a larger one ten peers monitor each node, and detection takes two or three \
+        seconds."
 )]
 pub struct Watching {
-    /// Have the nodes watch one another if there are more than so many: 3 to 256.
+    /// Use peer monitoring above this many nodes: 3 to 256.
     #[arg(value_name = "NODES")]
     above: Option<u32>,
     /// Print JSON.

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 pub struct Dump {
     /// The capture, pcap or pcapng; `-` reads standard input: `tcpdump -i any -w - portrange 7100-7101 | ssi fabric dump -`.
     file: PathBuf,
-    /// Print JSON, an object a line.
+    /// Print JSON, one object per line.
     #[arg(long)]
     json: bool,
 }
@@ -37,7 +37,7 @@ impl Dump {
         let strange = dump(BufReader::new(source), &mut out, self.json).map_err(failed)?;
         if strange > 0 {
             eprintln!(
-                "ssi: {strange} directions of connections are not shown: not the fabric's, or their beginning is not captured"
+                "ssi: {strange} streams are not shown: not fabric traffic, or their beginning is not captured"
             );
         }
         Ok(0)

@@ -17,7 +17,7 @@ pub struct Status {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Measure the rates over so many seconds [default: since each daemon's start].
+    /// Measure rates over this many seconds [default: since each daemon started].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(1..))]
     interval: Option<u16>,
 }

@@ -17,7 +17,7 @@ impl Lock {
         rows.retain(|row| row.orphan && row.space == self.space().as_bytes());
         let is_meant = |row: &&Row| row.name == self.name.as_bytes();
         let Some(row) = rows.iter().find(is_meant) else {
-            let words = format!("{}: no command has left it behind", self.name.to_string_lossy());
+            let words = format!("{}: no such persistent lock", self.name.to_string_lossy());
             return Err(Failure::new(NOT_THERE, words));
         };
         let end = match row.granted.and_then(Mode::from_number) {
@@ -28,7 +28,7 @@ impl Lock {
             status::OK => {}
             status::NOT_THERE => return self.let_go_there(&mut talk, row, &rows),
             other => {
-                talk.tell_why("is not dropped");
+                talk.tell_why("was not released");
                 return Err(self.refused(other));
             }
         }
@@ -45,7 +45,7 @@ impl Lock {
         if rows.iter().filter(|row| (row.node, row.pid) == (node, pid)).count() > 1 {
             let name = self.name.to_string_lossy();
             let words =
-                format!("{name}: process {pid} has left more than this on node {node}: drop it there");
+                format!("{name}: process {pid} left several locks on node {node}: release this one there");
             return Err(Failure::new(NOT_THERE, words));
         }
         talk.call(What::Purge(Purge { node, pid }))?;

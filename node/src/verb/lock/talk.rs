@@ -47,7 +47,8 @@ impl Talk {
         let space = space.to_string_lossy();
         opened.map(|_| ()).map_err(|error| match error {
             dlm::Error::Refused { status: refused @ status::NOT_PERMITTED } if !is_there => {
-                let words = format!("there is no lockspace {space} on {}, and to make one", talk.node());
+                let words =
+                    format!("there is no lockspace {space} on {}, and creating it failed", talk.node());
                 Failure::of_status(&words, refused)
             }
             error => Failure::of_call(&format!("lockspace {space} on {}", talk.node()), error),
@@ -107,11 +108,12 @@ impl Talk {
         }
         let Some(About { node, serves, unlike }) = self.about() else { return };
         let why = if !serves {
-            format!("node {node} has no quorum, and grants nothing until it is back among most of the nodes")
+            format!("node {node} has no quorum, and grants nothing until it rejoins the majority")
         } else if !unlike.is_empty() {
             let others: Vec<String> = unlike.iter().map(u32::to_string).collect();
             format!(
-                "node {node} runs another version of ssi than some others ({}), and shares no lock with them until they run the same",
+                "node {node} runs another version of ssi than some nodes ({}), and cannot share locks with them until \
+                    the upgrade is complete",
                 others.join(", ")
             )
         } else {

@@ -46,7 +46,7 @@ fn now() -> u64 {
 
 /// How often the supervisor of a node has said that its processes stand still.
 pub fn stops(node: &Path) -> usize {
-    std::fs::read_to_string(node.join("keeper.log")).unwrap_or_default().matches("stand still").count()
+    std::fs::read_to_string(node.join("keeper.log")).unwrap_or_default().matches("are frozen").count()
 }
 
 /// Ends `ssid` of a node, whose keeper must be paused.

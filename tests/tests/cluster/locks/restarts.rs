@@ -101,7 +101,7 @@ fn a_lock_that_a_restart_would_lose_is_refused_and_one_that_is_lost_is_said_to_b
     wait_until("node 3 is back", PATIENCE, || cluster.on(3, &["ssi", "lock", "left"]).code == 0);
     cluster.fill_disk(3);
     let ran = cluster.on(3, &["ssi", "lock", "x", "echo", "runs"]);
-    assert!(ran.code == 71 && ran.err.contains("is there space left?") && ran.out.is_empty(), "{ran:?}");
+    assert!(ran.code == 71 && ran.err.contains("check the free space") && ran.out.is_empty(), "{ran:?}");
     assert_eq!(cluster.on(3, &["ssi", "lock", "-u", "left"]).code, 0, "to drop one needs no room");
     cluster.make_room(3);
     assert_eq!(cluster.on(3, &["ssi", "lock", "x", "true"]).code, 0);

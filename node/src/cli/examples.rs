@@ -1,0 +1,86 @@
+//! Examples and exit codes of the main commands, for `--help` and the man pages.
+
+use clap::Command;
+
+/// Starts the paragraph of a help text that holds examples.
+pub const EXAMPLES: &str = "Examples:";
+/// Starts the paragraph that lists exit codes.
+pub const EXIT_CODE: &str = "Exit code:";
+
+const USUAL: &str = "0 on success, 1 on failure, 2 on a usage error.";
+const REMOTE: &str = "the command's; 126 not executable; 127 not found; 255 the node failed.";
+
+/// Subcommand, exit codes and examples. Paragraphs in the subcommand's own help text take precedence.
+const PAGES: &[(&str, &str, &[&str])] = &[
+    ("addnode", USUAL, &["ssi addnode --uses 8 --ttl 2h", "ssi addnode --list"]),
+    (
+        "cluster",
+        USUAL,
+        &["ssi cluster up --nodes 3", "ssi cluster init --address 10.0.0.1", "ssi cluster voters 5"],
+    ),
+    ("fabric", USUAL, &["ssi fabric status --interval 5", "ssi fabric dump capture.pcap"]),
+    ("fast", REMOTE, &["fast make -j4"]),
+    ("fs", USUAL, &["ssi fs df", "ssi fs setstripe -c 2 -S 1M /ssi/output", "ssi fs getstripe /ssi/output"]),
+    ("loads", USUAL, &["loads --json"]),
+    ("localview", REMOTE, &["localview ps -ef"]),
+    ("lock", USUAL, &["ssi lock backup ./nightly", "ssi lock -s -w 2.5 catalogue ./report"]),
+    ("locks", USUAL, &["ssi locks --waiting", "ssi locks --deadlocks"]),
+    (
+        "node",
+        USUAL,
+        &["ssi node join --token TOKEN --address 10.0.0.2", "ssi node start", "ssi node drain 3"],
+    ),
+    ("nodes", USUAL, &["ssi nodes --json"]),
+    ("onall", REMOTE, &["onall --label uptime"]),
+    ("onclass", REMOTE, &["onclass big free -h"]),
+    ("onnode", REMOTE, &["onnode 2 hostname", "onnode -P 40000 perf top -p 40000"]),
+    ("ps", USUAL, &["ssi ps --node 2 --user alice"]),
+    ("rmnode", USUAL, &["ssi rmnode 3"]),
+    ("shell", REMOTE, &["ssi shell --node 2", "ssi shell --memory 2G -- make"]),
+    ("transitions", USUAL, &["ssi transitions --follow"]),
+    ("usage", USUAL, &["ssi usage --summary"]),
+    ("view", REMOTE, &["ssi view free -h"]),
+    ("where_pid", USUAL, &["where_pid --name 40000"]),
+];
+
+/// Adds them to `ssi` and its subcommands.
+pub fn add(ssi: Command) -> Command {
+    let ssi = extend(
+        ssi,
+        USUAL,
+        &["ssi cluster up --nodes 3", "ssi shell -- ssirun -n 6 hostname", "ssi cluster down"],
+    );
+    ssi.mut_subcommands(|command| match PAGES.iter().find(|(name, ..)| *name == command.get_name()) {
+        Some((_, codes, examples)) => extend(command, codes, examples),
+        None => command,
+    })
+}
+
+fn extend(command: Command, codes: &str, examples: &[&str]) -> Command {
+    let mut text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    if !text.contains(EXIT_CODE) {
+        text = format!("{text}\n\n{EXIT_CODE} {codes}");
+    }
+    if !text.contains(EXAMPLES) {
+        text = format!("{text}\n\n{EXAMPLES}\n  {}", examples.join("\n  "));
+    }
+    command.after_help(text.trim_start().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::{Cli, normalize};
+    use clap::CommandFactory;
+
+    #[test]
+    fn every_example_parses_as_its_command() {
+        for (name, _, examples) in PAGES {
+            for example in *examples {
+                let words = normalize(example.split(' ').map(Into::into).collect());
+                let matches = Cli::command().try_get_matches_from(words).expect(example);
+                assert_eq!(matches.subcommand_name(), Some(*name));
+            }
+        }
+    }
+}
