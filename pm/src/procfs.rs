@@ -32,6 +32,7 @@ mod local;
 mod mounts;
 mod node;
 mod opened;
+pub(crate) mod parent;
 mod resources;
 mod rows;
 mod scan;

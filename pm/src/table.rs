@@ -16,6 +16,7 @@ use crate::control::limits::{
 };
 use crate::control::routes::Routes;
 use crate::procfs::abroad::{self, booted_ms, on_terminal};
+use crate::procfs::parent;
 use crate::procfs::{NodeRows, PART_BYTES_MAX, ProcessTable, read_file, read_machine, read_part, shown_to};
 use crate::sys::memory;
 use crate::wire::peer::{Answer, Body, FileOf, ProcessRow, TableFrom};
@@ -263,6 +264,10 @@ impl ProcessTable for ForeignProcesses {
         self.inner.shared.held.note(opener, pid, start_time);
     }
 
+    fn launcher_of(&self, pid: u32) -> Option<u32> {
+        self.inner.shared.routes().launcher_of(pid)
+    }
+
     fn is_shadow(&self, pid: u32) -> bool {
         self.inner.shared.routes().is_shadow(pid)
     }
@@ -299,7 +304,10 @@ pub(crate) async fn local_part(shared: &Arc<Shared>, part: TableFrom) -> Answer 
     let node = shared.node();
     let rows = tokio::task::spawn_blocking(move || {
         read_part(procfs.as_fd(), &part, |pid| !routes.is_shadow(pid)).map(|rows| {
-            let shown = |row| abroad::row(procfs.as_fd(), row, node, &part);
+            let shown = |row: ProcessRow| {
+                let launcher = routes.launcher_of(if part.process > 0 { part.process } else { row.pid });
+                parent::row(abroad::row(procfs.as_fd(), row, node, &part), launcher)
+            };
             rows.into_iter().map(shown).collect()
         })
     });
@@ -320,8 +328,8 @@ pub(crate) async fn local_file(shared: &Arc<Shared>, file: FileOf) -> Answer {
         return passed_on(shared, node, Body::File(file)).await;
     }
     let Some(procfs) = readable(shared, &file) else { return refusal(Errno::SRCH) };
-    let node = shared.node();
-    let content = tokio::task::spawn_blocking(move || read(&procfs, &file, node));
+    let (node, launcher) = (shared.node(), shared.routes().launcher_of(file.pid));
+    let content = tokio::task::spawn_blocking(move || read(&procfs, &file, node, launcher));
     answer(content.await.unwrap_or(Err(Errno::IO)))
 }
 
@@ -333,7 +341,7 @@ pub(crate) fn quick_file(shared: &Shared, file: &FileOf) -> Option<Answer> {
         return None;
     }
     let procfs = readable(shared, file)?;
-    Some(answer(read(&procfs, file, shared.node())))
+    Some(answer(read(&procfs, file, shared.node(), shared.routes().launcher_of(file.pid))))
 }
 
 /// The procfs to read it from; `None` if the cluster has no such process.
@@ -342,11 +350,12 @@ fn readable(shared: &Shared, file: &FileOf) -> Option<Arc<OwnedFd>> {
     shared.procfs.clone().filter(|_| file.pid == 0 || !node_local)
 }
 
-fn read(procfs: &OwnedFd, file: &FileOf, node: NodeId) -> Result<Vec<u8>, Errno> {
+fn read(procfs: &OwnedFd, file: &FileOf, node: NodeId, launcher: Option<u32>) -> Result<Vec<u8>, Errno> {
     if file.pid == 0 {
         return read_machine(procfs.as_fd(), &file.name);
     }
     let content = read_file(procfs.as_fd(), file.pid, &file.name, file.uid, file.gid)?;
+    let content = parent::file(&file.name, content, launcher);
     Ok(abroad::file(procfs.as_fd(), &file.name, content, node, file.booted_ms))
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!  /                tmpfs of our own, read-only: what is made there would be lost
 //!  /bin /etc /...   the host's top-level entries, bound (links are made again)
+//!  /etc/hosts, /etc/profile  covered by the node's own, read-only (see ETC_FILES)
 //!  /dev             the host's, bound;  /dev/shm, /dev/mqueue private
 //!  /run             private, the host's entries bound in
 //!  /run/ssi/localproc  procfs of the view's pid namespace
@@ -68,6 +69,9 @@ pub struct View {
 pub const QUICK: &str = "ssi-quick";
 const QUICK_COMMANDS: [&str; 5] = ["onnode", "fast", "ssi-shadow", "ssi-begun", crate::vessel::NAME];
 
+/// Files of /etc that are covered by the file of the same name beside the admin socket, if there is one.
+pub const ETC_FILES: [&str; 2] = ["hosts", "profile"];
+
 const MAPPED_ROOT: &str = "; this needs root, or a user namespace in which the caller is root (unprivileged user \
                            namespaces must be allowed: sysctl kernel.unprivileged_userns_clone=1, \
                            kernel.apparmor_restrict_unprivileged_userns=0, user.max_user_namespaces > 0)";
@@ -97,7 +101,24 @@ pub fn enter(config: &ViewConfig) -> Result<View, Error> {
     let view = mount_processes_and_files(config)?;
     done("set the host name", "", rustix::system::sethostname(config.hostname.as_bytes()))?;
     switch_root(root)?;
+    cover_etc();
     Ok(view)
+}
+
+/// Optional: without them the view has the host's files.
+fn cover_etc() {
+    for name in ETC_FILES {
+        let target = Path::new("/etc").join(name);
+        if rustix::mount::mount_bind(Path::new("/run/ssi/admin").join(name), &target).is_ok() {
+            // An edit here would never reach the host. A user namespace may add the other flags but not clear them.
+            let flags = MountFlags::BIND
+                | MountFlags::RDONLY
+                | MountFlags::NOSUID
+                | MountFlags::NODEV
+                | MountFlags::NOEXEC;
+            let _ = rustix::mount::mount_remount(&target, flags, c"");
+        }
+    }
 }
 
 fn failed(step: impl Into<String>, advice: &'static str, source: io::Error) -> Error {

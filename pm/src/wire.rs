@@ -28,7 +28,9 @@ pub mod usage;
 mod window;
 
 use rustix::io::Errno;
-pub use spec::{Allowance, Credentials, Limit, SPEC_BYTES_MAX, Schedule, Standing, Stdio, TaskSpec};
+pub use spec::{
+    Allowance, Credentials, JobAgent, Limit, SPEC_BYTES_MAX, Schedule, Standing, Stdio, TaskSpec,
+};
 pub use stream::{
     CHANNEL, Mark, OUTPUTS, Piece, REFUSED, SIGNALS, STDERR, STDIN, STDOUT, TERMINAL, TO_THE_END,
 };
@@ -198,6 +200,9 @@ pub struct Started {
     /// Those of its streams that carry much have a wide [`Window`]. Never at first: all this is told again when it becomes so.
     #[prost(bool, tag = "8")]
     pub wide: bool,
+    /// See [`TaskSpec::agent`].
+    #[prost(message, optional, tag = "110")]
+    pub agent: Option<JobAgent>,
 }
 
 /// A process that could not be started, or was lost.

@@ -74,6 +74,8 @@ impl TaskSpec {
             sips: false,
             on_null: 0,
             may_widen: false,
+            agent: None,
+            accounted_as: Vec::new(),
             from_directory: false,
             modes: None,
             personality: session::personality(),

@@ -111,6 +111,11 @@ impl Input {
         of_session().map(|terminal| Input::new(terminal, TERMINAL, true))
     }
 
+    /// True once nothing more will be read.
+    pub fn has_ended(&self) -> bool {
+        self.state == State::Ended
+    }
+
     /// The descriptor.
     pub(super) fn fd(&self) -> BorrowedFd<'static> {
         self.fd

@@ -1,7 +1,8 @@
 //! Many sources, one output: lines never mix.
 //!
 //! Invariant: between two newlines of the output there are bytes of one source only, and each source's own bytes stay in order and complete. A newline is
-//! added only behind a line that its source has left without one, or where others have waited for the end of a line with [`HELD_BYTES_MAX`].
+//! added only behind a line that its source has left without one, or where others have waited for the end of a line with [`HELD_BYTES_MAX`]
+//! or until [`LineMux::break_line`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +26,8 @@ struct Source {
     prefix: Vec<u8>,
     held: Vec<u8>,
     has_ended: bool,
+    /// What is held goes out even without a newline.
+    flushed: bool,
 }
 
 impl LineMux {
@@ -35,7 +38,9 @@ impl LineMux {
 
     /// Bytes of `source`; gives back what may be written now.
     pub fn push(&mut self, source: u32, data: &[u8]) -> Vec<u8> {
-        self.sources.entry(source).or_default().held.extend_from_slice(data);
+        let entry = self.sources.entry(source).or_default();
+        entry.held.extend_from_slice(data);
+        entry.flushed = false;
         let mut output = self.lines_of(source);
         self.release(&mut output);
         output
@@ -46,6 +51,29 @@ impl LineMux {
         self.sources.entry(source).or_default().has_ended = true;
         let mut output = self.lines_of(source);
         self.release(&mut output);
+        output
+    }
+
+    /// Passes on the partial line of `source`, such as a prompt.
+    pub fn flush(&mut self, source: u32) -> Vec<u8> {
+        self.sources.entry(source).or_default().flushed = true;
+        self.lines_of(source)
+    }
+
+    /// The source for whose partial line others are waiting.
+    pub fn blocker(&self) -> Option<u32> {
+        self.open.filter(|_| self.waiting.iter().any(|source| !self.sources[source].held.is_empty()))
+    }
+
+    /// Ends the partial line, so that the others get their turn.
+    pub fn break_line(&mut self) -> Vec<u8> {
+        let mut output = Vec::new();
+        for source in std::mem::take(&mut self.waiting) {
+            if !self.sources[&source].held.is_empty() {
+                output.extend(self.open.take().map(|_| b'\n'));
+                output.extend(self.lines_of(source));
+            }
+        }
         output
     }
 
@@ -68,7 +96,7 @@ impl LineMux {
         }
         let whole = match entry.held.iter().rposition(|&byte| byte == b'\n') {
             _ if entry.held.is_empty() => return Vec::new(),
-            _ if entry.has_ended => entry.held.len(),
+            _ if entry.has_ended || entry.flushed => entry.held.len(),
             Some(newline) => newline + 1,
             None if entry.held.len() >= LINE_BYTES_MAX => entry.held.len(),
             None => return Vec::new(),

@@ -194,6 +194,10 @@ impl Conversation {
                     0 => Vec::new(),
                     pid => Some(limits::of(pid)).filter(|limits| !limits.is_empty()).ok_or_else(gone)?,
                 };
+                if let Some(agent) = &mut spec.agent {
+                    agent.launcher = self.pid;
+                    spec.limits.retain(|limit| limit.resource != libc::RLIMIT_MEMLOCK);
+                }
                 spec.allowance = match (spec.allowance, self.bounds) {
                     (Some(wanted), Some(bounds)) => Some(wanted.within(bounds)),
                     (wanted, bounds) => bounds.or(wanted),

@@ -131,7 +131,9 @@ impl Core {
 
     fn add_task(&mut self, id: TaskId, task: Task) {
         if let Some(session) = self.sessions.get_mut(&id.into()) {
-            session.usage.starts(task.spec.as_ref().map_or(&[], |spec| &spec.argv));
+            if let Some(spec) = &task.spec {
+                session.usage.starts(if spec.agent.is_some() { &spec.accounted_as } else { &spec.argv });
+            }
             session.tasks.insert(id.index, task);
         }
     }
@@ -274,7 +276,7 @@ impl Core {
         let Some(session) = self.sessions.get_mut(&id.into()) else { return };
         let Some(task) = session.tasks.remove(&id.index) else { return };
         if task.started.is_some() && !task.has_ended() {
-            session.usage.lost(task.node);
+            session.usage.lost(task.node, task.ranks());
         }
         if task.over.is_none() {
             let order = Body::Command(Command { task: Some(id), order: Some(Order::Forget(parting)) });

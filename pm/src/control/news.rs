@@ -147,9 +147,9 @@ impl Core {
             return;
         }
         task.change = Some(change.clone());
-        let node = task.node;
+        let (node, ranks) = (task.node, task.ranks());
         if let Some(session) = self.sessions.get_mut(&id.into()).filter(|_| change.ended) {
-            session.usage.ended(node, &change);
+            session.usage.ended(node, ranks, &change);
         }
         self.tell(id, Told::Changed(change.clone()));
         self.mirror(id, change);

@@ -43,13 +43,15 @@ pub struct Routes {
     /// Every child shadow here, whatever its number, and where its process runs.
     pub(super) seized: BTreeMap<u32, NodeId>,
     pub(super) kin: BTreeSet<u32>,
+    /// The launcher of each job agent here.
+    pub(super) launchers: BTreeMap<u32, u32>,
 }
 
 impl Routes {
     /// Nothing is away and nothing is hosted.
     pub fn new(node: NodeId, regions: PidRegions) -> Routes {
-        let (books, hosted, alone, seized, kin) = Default::default();
-        Routes { node, regions, nodes: Nodes::default(), books, hosted, alone, seized, kin }
+        let (books, hosted, alone, seized, kin, launchers) = Default::default();
+        Routes { node, regions, nodes: Nodes::default(), books, hosted, alone, seized, kin, launchers }
     }
 
     /// The route of a kill(2) that a process of this node made: `target` as kill(2) takes it, not 0 or -1.
@@ -143,6 +145,11 @@ impl Routes {
     /// True if the process of this number here is only the shadow of one that runs elsewhere.
     pub fn is_shadow(&self, pid: u32) -> bool {
         self.books.place(pid).is_some() || self.kin.contains(&pid)
+    }
+
+    /// The parent that /proc shows for `pid`, if that is a job agent here.
+    pub fn launcher_of(&self, pid: u32) -> Option<u32> {
+        self.launchers.get(&pid).copied()
     }
 
     /// True if a command here stands for the process, as far as is known.

@@ -283,6 +283,10 @@ impl Core {
     }
 
     fn enter_route(&mut self, started: &Started) {
+        if let Some(agent) = started.agent.filter(|agent| self.routes.origin(agent.launcher).is_some()) {
+            self.routes.launchers.insert(started.pid, agent.launcher);
+            self.routes_version += 1;
+        }
         if self.routes.origin(started.pid).is_some_and(|node| node != self.config.node) {
             self.routes.hosted.insert(started.pid);
             if started.alone {
@@ -294,6 +298,9 @@ impl Core {
     }
 
     fn leave_route(&mut self, started: &Started) {
+        if self.routes.launchers.remove(&started.pid).is_some() {
+            self.routes_version += 1;
+        }
         self.routes.alone.remove(&started.pid);
         if self.routes.hosted.remove(&started.pid) {
             self.routes_version += 1;

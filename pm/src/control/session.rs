@@ -133,6 +133,11 @@ impl Task {
         self.change.as_ref().is_some_and(|change| change.ended)
     }
 
+    /// How many tasks it counts as in usage records.
+    pub fn ranks(&self) -> u32 {
+        self.started.as_ref().and_then(|started| started.agent).map_or(1, |agent| agent.ranks.max(1))
+    }
+
     /// The client is connected again and has `received`: gives back from where each output stream goes on.
     pub fn take_marks(&mut self, received: &[Mark]) -> Vec<Mark> {
         for stream in OUTPUTS {

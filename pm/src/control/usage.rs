@@ -23,8 +23,8 @@ impl Usage {
     }
 
     /// A task has ended.
-    pub fn ended(&mut self, node: NodeId, change: &Change) {
-        self.ran(node);
+    pub fn ended(&mut self, node: NodeId, ranks: u32, change: &Change) {
+        self.ran(node, ranks);
         let sum = &mut self.sum;
         sum.elapsed_ms = sum.elapsed_ms.max(change.elapsed_ms);
         sum.rss_peak_kib = sum.rss_peak_kib.max(change.rss_peak_kib);
@@ -36,13 +36,13 @@ impl Usage {
     }
 
     /// A task that ran is given up: nobody will see its end.
-    pub fn lost(&mut self, node: NodeId) {
-        self.ran(node);
-        self.sum.lost += 1;
+    pub fn lost(&mut self, node: NodeId, ranks: u32) {
+        self.ran(node, ranks);
+        self.sum.lost = self.sum.lost.saturating_add(ranks);
     }
 
-    fn ran(&mut self, node: NodeId) {
-        self.sum.tasks += 1;
+    fn ran(&mut self, node: NodeId, ranks: u32) {
+        self.sum.tasks = self.sum.tasks.saturating_add(ranks);
         if let Err(place) = self.sum.nodes.binary_search(&node.0) {
             self.sum.nodes.insert(place, node.0);
         }
@@ -74,10 +74,10 @@ mod tests {
         let mut usage = Usage::default();
         usage.starts(&["sleep".into(), "9".into()]);
         usage.starts(&["other".into()]);
-        usage.ended(NodeId(2), &end(0, 30, 5));
-        usage.ended(NodeId(1), &end(0x300, 10, 7));
-        usage.ended(NodeId(2), &end(9, 20, 0));
-        usage.lost(NodeId(3));
+        usage.ended(NodeId(2), 1, &end(0, 30, 5));
+        usage.ended(NodeId(1), 1, &end(0x300, 10, 7));
+        usage.ended(NodeId(2), 1, &end(9, 20, 0));
+        usage.lost(NodeId(3), 1);
         let finished = usage.finish(NodeId(1), 7).unwrap();
         assert_eq!(finished.command, b"sleep 9");
         assert_eq!((finished.tasks, finished.lost, finished.nodes), (4, 1, vec![1, 2, 3]));

@@ -57,8 +57,9 @@ impl Server {
         let sips = spec.sips && endpoints.iter_mut().any(Endpoint::sip);
         let leads_at_home = spec.family.is_none_or(|family| family.group == pid);
         let alone = !leads_at_home && place.as_ref().is_some_and(|place| place.group() == pid);
-        let on_null = spec.on_null;
-        let started = Started { pid, start_time, node, on_terminal, sips, alone, on_null, wide: false };
+        let (on_null, agent) = (spec.on_null, spec.agent);
+        let started =
+            Started { pid, start_time, node, on_terminal, sips, alone, on_null, wide: false, agent };
         let launching = Launching { error_pipe, registration: self.poller.register(), spec };
         for endpoint in &endpoints {
             self.sources.insert(endpoint.registration().key(), Source::Endpoint(id));
@@ -176,6 +177,10 @@ impl Server {
             // The kernel has closed the error pipe before: what it says comes first.
             self.judge(id);
             self.pids.remove(&waited.pid);
+            let was_killed = waited.status & 0x7f != 0;
+            if was_killed && self.tasks.get(&id).is_some_and(|task| task.started.agent.is_some()) {
+                self.kill_session(waited.pid);
+            }
         }
         let mut status = waited.status & 0xffff;
         if self.tasks.get(&id).is_some_and(|task| !task.has_keys) {

@@ -65,6 +65,7 @@ impl Server {
         let Some(family) = family else {
             let seat = match spec.stdio() {
                 Stdio::Pty => Seat::Leader { terminal: true },
+                _ if spec.agent.is_some() => Seat::Leader { terminal: false },
                 _ => Seat::Member { group: 0, terminal: None },
             };
             let launch = Launch::prepare(spec, &self.limits, doors, seat, None)?;

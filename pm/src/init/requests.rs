@@ -258,10 +258,26 @@ impl Server {
         self.kill_with_group(&task.started);
     }
 
+    /// Kills what a job agent has left in its session.
+    pub(super) fn kill_session(&self, session: u32) {
+        for pid in self.procfs.pids() {
+            if let Some(stat) = self.procfs.stat(pid).filter(|stat| stat.session == session) {
+                self.kill_with_group(&Started { pid, start_time: stat.start_time, ..Started::default() });
+            }
+        }
+    }
+
     pub(super) fn kill_with_group(&self, started: &Started) {
         let pid = started.pid as i32;
         let number = libc::SIGKILL as u32;
         let order = Signal { number, privileged: true, sender: 1, ..Signal::default() };
+        if started.agent.is_some() {
+            for number in [libc::SIGHUP as u32, libc::SIGCONT as u32] {
+                let signal = Signal { target: pid, start_time: started.start_time, number, ..order.clone() };
+                let _ = kill::deliver(&self.procfs, &signal, &Crowd::default());
+            }
+            return;
+        }
         // The group first: killing the process itself would leave the others without their leader's number.
         let group = Crowd::group(started.pid);
         let _ = kill::deliver(&self.procfs, &Signal { target: -pid, ..order.clone() }, &group);

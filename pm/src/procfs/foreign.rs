@@ -54,6 +54,11 @@ impl Foreign {
         self.table.is_shadow(pid)
     }
 
+    /// See [`ProcessTable::launcher_of`].
+    pub(crate) fn launcher_of(&self, pid: u32) -> Option<u32> {
+        self.table.launcher_of(pid)
+    }
+
     /// See [`ProcessTable::is_away`].
     pub(crate) fn is_away(&self, pid: u32) -> bool {
         self.table.is_away(pid)

@@ -50,6 +50,11 @@ pub trait ProcessTable: Send + Sync {
     /// True for a local pid that is only the shadow of a process elsewhere: it is shown as foreign.
     fn is_shadow(&self, pid: u32) -> bool;
 
+    /// The parent to show for a local pid, if that is a job agent.
+    fn launcher_of(&self, _pid: u32) -> Option<u32> {
+        None
+    }
+
     /// True if this node hands out the number, and its process is known to run elsewhere.
     fn is_away(&self, _pid: u32) -> bool {
         false

@@ -1,12 +1,13 @@
 //! The tree of the view's /proc: what is where, whose it is and what it holds.
 
-use super::files::file_index;
+use super::files::{FILES, file_index};
 use super::foreign::Foreign;
 use super::listing::{self, Listing, attr_valid};
 use super::local::{Local, SYS, absent};
 use super::mounts::Hiding;
 use super::node::{Fd, Node};
 use super::opened::{Handles, Opened};
+use super::parent;
 use super::resources::{NAMES, source, together};
 use super::snapshot::{Reader, parse_fd, parse_pid};
 use bytes::Bytes;
@@ -126,6 +127,11 @@ impl Tree {
                 Some(pid) => Node::Process { pid },
             },
             Node::Bound => return self.local.entry(&[SYS, bytes].concat()),
+            Node::Local { pid }
+                if parent::FILES.contains(&text) && self.foreign.launcher_of(pid).is_some() =>
+            {
+                Node::ProcessFile { pid, file: file_index(text).ok_or(Errno::NOENT)? }
+            }
             Node::Local { pid } => return self.local.entry_of(pid, bytes),
             Node::LocalTasks { pid } => {
                 let tid = number()?;
@@ -144,7 +150,10 @@ impl Tree {
         }
         let entry = listing::entry(found, uid, gid);
         // Who has waited for a process finds it gone. Who reads them all asks for each some ten times, and nobody waits for him.
-        let is_fresh = self.hiding.level > 0 || parent == Node::Root && !self.foreign.is_scanning(header);
+        let is_agent_file = matches!(parent, Node::Local { .. });
+        let is_fresh = is_agent_file
+            || self.hiding.level > 0
+            || parent == Node::Root && !self.foreign.is_scanning(header);
         Ok(if is_fresh { EntryOut { entry_valid: Duration::ZERO, ..entry } } else { entry })
     }
 
@@ -194,6 +203,9 @@ impl Tree {
             Node::Local { pid } | Node::LocalTasks { pid } | Node::LocalTask { pid, .. } => {
                 self.local.owner(pid).ok_or(Errno::SRCH)
             }
+            Node::ProcessFile { pid, .. } if self.foreign.launcher_of(pid).is_some() => {
+                self.local.owner(pid).ok_or(Errno::SRCH)
+            }
             Node::Root
             | Node::LocalEntry { .. }
             | Node::LocalFile { .. }
@@ -234,6 +246,12 @@ impl Tree {
             return Err(Errno::PERM);
         }
         self.must_trace(node, header)?;
+        if let Node::ProcessFile { pid, file } = node
+            && let launcher @ Some(_) = self.foreign.launcher_of(pid)
+        {
+            let content = self.local.file(pid, file, header).ok_or(Errno::SRCH)?;
+            return Ok(parent::file(FILES[usize::from(file)].name, content, launcher).into());
+        }
         let content = self.foreign.content(node, header).await;
         let Node::ProcessFile { pid, file } = node else { return content };
         let same = || self.local.file(pid, file, header).map(Bytes::from);

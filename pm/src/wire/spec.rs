@@ -179,6 +179,26 @@ pub struct TaskSpec {
     /// output to a terminal, nor for one of many tasks of a client, which would have to hold that much for each.
     #[prost(bool, tag = "29")]
     pub may_widen: bool,
+    /// Set if the task is a job agent.
+    #[prost(message, optional, tag = "110")]
+    pub agent: Option<JobAgent>,
+    /// The command that usage records show instead of `argv`.
+    #[prost(bytes = "bytes", repeated, tag = "111")]
+    pub accounted_as: Vec<Bytes>,
+}
+
+/// Marks a task that forks a job's ranks on its node.
+///
+/// It leads a session, has the node's memlock limit, and appears in /proc as a child of its client. Where another task would be
+/// killed it gets SIGHUP, so that it can end its descendants; if a signal kills it, its session is killed too.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct JobAgent {
+    /// The client's pid, or 0 if that is outside the node view. Filled in by `ssid`.
+    #[prost(uint32, tag = "1")]
+    pub launcher: u32,
+    /// How many tasks it counts as in usage records.
+    #[prost(uint32, tag = "2")]
+    pub ranks: u32,
 }
 
 impl TaskSpec {
