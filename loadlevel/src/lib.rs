@@ -21,7 +21,7 @@ mod table;
 mod wire;
 
 pub use error::Error;
-pub use placement::placement;
+pub use placement::{Demand, RANKS_MAX, place, placement};
 pub use sampler::{Row, Sampler};
 pub use shell::{Config, Handle, INTERVAL, LoadLevel};
 pub use table::{NodeLoad, STALE_AFTER, Table, cost};

@@ -4,21 +4,52 @@
 //! cores, and when all cores of all nodes are taken the rest is spread by the size of the nodes.
 
 use crate::error::Error;
-use crate::table::NodeLoad;
+use crate::table::{NodeLoad, cost_of_cores};
+use crate::wire::Sample;
 use base::NodeId;
-use base::limits::TASKS_PER_CLIENT_MAX;
 use membership::{Node, NodeState, View};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 
 /// Ranks in one job.
-const RANKS_MAX: u32 = TASKS_PER_CLIENT_MAX as u32;
+pub const RANKS_MAX: u32 = 65_536;
+
+/// What a job asks of [`place`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Demand {
+    /// Ranks to place.
+    #[prost(uint32, tag = "1")]
+    pub ranks: u32,
+    /// The most ranks on one node; 0: no limit.
+    #[prost(uint32, tag = "2")]
+    pub per_node: u32,
+    /// Names or numbers of the nodes to use, in order; empty: any.
+    #[prost(string, repeated, tag = "3")]
+    pub hosts: Vec<String>,
+    /// Cores for each rank; 0 counts as 1.
+    #[prost(uint32, tag = "4")]
+    pub cores_per_rank: u32,
+    /// Use only so many nodes, the least loaded; 0: no limit.
+    #[prost(uint32, tag = "5")]
+    pub nodes: u32,
+}
 
 /// A node that may get ranks.
 struct Candidate {
     node: NodeId,
-    free_cores: u64,
-    cores: u64,
-    speed: u64,
+    sample: Sample,
+    /// Whole cores that are busy or reserved, at most all.
+    used: u64,
+    reserved: u64,
     cost: u64,
+}
+
+impl Candidate {
+    /// How bad it would be to put so many cores of work here: lower is better.
+    fn score(&self, cores: u64) -> ([bool; 2], u64, u64) {
+        let is_full = [self.reserved, self.used].map(|taken| taken + cores > u64::from(self.sample.cpus));
+        (is_full, cost_of_cores(&self.sample, (self.used + cores) * 1_000), self.cost)
+    }
 }
 
 /// The node of each of `ranks` ranks. `per_node` is the most that one node gets (0: as the load says), `hosts` are the
@@ -33,22 +64,53 @@ pub fn placement(
     view: &View,
     loads: &[NodeLoad],
 ) -> Result<Vec<NodeId>, Error> {
+    place(
+        &Demand { ranks, per_node, hosts: hosts.to_vec(), ..Demand::default() },
+        view,
+        loads,
+        &BTreeMap::new(),
+    )
+}
+
+/// The node of each rank. `reserved` holds the cores of running jobs, which count as used even while those jobs sleep.
+///
+/// # Errors
+/// As [`placement`].
+pub fn place(
+    demand: &Demand,
+    view: &View,
+    loads: &[NodeLoad],
+    reserved: &BTreeMap<NodeId, u64>,
+) -> Result<Vec<NodeId>, Error> {
+    let Demand { ranks, per_node, ref hosts, .. } = *demand;
     if ranks == 0 {
         return Err(Error::NoRanks);
     }
     if ranks > RANKS_MAX {
         return Err(Error::TooManyRanks { ranks, most: RANKS_MAX });
     }
-    let candidates = candidates(hosts, view, loads)?;
+    let width = u64::from(demand.cores_per_rank.max(1));
+    let describe = |row: &Node| candidate(row, loads, reserved.get(&row.node_id()).copied().unwrap_or(0));
+    let mut candidates: Vec<Candidate> = usable(hosts, view)?.into_iter().map(describe).collect();
+    let needed = match (demand.nodes, per_node) {
+        (0, 1..) if hosts.is_empty() => ranks.div_ceil(per_node),
+        (nodes, _) => nodes,
+    };
+    if needed > 0 {
+        candidates.sort_by_key(|node| node.score(u64::from(ranks.div_ceil(needed)) * width));
+        candidates.truncate(needed as usize);
+        candidates.sort_by_key(|node| node.node);
+    }
+    let use_all = (demand.nodes > 0 || !hosts.is_empty()) && ranks as usize >= candidates.len();
     let counts = match per_node {
-        0 => by_load(u64::from(ranks), &candidates),
-        _ => by_limit(ranks, per_node, &candidates, hosts.is_empty())?,
+        0 => by_load(ranks, width, u32::from(use_all), &candidates),
+        _ => by_limit(ranks, per_node, candidates.len())?,
     };
     let blocks = candidates.iter().zip(counts);
     Ok(blocks.flat_map(|(to, count)| (0..count).map(|_| to.node)).collect())
 }
 
-fn candidates(hosts: &[String], view: &View, loads: &[NodeLoad]) -> Result<Vec<Candidate>, Error> {
+fn usable<'a>(hosts: &[String], view: &'a View) -> Result<Vec<&'a Node>, Error> {
     let mut rows: Vec<&Node> = Vec::new();
     for host in hosts {
         let row = view.find(host).ok_or_else(|| Error::UnknownHost(host.clone()))?;
@@ -68,7 +130,7 @@ fn candidates(hosts: &[String], view: &View, loads: &[NodeLoad]) -> Result<Vec<C
     if rows.is_empty() {
         return Err(Error::NoNode);
     }
-    Ok(rows.into_iter().map(|row| candidate(row, loads)).collect())
+    Ok(rows)
 }
 
 /// True if new work may be placed there: the node is UP and not drained.
@@ -76,63 +138,39 @@ pub(crate) fn takes_work(row: &Node) -> bool {
     row.state() == NodeState::Up && !row.drained
 }
 
-fn candidate(row: &Node, loads: &[NodeLoad]) -> Candidate {
+fn candidate(row: &Node, loads: &[NodeLoad], reserved: u64) -> Candidate {
     let load = loads.iter().find(|load| load.sample.node == row.id && !load.is_stale());
-    let cores = u64::from(row.cpus.max(1));
+    let cpus = row.cpus.max(1);
     // Whole cores: what a node does in passing must not make a job lopsided.
-    let busy = load.map_or(cores, |load| (load.sample.busy_millicores() + 499) / 1_000);
+    let busy = load.map_or(u64::MAX, |load| (load.sample.busy_millicores() + 499) / 1_000);
+    let sample = Sample { cpus, speed: row.speed, ..load.map(|load| load.sample).unwrap_or_default() };
     Candidate {
         node: row.node_id(),
-        free_cores: cores.saturating_sub(busy),
-        cores,
-        speed: u64::from(row.speed.max(1)),
-        cost: load.map_or(u64::MAX, |load| load.cost),
+        sample,
+        reserved,
+        used: busy.max(reserved).min(cpus.into()),
+        cost: load.map_or(u64::MAX, |load| load.cost.max(cost_of_cores(&sample, (reserved + 1) * 1_000))),
     }
 }
 
-/// At most `per_node` each: whole nodes, the least loaded ones if the user did not name them.
-fn by_limit(ranks: u32, per_node: u32, nodes: &[Candidate], choose: bool) -> Result<Vec<u64>, Error> {
-    let needed = ranks.div_ceil(per_node) as usize;
-    if needed > nodes.len() {
-        return Err(Error::TooManyPerNode { ranks, nodes: nodes.len(), per_node });
+/// Fills one node after the other with `per_node` ranks.
+fn by_limit(ranks: u32, per_node: u32, nodes: usize) -> Result<Vec<u32>, Error> {
+    let needed = ranks.div_ceil(per_node);
+    if needed as usize > nodes {
+        return Err(Error::TooManyPerNode { ranks, nodes, per_node });
     }
-    let mut order: Vec<usize> = (0..nodes.len()).collect();
-    if choose {
-        order.sort_by_key(|&at| (nodes[at].cost, at));
-    }
-    let mut chosen = order[..needed].to_vec();
-    chosen.sort_unstable();
-    let mut counts = vec![0; nodes.len()];
-    let mut left = ranks;
-    for at in chosen {
-        let count = left.min(per_node);
-        counts[at] = u64::from(count);
-        left -= count;
-    }
-    Ok(counts)
+    Ok((0..needed).map(|at| per_node.min(ranks - at * per_node)).collect())
 }
 
-/// Free cores first, then by size.
-fn by_load(ranks: u64, nodes: &[Candidate]) -> Vec<u64> {
-    let free: u64 = nodes.iter().map(|node| node.free_cores).sum();
-    if ranks <= free {
-        return apportion(ranks, nodes, |node| node.free_cores * node.speed);
-    }
-    let rest = apportion(ranks - free, nodes, |node| node.cores * node.speed);
-    nodes.iter().zip(rest).map(|(node, rest)| node.free_cores + rest).collect()
-}
-
-/// Shares out `ranks` in proportion to `weight`: the whole parts first, what is left to the largest fractions; among
-/// equals to the cheaper node, then to the earlier one.
-fn apportion(ranks: u64, nodes: &[Candidate], weight: impl Fn(&Candidate) -> u64) -> Vec<u64> {
-    let total: u64 = nodes.iter().map(&weight).sum::<u64>().max(1);
-    let mut counts: Vec<u64> = nodes.iter().map(|node| ranks * weight(node) / total).collect();
-    let mut order: Vec<usize> = (0..nodes.len()).filter(|&at| weight(&nodes[at]) > 0).collect();
-    let fraction = |at: usize| ranks * weight(&nodes[at]) % total;
-    order.sort_by_key(|&at| (std::cmp::Reverse(fraction(at)), nodes[at].cost, at));
-    let left = ranks - counts.iter().sum::<u64>();
-    for &at in order.iter().cycle().take(left as usize) {
+/// Every node gets `least` ranks; each further rank goes where it costs least.
+fn by_load(ranks: u32, width: u64, least: u32, nodes: &[Candidate]) -> Vec<u32> {
+    let mut counts = vec![least; nodes.len()];
+    let entry = |at: usize, count: u32| Reverse((nodes[at].score(u64::from(count + 1) * width), at));
+    let mut best: BinaryHeap<_> = (0..nodes.len()).map(|at| entry(at, least)).collect();
+    for _ in least * nodes.len() as u32..ranks {
+        let Some(Reverse((_, at))) = best.pop() else { break };
         counts[at] += 1;
+        best.push(entry(at, counts[at]));
     }
     counts
 }
@@ -141,7 +179,6 @@ fn apportion(ranks: u64, nodes: &[Candidate], weight: impl Fn(&Candidate) -> u64
 mod tests {
     use super::*;
     use crate::table::Table;
-    use crate::wire::Sample;
     use base::Time;
     use proptest::prelude::*;
     use std::time::Duration;
@@ -185,6 +222,21 @@ mod tests {
         assert_eq!(place(4, 0, &[], &cluster(&[2; 3], &[1_000, 0, 0])).unwrap(), [2, 2, 3, 3]);
         assert_eq!(place(6, 0, &[], &cluster(&[4, 2], &[0, 0])).unwrap(), [1, 1, 1, 1, 2, 2]);
         assert_eq!(place(1, 0, &[], &cluster(&[2; 3], &[500, 0, 0])).unwrap(), [2]);
+    }
+
+    #[test]
+    fn one_rank_goes_where_fastnode_points() {
+        let uneven = cluster(&[64, 4], &[750, 0]);
+        assert_eq!(crate::table::fastest(&uneven.1, &uneven.0), Some(NodeId(2)));
+        assert_eq!(place(1, 0, &[], &uneven).unwrap(), [2]);
+    }
+
+    #[test]
+    fn reserved_cores_are_avoided() {
+        let (view, loads) = cluster(&[4; 3], &[0; 3]);
+        let demand = Demand { ranks: 3, cores_per_rank: 2, ..Demand::default() };
+        let reserved = [(NodeId(1), 3), (NodeId(2), 2)].into();
+        assert_eq!(super::place(&demand, &view, &loads, &reserved).unwrap(), [2, 3, 3].map(NodeId));
     }
 
     #[test]

@@ -44,7 +44,11 @@ pub fn cost(sample: &Sample) -> u64 {
 
 /// [`cost`] when `placed_milli` thousandths of a process are on their way there.
 fn cost_with(sample: &Sample, placed_milli: u64) -> u64 {
-    let wanted = sample.busy_millicores().saturating_add(placed_milli).saturating_add(1_000);
+    cost_of_cores(sample, sample.busy_millicores().saturating_add(placed_milli).saturating_add(1_000))
+}
+
+/// The cost of the node when its processes want `wanted` thousandths of a core in all.
+pub(crate) fn cost_of_cores(sample: &Sample, wanted: u64) -> u64 {
     let power = u64::from(sample.cpus.max(1)) * u64::from(sample.speed.max(1));
     let time = wanted.saturating_mul(100) / power;
     let total = u128::from(sample.memory_total.max(1));
