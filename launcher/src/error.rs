@@ -14,7 +14,7 @@ pub enum Error {
     TooManyRanks {
         /// How many were asked for.
         asked: usize,
-        /// `limits::TASKS_PER_CLIENT_MAX`.
+        /// [`crate::RANKS_MAX`].
         max: usize,
     },
     /// An environment variable that cannot be set.

@@ -107,6 +107,9 @@ pub struct Job {
     ranks: Vec<Rank>,
     state: State,
     is_mpi: bool,
+    /// All ranks before this one are over.
+    first_alive: usize,
+    severity: Option<Severity>,
     /// The exit code as far as it is decided.
     code: Option<u8>,
     /// The cause, while a death may yet turn out to be the reason for it.
@@ -117,10 +120,19 @@ impl Job {
     /// A job whose ranks are being started.
     pub fn new(config: Config) -> Job {
         let ranks = vec![Rank::default(); config.placement.len()];
-        Job { config, ranks, state: State::Running, is_mpi: false, code: None, untold: None }
+        Job {
+            config,
+            ranks,
+            state: State::Running,
+            is_mpi: false,
+            first_alive: 0,
+            severity: None,
+            code: None,
+            untold: None,
+        }
     }
 
-    /// One event at time `now`; see the table of [`crate::job`].
+    /// One event at time `now`.
     pub fn handle(&mut self, now: Time, event: Event) -> Vec<Effect> {
         let mut effects = match event {
             Event::Started(rank, pid) => self.started(rank, pid),
@@ -134,12 +146,23 @@ impl Job {
             Event::Interrupted(signal) => self.interrupted(now, signal),
             Event::Tick => self.tick(now),
         };
-        if self.state != State::Done && self.ranks.iter().all(|rank| rank.over) {
+        self.first_alive += self.ranks[self.first_alive..].iter().take_while(|rank| rank.over).count();
+        if self.state != State::Done && self.first_alive == self.ranks.len() {
             self.state = State::Done;
             effects.extend(self.tell());
             effects.push(Effect::Done(self.code.unwrap_or(0)));
         }
         effects
+    }
+
+    /// Aborts the job for a cause outside its ranks, unless it is ending already.
+    pub(crate) fn fail(&mut self, now: Time, code: u8, why: String) -> Vec<Effect> {
+        self.end(now, Severity::Terminate, code, Some(why))
+    }
+
+    /// How far the abort of the job has gone, if there is one.
+    pub(crate) fn severity(&self) -> Option<Severity> {
+        self.severity
     }
 
     /// True if this rank may still run.
@@ -273,6 +296,7 @@ impl Job {
         }
         let at = now + self.config.grace;
         self.state = State::Terminating(at);
+        self.severity = Some(Severity::Terminate);
         self.signal_all(libc::SIGTERM, at)
     }
 
@@ -290,6 +314,7 @@ impl Job {
     fn kill(&mut self, now: Time) -> Vec<Effect> {
         let at = now + self.config.grace;
         self.state = State::Killing(at);
+        self.severity = Some(Severity::Kill);
         let told = self.tell();
         told.into_iter().chain(self.signal_all(libc::SIGKILL, at)).collect()
     }
@@ -310,7 +335,7 @@ impl Job {
 }
 
 /// `0-2, 5`: ascending numbers in short.
-fn ranges(numbers: &[u32]) -> String {
+pub(crate) fn ranges(numbers: &[u32]) -> String {
     let mut parts: Vec<(u32, u32)> = Vec::new();
     for &number in numbers {
         match parts.last_mut() {

@@ -1,27 +1,39 @@
-//! Parallel jobs: one program, many ranks, one command.
-//!
-//! Owns what a job is: which rank runs where, how ranks find each other (PMI-1), what becomes of their output and
-//! input, when a job is over and with which exit code. It starts processes through [`pm::client`]; where they shall
-//! run is decided by who calls it.
+//! Parallel jobs: what is behind `ssirun`.
 //!
 //! ```text
-//!   run() ---- Shell: poll(2), streams, signals ----- pm::client::Tasks ----- ssid ...
-//!                |                  |
-//!              Job (pure)        pmi::Server (pure)
-//!   ranks' states, exit code     key-value space, barrier
+//!   ssirun (controller) --pm task, one per node--> job agent --fork--> ranks
+//!     placement, fences, output, exit code           PMI-1, PMIx, binding, clean-up
 //! ```
 //!
-//! Invariant: when [`run`] returns, every rank has ended or is being killed; if this process dies, the session's
-//! grace time kills them.
+//! [`placement`] decides where ranks run, from [`hosts`], a batch [`allocation`] and the [`registry`] of running jobs.
+//! [`Launch`] runs them.
+//!
+//! Invariant: when a launch returns, every rank has ended or is being killed. If the launcher dies, the agents kill the ranks
+//! after the session's grace time.
 
+pub mod agent;
+pub mod allocation;
+mod binding;
+mod controller;
 mod error;
+pub mod hosts;
 mod job;
-mod options;
+mod launch;
+pub mod peer;
+pub mod placement;
 pub mod pmi;
+mod protocol;
+pub mod registry;
+pub mod rpc;
 mod run;
-mod shell;
 
+pub use binding::{Binding, Level};
 pub use error::Error;
 pub use job::{Config, Effect, Event, Job, Severity};
-pub use options::Options;
-pub use run::run;
+pub use launch::{App, Launch, Stdin};
+pub use loadlevel::RANKS_MAX;
+pub use protocol::Mpi;
+pub use run::{Options, run};
+
+/// Between SIGTERM and SIGKILL when a job is aborted.
+const KILL_GRACE: std::time::Duration = std::time::Duration::from_secs(2);

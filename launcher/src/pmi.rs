@@ -1,8 +1,7 @@
 //! PMI-1: how the ranks of an MPI program find each other.
 //!
-//! Each rank speaks over a stream of its own, one line a message, and waits for the answer before it says more.
-//! [`Server`] is the other end of all these streams: a key-value space with limits, and a barrier. Pure: bytes go in
-//! with [`Server::receive`], bytes and verdicts come out; [`Server::tick`] tells it that time has passed.
+//! Each rank speaks to its node's job agent over a socket, one line a message, and waits for each reply. The server there
+//! is pure. It holds a copy of the job's key-value space, which the nodes bring up to date in a fence at each barrier.
 //!
 //! ```text
 //!  rank                          server
@@ -18,11 +17,13 @@
 mod barrier;
 mod line;
 mod mapping;
+mod names;
 mod server;
 
-pub use barrier::LINGER;
 pub use mapping::process_mapping;
-pub use server::{Output, Phase, Server};
+pub(crate) use names::Names;
+pub use server::{LINGER, Phase};
+pub(crate) use server::{Output, Server};
 
 /// Bytes of a key-value space's name.
 pub const KVSNAME_MAX: usize = 256;

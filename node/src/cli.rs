@@ -65,7 +65,17 @@ pub enum Verb {
     /// Run a command that sees the total CPUs, memory and load of the cluster.
     View(verb::view::View),
     /// Run an MPI program (or any command) as a job of N ranks.
-    Ssirun(verb::ssirun::Ssirun),
+    Ssirun(Box<verb::ssirun::Ssirun>),
+    /// List your jobs on all nodes; root sees everyone's.
+    Jobs(verb::job::Jobs),
+    /// Show, end or signal a job.
+    #[command(subcommand)]
+    Job(verb::job::Job),
+    /// Set up PBS for this cluster.
+    #[command(subcommand)]
+    Pbs(verb::pbs::Pbs),
+    /// Run a shell command line on a node, as rsh does; mpirun uses it.
+    Rsh(verb::rsh::Rsh),
     /// Open a shell, or run a command, inside the cluster on one node.
     Shell(verb::shell::Shell),
     /// Show, create, start or stop a cluster.
@@ -205,6 +215,10 @@ impl Cli {
             Verb::Localview(verb) => verb.run(dir),
             Verb::View(verb) => verb.run(dir),
             Verb::Ssirun(verb) => verb.run(dir),
+            Verb::Jobs(verb) => verb.run(dir),
+            Verb::Job(verb) => verb.run(dir),
+            Verb::Pbs(verb) => verb.run(dir),
+            Verb::Rsh(verb) => verb.run(dir),
             Verb::Shell(verb) => verb.run(dir),
             Verb::Cluster(verb) => verb.run(dir),
             Verb::Transitions(verb) => verb.run(dir),
@@ -263,6 +277,8 @@ impl Verb {
                 | Fastnode(_)
                 | NodePid(_)
                 | Ps(_)
+                | Verb::Jobs(_)
+                | Verb::Pbs(_)
                 | WherePid(_)
                 | Fs(_)
                 | Fabric(_)

@@ -252,6 +252,7 @@ impl Keeper {
 
     fn start_init(&mut self) -> Result<(), Error> {
         std::fs::create_dir_all(self.state.run_dir()).map_err(Error::step("make the run directory"))?;
+        crate::view_env::write_files(&self.state.run_dir(), &Default::default());
         self.incarnation = life::next(&self.state, self.config.node_id(), self.incarnation);
         let config = self.init_config(self.incarnation)?;
         let pid = pm::init::spawn(&config).map_err(|e| Error::Said(format!("start the view: {e}")))?;

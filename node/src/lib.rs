@@ -16,6 +16,7 @@ pub mod say;
 pub mod shadow;
 pub mod sys;
 pub mod verb;
+mod view_env;
 pub mod watchdog;
 
 pub use error::Error;

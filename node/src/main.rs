@@ -11,6 +11,9 @@ fn main() -> ExitCode {
     if let Some(code) = quick::main(&arguments) {
         return code.into();
     }
+    if arguments.first().is_some_and(|name| name == launcher::agent::NAME) {
+        return launcher::agent::main(&arguments).into();
+    }
     if let Some(tool) = Tool::called(&arguments) {
         return quick::ended(tool.name, tool.run(arguments)).into();
     }

@@ -1,7 +1,8 @@
 //! Installing what was built where the system's tools look for it.
 //!
 //! ```text
-//! PREFIX/bin/ssi, ssi-quick                    the daemons and the commands (in a view also by their own names)
+//! PREFIX/bin/ssi, ssi-quick                    the daemons and the commands
+//! PREFIX/bin/ssirun, onnode, ...               links to ssi
 //! PREFIX/lib/libssi.so.1, libssi.so            C programs: -lssi
 //! PREFIX/include/{ssi,sys}/cluster.h, ssi/process.h
 //! PREFIX/lib/ssi/libdlm{,_lt}.so.3             beside the distribution's, not over it: LD_LIBRARY_PATH=PREFIX/lib/ssi
@@ -25,6 +26,20 @@ const LIBRARIES: [(&str, &str); 3] = [
     ("libssi.so", "lib/libssi.so.1"),
     ("liblibdlm.so", "lib/ssi/libdlm.so.3"),
     ("liblibdlm_lt.so", "lib/ssi/libdlm_lt.so.3"),
+];
+/// Commands that get a link, and completion, under their own name.
+const COMMANDS: [&str; 11] = [
+    "ssirun",
+    "onnode",
+    "onall",
+    "onclass",
+    "fast",
+    "fastnode",
+    "loads",
+    "where_pid",
+    "localview",
+    "bash-ll",
+    "migrate",
 ];
 const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];
 
@@ -62,6 +77,15 @@ fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     let ssi = prefix.join("bin/ssi");
     manual(&ssi, prefix)?;
     let completion = Run::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;
+    for command in COMMANDS {
+        let path = prefix.join("bin").join(command);
+        if path.exists() && !fs::read_link(&path).is_ok_and(|target| target.ends_with("ssi")) {
+            println!("{} is another program and is left alone; use `ssi {command}`", path.display());
+            continue;
+        }
+        link("ssi", &path)?;
+        link("ssi", &prefix.join("share/bash-completion/completions").join(command))?;
+    }
     write(&prefix.join("share/bash-completion/completions/ssi"), &completion.stdout)
 }
 

@@ -1,178 +1,64 @@
-//! The barrier of a job: whoever enters waits until all have entered. With one exception.
+//! One node's share of the job's PMI-1 barrier.
 //!
-//! MPICH 4.0 waits in a last barrier of MPI_Finalize, without moving its network on. Over TCP another rank may still need
-//! exactly that to close its connections, so it never arrives: a deadlock inside the library, under every launcher (its
-//! own included), which later versions avoid by leaving that barrier out. So do we, when it comes to that: a barrier orders
-//! puts before gets, and this one orders nothing.
+//! When all local ranks have entered, the node joins a fence; they leave when that is complete.
 //!
-//! ```text
-//!   init:      barrier . put . barrier . get ...        the first barrier, and each with a put before it: strict
-//!   finalize:  barrier                                  nothing put since the last one: opens LINGER after the last arrival
-//! ```
-//!
-//! Invariant: a rank passes its k-th barrier only when all ranks have entered theirs, or nothing was put since the
-//! barrier before it and an earlier one did carry puts.
-
-use base::Time;
-use std::time::Duration;
-
-/// How long a barrier that orders nothing waits for a rank that does not come.
-pub const LINGER: Duration = Duration::from_millis(300);
+//! There is one exception. In MPI_Finalize, MPICH over UCX waits in a barrier without making network progress. Over TCP
+//! another rank may need that progress to close its connections, and never arrives. [`Barrier::release_early`] is for those ranks.
 
 /// Barriers are counted: every rank's k-th `barrier_in` belongs to barrier k.
 #[derive(Debug)]
 pub(crate) struct Barrier {
-    /// How many barriers each rank has entered.
     entered: Vec<u32>,
-    /// How many barriers each rank has been let through.
     passed: Vec<u32>,
-    /// Barriers that all ranks have entered.
+    /// Barriers that all ranks of the job have entered.
     complete: u32,
-    /// Barriers that are open, complete or not.
-    open: u32,
-    /// Ranks that have entered the barrier after the last complete one.
+    /// Local ranks that have entered the next one.
     arrived: usize,
-    /// When the last rank entered one.
-    last: Time,
-    /// Something was put since the last complete barrier.
-    dirty: bool,
-    /// A complete barrier has ordered puts: initialisation is over or nearly so.
-    carried: bool,
+    in_fence: bool,
 }
 
 impl Barrier {
-    /// For so many ranks.
-    pub(crate) fn new(ranks: usize) -> Barrier {
-        let none = vec![0; ranks];
-        Barrier {
-            entered: none.clone(),
-            passed: none,
-            complete: 0,
-            open: 0,
-            arrived: 0,
-            last: Time(0),
-            dirty: false,
-            carried: false,
-        }
+    pub fn new(ranks: usize) -> Barrier {
+        Barrier { entered: vec![0; ranks], passed: vec![0; ranks], complete: 0, arrived: 0, in_fence: false }
     }
 
-    /// Somebody has put something.
-    pub(crate) fn put(&mut self) {
-        self.dirty = true;
-    }
-
-    /// A rank enters; gives back the ranks that may go on.
-    ///
-    /// # Errors
-    /// It waits in a barrier already.
-    pub(crate) fn enter(&mut self, now: Time, rank: usize) -> Result<Vec<u32>, String> {
+    /// False if the rank is waiting already.
+    pub fn enter(&mut self, rank: usize) -> bool {
         if self.entered[rank] > self.passed[rank] {
-            return Err("barrier_in while it waits in the barrier".to_owned());
+            return false;
         }
         self.entered[rank] += 1;
-        self.last = now;
-        if self.entered[rank] == self.complete + 1 {
-            self.arrived += 1;
-        }
-        if self.arrived == self.entered.len() {
-            self.completed();
-        }
-        Ok(self.let_through())
+        self.arrived += usize::from(self.entered[rank] == self.complete + 1);
+        true
     }
 
-    /// When [`Barrier::tick`] may have something to do.
-    pub(crate) fn deadline(&self) -> Option<Time> {
-        let waits = self.entered.iter().zip(&self.passed).any(|(entered, passed)| entered > passed);
-        (waits && self.carried && !self.dirty).then(|| self.last + LINGER)
+    /// True once for each barrier: when the node must join the fence.
+    pub fn begin_fence(&mut self) -> bool {
+        self.arrived == self.entered.len() && !std::mem::replace(&mut self.in_fence, true)
     }
 
-    /// Time has passed; gives back the ranks that may go on.
-    pub(crate) fn tick(&mut self, now: Time) -> Vec<u32> {
-        if self.deadline().is_none_or(|deadline| now < deadline) {
-            return Vec::new();
-        }
-        self.open += 1;
-        self.let_through()
-    }
-
-    fn completed(&mut self) {
+    /// Returns the ranks that may go on.
+    pub fn complete_fence(&mut self) -> Vec<u32> {
         self.complete += 1;
-        self.carried |= self.dirty;
-        self.dirty = false;
-        self.open = self.open.max(self.complete);
-        self.arrived = self.entered.iter().filter(|&&entered| entered > self.complete).count();
+        self.in_fence = false;
+        let complete = self.complete;
+        self.arrived = self.entered.iter().filter(|entered| **entered > complete).count();
+        self.release(|_, entered| entered <= complete)
     }
 
-    fn let_through(&mut self) -> Vec<u32> {
-        let mut through = Vec::new();
+    /// Lets those waiting ranks go on for which `may_leave` holds.
+    pub fn release_early(&mut self, mut may_leave: impl FnMut(usize) -> bool) -> Vec<u32> {
+        self.release(|rank, _| may_leave(rank))
+    }
+
+    fn release(&mut self, mut may_leave: impl FnMut(usize, u32) -> bool) -> Vec<u32> {
+        let mut released = Vec::new();
         for (rank, (entered, passed)) in self.entered.iter().zip(&mut self.passed).enumerate() {
-            if *entered > *passed && *entered <= self.open {
+            if *entered > *passed && may_leave(rank, *entered) {
                 *passed = *entered;
-                through.push(rank as u32);
+                released.push(rank as u32);
             }
         }
-        through
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(ms: u64) -> Time {
-        Time(ms * 1_000_000)
-    }
-
-    /// As MPICH does in MPI_Init: a barrier, then one with puts.
-    fn initialised() -> Barrier {
-        let mut barrier = Barrier::new(3);
-        for round in 0..2 {
-            for rank in 0..3 {
-                assert_eq!(barrier.enter(at(0), rank).unwrap().len(), if rank == 2 { 3 } else { 0 });
-            }
-            if round == 0 {
-                barrier.put();
-            }
-        }
-        barrier
-    }
-
-    #[test]
-    fn a_barrier_that_orders_puts_waits_for_ever() {
-        let mut barrier = Barrier::new(2);
-        barrier.enter(at(0), 0).unwrap();
-        assert_eq!((barrier.deadline(), barrier.tick(at(60_000))), (None, vec![]));
-        barrier.put();
-        assert_eq!(barrier.enter(at(60_000), 1).unwrap(), [0, 1]);
-        let mut barrier = initialised();
-        barrier.put();
-        barrier.enter(at(1), 0).unwrap();
-        assert_eq!((barrier.deadline(), barrier.tick(at(60_000))), (None, vec![]));
-    }
-
-    #[test]
-    fn the_barrier_of_finalize_does_not_wait_for_a_rank_that_needs_the_others() {
-        let mut barrier = initialised();
-        barrier.enter(at(1_000), 0).unwrap();
-        barrier.enter(at(1_100), 2).unwrap();
-        assert_eq!(barrier.tick(at(1_399)), []);
-        assert_eq!(barrier.deadline(), Some(at(1_400)));
-        assert_eq!(barrier.tick(at(1_400)), [0, 2]);
-        assert_eq!(barrier.deadline(), None);
-        assert_eq!(barrier.enter(at(2_000), 1).unwrap(), [1]);
-    }
-
-    #[test]
-    fn a_rank_that_passed_early_waits_in_its_next_barrier() {
-        let mut barrier = initialised();
-        barrier.enter(at(0), 0).unwrap();
-        assert_eq!(barrier.tick(at(300)), [0]);
-        barrier.put();
-        assert_eq!(barrier.enter(at(400), 0).unwrap(), []);
-        assert!(barrier.enter(at(400), 0).is_err());
-        assert_eq!(barrier.enter(at(500), 1).unwrap(), [1]);
-        assert_eq!(barrier.enter(at(500), 2).unwrap(), [2]);
-        assert_eq!(barrier.enter(at(600), 1).unwrap(), []);
-        assert_eq!(barrier.enter(at(600), 2).unwrap(), [0, 1, 2]);
+        released
     }
 }

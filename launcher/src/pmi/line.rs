@@ -24,14 +24,14 @@ impl<'a> Line<'a> {
         Ok(Line { command: command.trim_end(), rest })
     }
 
-    /// The value of `name`; the one of `value` runs to the end of the line, others to the next space.
+    /// The value of `name`; `value` and the text of an abort run to the end of the line, others to the next space.
     pub(crate) fn field(&self, name: &str) -> Option<&'a str> {
         let mut rest = self.rest;
         loop {
             rest = rest.trim_start_matches(' ');
             let (key, after) = rest.split_once('=')?;
-            if key == "value" {
-                return (name == "value").then_some(after);
+            if matches!(key, "value" | "message" | "error_msg") {
+                return (name == key).then_some(after);
             }
             let (value, next) = after.split_once(' ').unwrap_or((after, ""));
             if key == name {

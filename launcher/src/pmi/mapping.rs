@@ -1,8 +1,10 @@
 //! `PMI_process_mapping`: which ranks share a machine.
 
-use super::VALUE_BYTES_MAX;
 use base::NodeId;
 use std::collections::BTreeMap;
+
+/// MPICH 4.0 crashes in MPI_Init on a longer mapping, whatever value length the server announces.
+const MAPPING_BYTES_MAX: usize = 673;
 
 /// The placement as MPICH reads it: `(vector,(first node,nodes,ranks a node),...)`, nodes numbered from 0 in the order
 /// of their first rank. It tells the physical truth, uneven placements included: ranks of one node share /dev/shm.
@@ -24,7 +26,7 @@ pub fn process_mapping(placement: &[NodeId]) -> Option<String> {
         .map(|block| format!("({},{},{})", block.first, block.nodes, block.ranks))
         .collect();
     let text = format!("(vector,{})", parts.join(","));
-    (!parts.is_empty() && text.len() <= VALUE_BYTES_MAX).then_some(text)
+    (!parts.is_empty() && text.len() <= MAPPING_BYTES_MAX).then_some(text)
 }
 
 /// `nodes` nodes from `first` on, each with `ranks` ranks one after the other.
@@ -81,9 +83,8 @@ mod tests {
 
     #[test]
     fn a_mapping_that_does_not_fit_is_left_out() {
-        let placement: Vec<NodeId> =
-            (0..2_000u32).map(|rank| NodeId(rank * 7919 % 13 + 1 + rank % 5)).collect();
-        assert_eq!(process_mapping(&placement), None);
+        let blocks = |count| process_mapping(&[NodeId(1), NodeId(2)].repeat(count)).map(|text| text.len());
+        assert_eq!((blocks(83), blocks(84)), (Some(672), None));
     }
 
     proptest! {

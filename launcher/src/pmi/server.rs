@@ -1,14 +1,26 @@
-//! The server's end of every rank's stream.
+//! The PMI-1 server of one node. Ranks are numbered within the node here.
 
 use super::barrier::Barrier;
 use super::line::{Line, Lines, excerpt};
 use super::{KEY_BYTES_MAX, KVSNAME_MAX, PAIRS_PER_RANK_MAX, VALUE_BYTES_MAX, process_mapping};
 use base::{JobId, NodeId, Time};
 use std::collections::HashMap;
+use std::time::Duration;
+
+/// How long a rank of MPICH over UCX waits in the barrier of MPI_Finalize.
+pub const LINGER: Duration = Duration::from_millis(300);
+/// How the keys begin under which MPICH exchanges network addresses: from version 3.4, and before.
+const ADDRESS_KEYS: [&str; 2] = ["-allgather-shm-", "bc-"];
 
 /// What the server wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
+    /// All local ranks are in the barrier: send what they have put, as lines of key, space and value.
+    Fence(String),
+    /// The rank has initialised or finalized.
+    Phase { rank: u32, phase: Phase },
+    /// Pass this request on to the job's name service.
+    Name { rank: u32, line: String },
     /// Send these bytes to this rank.
     Reply {
         /// The rank.
@@ -35,23 +47,24 @@ pub enum Output {
 }
 
 /// How far a rank's use of PMI has come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum Phase {
     /// It has said nothing: perhaps no MPI program.
-    #[default]
-    Fresh,
+    Fresh = 0,
     /// It has said `init` and not yet `finalize`: the others count on it.
-    Joined,
+    Joined = 1,
     /// It has said `finalize`: it may end as it likes.
-    Finalized,
+    Finalized = 2,
 }
 
 #[derive(Debug, Default)]
 struct Rank {
     lines: Lines,
-    phase: Phase,
+    app: usize,
     /// Inside `mcmd=spawn ... endcmd`, the one message that has many lines.
     in_spawn: bool,
+    /// The blocks of a spawn request: how many there are, and how many have come.
+    spawn_blocks: (u32, u32),
     broken: bool,
 }
 
@@ -61,39 +74,68 @@ pub struct Server {
     ranks: Vec<Rank>,
     kvsname: String,
     pairs: HashMap<String, String>,
-    published: HashMap<String, String>,
+    size: usize,
+    /// What was put here since the last fence.
+    unsent: String,
+    /// MPICH has exchanged its addresses.
+    is_wired_up: bool,
+    /// The fence in progress carries puts of this node.
+    is_sending: bool,
+    linger_until: Option<Time>,
     barrier: Barrier,
 }
 
 const SPAWN_REFUSED: &str = "cmd=spawn_result rc=-1 status=-1 errcodes=-1 msg=spawning_is_not_supported";
 
 impl Server {
-    /// A server for a job whose rank r runs on `placement[r]`.
-    pub fn new(job: JobId, placement: &[NodeId]) -> Server {
+    /// Rank r of the job runs on `placement[r]`; `apps` has the application number of each local rank.
+    pub fn new(job: JobId, placement: &[NodeId], apps: &[usize]) -> Server {
         let mapping = process_mapping(placement);
         let pairs = mapping.map(|mapping| ("PMI_process_mapping".to_owned(), mapping)).into_iter().collect();
         Server {
-            ranks: placement.iter().map(|_| Rank::default()).collect(),
+            ranks: apps.iter().map(|&app| Rank { app, ..Rank::default() }).collect(),
             kvsname: format!("kvs_{job}"),
             pairs,
-            published: HashMap::new(),
-            barrier: Barrier::new(placement.len()),
+            size: placement.len(),
+            unsent: String::new(),
+            is_wired_up: false,
+            is_sending: false,
+            linger_until: None,
+            barrier: Barrier::new(apps.len()),
         }
-    }
-
-    /// How far `rank` has come.
-    pub fn phase(&self, rank: u32) -> Phase {
-        self.ranks.get(rank as usize).map_or(Phase::Fresh, |rank| rank.phase)
     }
 
     /// When [`Server::tick`] must be called, if nothing else happens.
     pub fn deadline(&self) -> Option<Time> {
-        self.barrier.deadline()
+        self.linger_until.filter(|_| self.is_wired_up && self.unsent.is_empty() && !self.is_sending)
     }
 
-    /// Time has passed.
-    pub fn tick(&mut self, now: Time) -> Vec<Output> {
-        barrier_out(self.barrier.tick(now)).collect()
+    /// Applies the finalize workaround (see `barrier`) when it is due, to the ranks that `uses_ucx` picks.
+    pub fn tick(&mut self, now: Time, uses_ucx: impl FnMut(usize) -> bool) -> Vec<Output> {
+        if self.deadline().is_none_or(|deadline| now < deadline) {
+            return Vec::new();
+        }
+        self.linger_until = None;
+        barrier_out(self.barrier.release_early(uses_ucx)).collect()
+    }
+
+    /// All nodes have joined the fence; `data` is what they sent.
+    pub fn complete_fence(&mut self, now: Time, data: &[u8]) -> Vec<Output> {
+        for (key, value) in String::from_utf8_lossy(data).split('\n').filter_map(|line| line.split_once(' '))
+        {
+            self.is_wired_up |= ADDRESS_KEYS.iter().any(|prefix| key.starts_with(prefix));
+            self.pairs.insert(key.to_owned(), value.to_owned());
+        }
+        self.is_sending = false;
+        self.linger_until = Some(now + LINGER);
+        barrier_out(self.barrier.complete_fence()).chain(self.begin_fence()).collect()
+    }
+
+    fn begin_fence(&mut self) -> Option<Output> {
+        self.barrier.begin_fence().then(|| {
+            self.is_sending = !self.unsent.is_empty();
+            Output::Fence(std::mem::take(&mut self.unsent))
+        })
     }
 
     /// Bytes from `rank`, cut anyhow. After [`Output::Broken`] the rank is not listened to any more.
@@ -119,39 +161,56 @@ impl Server {
         }
         let line = Line::parse(bytes)?;
         match line.command {
-            "barrier_in" => outputs.extend(barrier_out(self.barrier.enter(now, rank as usize)?)),
+            "barrier_in" => {
+                if !self.barrier.enter(rank as usize) {
+                    return Err("barrier_in while it waits in the barrier".to_owned());
+                }
+                self.linger_until = Some(now + LINGER);
+                outputs.extend(self.begin_fence());
+            }
+            "publish_name" | "unpublish_name" | "lookup_name" => {
+                outputs.push(Output::Name { rank, line: String::from_utf8_lossy(bytes).into_owned() })
+            }
             "abort" => outputs.push(abort(rank, &line)),
             _ => {
-                let answer = self.answer(rank, &line)?;
-                outputs.push(Output::Reply { rank, bytes: format!("{answer}\n").into_bytes() });
+                let answer = self.answer(rank, &line, outputs)? + "\n";
+                outputs.push(Output::Reply { rank, bytes: answer.into_bytes() });
             }
         }
         Ok(())
     }
 
-    /// A spawn comes as many lines and gets one answer: no.
+    /// A spawn comes as one block of lines for each program, and is refused after the last.
     fn skips_spawn(&mut self, rank: u32, bytes: &[u8], outputs: &mut Vec<Output>) -> bool {
         let from = &mut self.ranks[rank as usize];
+        let number = |name: &str| str::from_utf8(bytes).ok()?.strip_prefix(name)?.trim().parse::<u32>().ok();
         if bytes.starts_with(b"mcmd=") {
             from.in_spawn = true;
-        } else if from.in_spawn && bytes.starts_with(b"endcmd") {
+        } else if !from.in_spawn {
+            return false;
+        } else if let Some(total) = number("totspawns=") {
+            from.spawn_blocks.0 = total;
+        } else if let Some(so_far) = number("spawnssofar=") {
+            from.spawn_blocks.1 = so_far;
+        } else if bytes.starts_with(b"endcmd") {
             from.in_spawn = false;
-            outputs.push(Output::Reply { rank, bytes: format!("{SPAWN_REFUSED}\n").into_bytes() });
-        } else {
-            return from.in_spawn;
+            let (total, so_far) = std::mem::take(&mut from.spawn_blocks);
+            if so_far >= total {
+                outputs.push(Output::Reply { rank, bytes: format!("{SPAWN_REFUSED}\n").into_bytes() });
+            }
         }
         true
     }
 
-    fn answer(&mut self, rank: u32, line: &Line<'_>) -> Result<String, String> {
+    fn answer(&mut self, rank: u32, line: &Line<'_>, outputs: &mut Vec<Output>) -> Result<String, String> {
         Ok(match line.command {
             "init" => {
-                self.ranks[rank as usize].phase = Phase::Joined;
+                outputs.push(Output::Phase { rank, phase: Phase::Joined });
                 // Version 1.1 whatever is asked: newer clients understand it.
                 "cmd=response_to_init pmi_version=1 pmi_subversion=1 rc=0".to_owned()
             }
             "finalize" => {
-                self.ranks[rank as usize].phase = Phase::Finalized;
+                outputs.push(Output::Phase { rank, phase: Phase::Finalized });
                 "cmd=finalize_ack".to_owned()
             }
             "get_maxes" => {
@@ -159,14 +218,11 @@ impl Server {
                     "cmd=maxes kvsname_max={KVSNAME_MAX} keylen_max={KEY_BYTES_MAX} vallen_max={VALUE_BYTES_MAX}"
                 )
             }
-            "get_appnum" => "cmd=appnum appnum=0".to_owned(),
-            "get_universe_size" => format!("cmd=universe_size size={}", self.ranks.len()),
+            "get_appnum" => format!("cmd=appnum appnum={}", self.ranks[rank as usize].app),
+            "get_universe_size" => format!("cmd=universe_size size={}", self.size),
             "get_my_kvsname" => format!("cmd=my_kvsname kvsname={}", self.kvsname),
             "put" => self.put(line)?,
             "get" => self.get(line)?,
-            "publish_name" => self.publish(line)?,
-            "unpublish_name" => self.unpublish(line)?,
-            "lookup_name" => self.lookup(line)?,
             "spawn" => SPAWN_REFUSED.to_owned(),
             other => return Err(format!("an unknown command: {:?}", excerpt(other))),
         })
@@ -180,13 +236,13 @@ impl Server {
             "key_too_long"
         } else if value.len() > VALUE_BYTES_MAX {
             "value_too_long"
-        } else if self.pairs.len() > PAIRS_PER_RANK_MAX * self.ranks.len() {
+        } else if self.pairs.len() > PAIRS_PER_RANK_MAX * self.size {
             "kvs_full"
         } else if self.pairs.contains_key(key) {
             "duplicate_key"
         } else {
             self.pairs.insert(key.to_owned(), value.to_owned());
-            self.barrier.put();
+            self.unsent.extend([key, " ", value, "\n"]);
             return Ok("cmd=put_result rc=0 msg=success".to_owned());
         };
         Ok(format!("cmd=put_result rc=-1 msg={refused}"))
@@ -199,31 +255,6 @@ impl Server {
             None => "cmd=get_result rc=-1 msg=key_not_found value=unknown".to_owned(),
         })
     }
-
-    fn publish(&mut self, line: &Line<'_>) -> Result<String, String> {
-        let (service, port) = (line.need("service")?, line.need("port")?);
-        let room = self.published.len() < PAIRS_PER_RANK_MAX * self.ranks.len();
-        if !room || self.published.contains_key(service) {
-            let why = if room { "already_published" } else { "too_many_names" };
-            return Ok(format!("cmd=publish_result rc=-1 msg={why}"));
-        }
-        self.published.insert(service.to_owned(), port.to_owned());
-        Ok("cmd=publish_result rc=0 msg=success".to_owned())
-    }
-
-    fn unpublish(&mut self, line: &Line<'_>) -> Result<String, String> {
-        Ok(match self.published.remove(line.need("service")?) {
-            Some(_) => "cmd=unpublish_result rc=0 msg=success".to_owned(),
-            None => "cmd=unpublish_result rc=-1 msg=service_not_found".to_owned(),
-        })
-    }
-
-    fn lookup(&self, line: &Line<'_>) -> Result<String, String> {
-        Ok(match self.published.get(line.need("service")?) {
-            Some(port) => format!("cmd=lookup_result rc=0 msg=success port={port}"),
-            None => "cmd=lookup_result rc=-1 msg=service_not_found".to_owned(),
-        })
-    }
 }
 
 fn barrier_out(ranks: Vec<u32>) -> impl Iterator<Item = Output> {
@@ -234,7 +265,7 @@ fn abort(rank: u32, line: &Line<'_>) -> Output {
     let code: i64 = line.field("exitcode").and_then(|code| code.trim().parse().ok()).unwrap_or(1);
     // As exit(3) would pass it on.
     let code = (code & 0xff) as u8;
-    let message = line.field("error_msg").unwrap_or_default().to_owned();
+    let message = line.field("message").or(line.field("error_msg")).unwrap_or_default().to_owned();
     Output::Abort { rank, code, message }
 }
 

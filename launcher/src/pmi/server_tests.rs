@@ -4,13 +4,19 @@ use super::*;
 use proptest::prelude::*;
 
 fn server(ranks: u32) -> Server {
-    Server::new(JobId(7), &(0..ranks).map(|rank| NodeId(rank / 2 + 1)).collect::<Vec<_>>())
+    Server::new(
+        JobId(7),
+        &(0..ranks).map(|rank| NodeId(rank / 2 + 1)).collect::<Vec<_>>(),
+        &vec![0; ranks as usize],
+    )
 }
 
 /// The one line that the server answers.
 fn ask(server: &mut Server, rank: u32, line: &str) -> String {
     match &server.receive(Time(0), rank, format!("{line}\n").as_bytes())[..] {
-        [Output::Reply { rank: to, bytes }] if *to == rank => {
+        [Output::Reply { rank: to, bytes }] | [Output::Phase { .. }, Output::Reply { rank: to, bytes }]
+            if *to == rank =>
+        {
             String::from_utf8_lossy(bytes).trim_end_matches('\n').to_owned()
         }
         other => panic!("{other:?}"),
@@ -20,10 +26,8 @@ fn ask(server: &mut Server, rank: u32, line: &str) -> String {
 #[test]
 fn a_rank_of_mpich_gets_the_answers_it_expects() {
     let mut server = server(4);
-    assert_eq!(server.phase(0), Phase::Fresh);
     let init = ask(&mut server, 0, "cmd=init pmi_version=1 pmi_subversion=1");
     assert_eq!(init, "cmd=response_to_init pmi_version=1 pmi_subversion=1 rc=0");
-    assert_eq!(server.phase(0), Phase::Joined);
     assert_eq!(
         ask(&mut server, 0, "cmd=get_maxes"),
         "cmd=maxes kvsname_max=256 keylen_max=64 vallen_max=1024"
@@ -34,7 +38,6 @@ fn a_rank_of_mpich_gets_the_answers_it_expects() {
     let mapping = ask(&mut server, 0, "cmd=get kvsname=kvs_7 key=PMI_process_mapping");
     assert_eq!(mapping, "cmd=get_result rc=0 msg=success value=(vector,(0,2,2))");
     assert_eq!(ask(&mut server, 0, "cmd=finalize"), "cmd=finalize_ack");
-    assert_eq!(server.phase(0), Phase::Finalized);
 }
 
 #[test]
@@ -75,23 +78,46 @@ fn the_barrier_opens_for_all_when_the_last_arrives_and_again() {
         assert_eq!(server.receive(Time(0), 0, b"cmd=barr"), []);
         assert_eq!(server.receive(Time(0), 0, b"ier_in\n"), []);
         let out = |rank| Output::Reply { rank, bytes: b"cmd=barrier_out\n".to_vec() };
-        assert_eq!(server.receive(Time(0), 1, b"cmd=barrier_in\n"), [out(0), out(1), out(2)]);
+        assert_eq!(server.receive(Time(0), 1, b"cmd=barrier_in\n"), [Output::Fence(String::new())]);
+        assert_eq!(server.complete_fence(Time(0), b"far a b\n"), [out(0), out(1), out(2)]);
+        assert!(ask(&mut server, 0, "cmd=get kvsname=kvs_7 key=far").ends_with("value=a b"));
+    }
+}
+
+#[test]
+fn only_mpich_over_ucx_leaves_a_barrier_early_and_only_after_wire_up() {
+    for (exchanged, uses_ucx, puts, released) in [
+        ("-allgather-shm-1-0 x", true, false, 1),
+        ("-allgather-shm-1-0 x", false, false, 0),
+        ("-allgather-shm-1-0 x", true, true, 0),
+        ("-bcast-1-0 x", true, false, 0),
+    ] {
+        let mut server = server(2);
+        (0..2).for_each(|rank| drop(server.receive(Time(0), rank, b"cmd=barrier_in\n")));
+        server.complete_fence(Time(0), exchanged.as_bytes());
+        if puts {
+            ask(&mut server, 1, "cmd=put kvsname=kvs_7 key=a value=b");
+        }
+        server.receive(Time(0), 0, b"cmd=barrier_in\n");
+        assert_eq!(server.tick(Time(1), |_| uses_ucx), []);
+        assert_eq!(server.tick(Time(0) + LINGER, |_| uses_ucx).len(), released);
+        server.receive(Time(0), 1, b"cmd=barrier_in\n");
+        assert_eq!(server.complete_fence(Time(0), b"").len(), 2 - released);
     }
 }
 
 #[test]
 fn abort_carries_its_code_and_spawn_is_refused_politely() {
     let mut server = server(2);
-    let abort = Output::Abort { rank: 1, code: 3, message: String::new() };
-    assert_eq!(server.receive(Time(0), 1, b"cmd=abort exitcode=3\n"), [abort]);
+    let abort = Output::Abort { rank: 1, code: 3, message: "no more memory".into() };
+    assert_eq!(server.receive(Time(0), 1, b"cmd=abort exitcode=3 message=no more memory\n"), [abort]);
     assert!(matches!(server.receive(Time(0), 1, b"cmd=abort\n")[..], [Output::Abort { code: 1, .. }]));
     assert!(ask(&mut server, 0, "cmd=spawn nprocs=2 execname=a").starts_with("cmd=spawn_result rc=-1"));
     let long = "mcmd=spawn\nnprocs=2\nexecname=a\nendcmd";
     assert!(ask(&mut server, 0, long).starts_with("cmd=spawn_result rc=-1"));
-    assert!(ask(&mut server, 0, "cmd=lookup_name service=x").contains("rc=-1"));
-    assert!(ask(&mut server, 0, "cmd=publish_name service=x port=p").contains("rc=0"));
-    assert!(ask(&mut server, 1, "cmd=lookup_name service=x").ends_with("port=p"));
-    assert!(ask(&mut server, 0, "cmd=unpublish_name service=x").contains("rc=0"));
+    let two =
+        "mcmd=spawn\ntotspawns=2\nspawnssofar=1\nendcmd\nmcmd=spawn\ntotspawns=2\nspawnssofar=2\nendcmd";
+    assert!(ask(&mut server, 0, two).starts_with("cmd=spawn_result rc=-1"));
 }
 
 #[test]

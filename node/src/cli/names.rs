@@ -28,15 +28,11 @@ pub const COMMANDS: [&str; 20] = [
     "clusternode_setinfo",
 ];
 
-/// `ssirun`'s flags as mpiexec's users write them: one dash.
-const MPI_FLAGS: [&str; 9] =
-    ["-ppn", "-hosts", "-host", "-wdir", "-env", "-prepend-rank", "-np", "-perhost", "-help"];
-
 /// The name that the user knows us by, for messages: the command's own, or `ssi`.
 pub fn called_as(arguments: &[OsString]) -> String {
     let called = arguments.first().map(PathBuf::from).unwrap_or_default();
     let name = called.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if ["ssid", verb::mount::HELPER].contains(&name) || COMMANDS.contains(&name) {
+    if ["ssid", verb::mount::HELPER, verb::rsh::NAME].contains(&name) || COMMANDS.contains(&name) {
         name.to_owned()
     } else {
         "ssi".to_owned()
@@ -51,15 +47,21 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
     match name.as_str() {
         verb::mount::HELPER => line.push(verb::mount::HELPER.into()),
         "ssid" => line.push("daemon".into()),
+        verb::rsh::NAME => line.push("rsh".into()),
         command if COMMANDS.contains(&command) => line.push(command.into()),
         _ => {}
     }
     line.extend(arguments.into_iter().skip(1));
-    if line.get(1).is_some_and(|verb| verb == "ssirun") {
-        verb::ssirun::double_dashes(line, &MPI_FLAGS)
-    } else {
-        line
+    let subcommand = match line.get(1).map(|word| word.as_encoded_bytes()) {
+        Some(b"--dir") => 3,
+        Some(word) if word.starts_with(b"--dir=") => 2,
+        _ => 1,
+    };
+    if line.get(subcommand).is_some_and(|word| word == "ssirun") {
+        let options = line.split_off(subcommand + 1);
+        line.extend(verb::ssirun::normalize(options));
     }
+    line
 }
 
 #[cfg(test)]

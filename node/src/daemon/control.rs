@@ -103,8 +103,23 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     super::locks::start(&state, &endpoint, &membership)?;
     let listener = server::listen(&state.admin_socket()).map_err(Error::step("open the admin socket"))?;
     let rekeying = Rekeying::start(keyholder, &state, membership.clone(), pm.clone());
-    let desk =
-        ControlDesk { membership, pm: pm.clone(), load, endpoint, node: config.node_id(), began, rekeying };
+    let jobs = launcher::registry::Registry::start(
+        config.node_id(),
+        endpoint.clone(),
+        membership.watch(),
+        load.clone(),
+    );
+    tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
+    let desk = ControlDesk {
+        membership,
+        pm: pm.clone(),
+        load,
+        jobs,
+        endpoint,
+        node: config.node_id(),
+        began,
+        rekeying,
+    };
     // Not on this thread: whoever takes a connection serves it.
     let serving = tokio::spawn(server::run(listener, Arc::new(desk)));
     tokio::select! {

@@ -25,6 +25,8 @@ pub struct ControlDesk {
     pub pm: pm::Handle,
     /// Loads.
     pub load: loadlevel::Handle,
+    /// Running jobs.
+    pub jobs: Arc<launcher::registry::Registry>,
     /// The fabric.
     pub endpoint: Endpoint,
     /// This node.
@@ -35,11 +37,16 @@ pub struct ControlDesk {
     pub rekeying: Arc<Rekeying>,
 }
 
+/// False if the peer has given this right up (`ssi cap`).
+fn has_right(peer: UCred, right: Right) -> bool {
+    Rights::of(peer.pid().unwrap_or(0).cast_unsigned()).is_none_or(|rights| rights.include(right))
+}
+
 impl Desk for ControlDesk {
     fn answer(&self, ask: Ask, peer: UCred) -> Answering<'_> {
         Box::pin(async move {
             let pid = peer.pid().and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
-            if Rights::of(pid).is_some_and(|rights| !rights.include(Right::Cluster)) {
+            if !has_right(peer, Right::Cluster) {
                 return refuse_because(Why::NotPermitted, "this process may not see the cluster (ssi cap)");
             }
             match ask {
@@ -84,6 +91,9 @@ impl Desk for ControlDesk {
     fn serve(&self, connection: Connection) -> Option<Connection> {
         match connection.hello.service.as_str() {
             "tasks" => self.pm.attach_client(connection.stream, connection.reader),
+            launcher::registry::SERVICE if has_right(connection.peer, Right::Cluster) => {
+                tokio::spawn(self.jobs.clone().serve(connection.stream, connection.reader, connection.peer));
+            }
             "views" => {
                 tokio::spawn(super::views::tell(connection.stream, self.membership.watch(), self.node.0));
             }

@@ -4,7 +4,10 @@ use super::{Outcome, human, print_json, print_table};
 use crate::say;
 use admin::Place;
 use admin::wire::{Ask, Load};
+use base::NodeId;
 use clap::Args;
+use launcher::allocation::Allocation;
+use launcher::hosts::Resolver;
 use std::path::Path;
 
 /// Show the load of every node: what the processes of the cluster use there.
@@ -69,12 +72,30 @@ impl Fastnode {
     }
 }
 
-/// The least loaded node.
+/// The PBS or Slurm allocation that this command runs in, if any.
+///
+/// # Errors
+/// It names a host that is no node of the cluster.
+pub fn allocation(place: &Place) -> Result<Option<Allocation>, crate::Error> {
+    if !Allocation::is_present() {
+        return Ok(None);
+    }
+    let (table, local) = super::view(place)?;
+    Allocation::from_environment(&mut Resolver::new(&table, NodeId(local))).map_err(crate::Error::said)
+}
+
+/// The least loaded node; inside a batch job, of its allocation.
 ///
 /// # Errors
 /// No daemon, or no node is UP.
 pub fn fastest(place: &Place) -> Result<u32, crate::Error> {
     let answer = place.ask(Ask::Loads(()))?;
+    if let Some(allocation) = allocation(place)? {
+        let allocated = answer.loads.iter().filter(|load| allocation.contains(NodeId(load.node)));
+        let best = allocated.min_by_key(|load| load.cost).map(|load| load.node);
+        return best
+            .ok_or_else(|| crate::Error::Said(format!("no node of batch job {} is UP", allocation.job)));
+    }
     if answer.fastest == 0 {
         return Err(crate::Error::Said("no node is UP".into()));
     }

@@ -88,7 +88,10 @@ fn no_class(class: &str, table: &View) -> String {
 }
 
 impl What {
-    fn run(self, name: &str, place: &Place, nodes: Vec<&Node>) -> Outcome {
+    fn run(self, name: &str, place: &Place, mut nodes: Vec<&Node>) -> Outcome {
+        if let Some(allocation) = super::loads::allocation(place)? {
+            nodes.retain(|node| allocation.contains(node.node_id()));
+        }
         let (up, others): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.state() == NodeState::Up);
         let nodes: Vec<_> = up.iter().map(|node| (node.node_id(), node.name.clone())).collect();

@@ -7,7 +7,7 @@ use admin::wire::{Ask, View};
 use clap::Args;
 use pm::client::{Ending, Foreground, Tasks, foreground};
 use pm::wire::TaskSpec;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
@@ -239,11 +239,11 @@ pub fn spec(place: &Place, command: Vec<OsString>) -> Result<TaskSpec, Error> {
     let mut spec =
         TaskSpec::from_here(command.into_iter().map(OsString::into_vec).collect()).map_err(Error::said)?;
     if !place.in_view {
-        let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
-        let mut entry = b"PATH=/run/ssi/bin:".to_vec();
-        entry.extend_from_slice(OsStr::as_bytes(&path));
-        spec.env.retain(|variable| !variable.starts_with(b"PATH=") && !variable.starts_with(b"SSI_DIR="));
-        spec.env.push(entry.into());
+        let env = crate::view_env::inherited(place);
+        spec.env = env
+            .iter()
+            .map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat().into())
+            .collect();
     }
     Ok(spec)
 }

@@ -1,105 +1,150 @@
 //! `ssirun`: an MPI program, or any command, as a job of N ranks.
 
+mod options;
+mod spelling;
+mod values;
+
+pub use options::Ssirun;
+pub use spelling::normalize;
+
 use super::{Outcome, view};
 use crate::Error;
 use admin::Place;
-use admin::wire::{Ask, PlacementRequest};
 use base::NodeId;
-use clap::Args;
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use launcher::allocation::Allocation;
+use launcher::hosts::Resolver;
+use launcher::placement::{Part, Policy};
+use launcher::{App, Binding, Launch, Level, Stdin, registry};
+use options::Program;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
-/// Run an MPI program (or any command) as a job of N ranks over the nodes of the cluster.
-#[derive(Debug, Args)]
-#[command(
-    after_help = "mpiexec's one-dash spellings work as well: -n, -np, -ppn, -hosts, -wdir, -env, -prepend-rank."
-)]
-pub struct Ssirun {
-    /// Ranks to start.
-    #[arg(short, visible_alias = "np", long = "ranks", value_name = "N", default_value_t = 1)]
-    n: u32,
-    /// Ranks a node at most [default: as the load says].
-    #[arg(long, visible_alias = "perhost", value_name = "P")]
-    ppn: Option<u32>,
-    /// Use these nodes only: names or numbers, separated by commas.
-    #[arg(long, visible_alias = "host", value_delimiter = ',', value_name = "A,B")]
-    hosts: Vec<String>,
-    /// Working directory of the ranks [default: this one].
-    #[arg(long, value_name = "DIR")]
-    wdir: Option<PathBuf>,
-    /// Set an environment variable of the ranks; may be given again.
-    #[arg(long, num_args = 2, value_names = ["NAME", "VALUE"], action = clap::ArgAction::Append)]
-    env: Vec<OsString>,
-    #[command(flatten)]
-    allowance: super::allowance::Allowance,
-    /// Put the rank in front of each line of output.
-    #[arg(short = 'l', long)]
-    prepend_rank: bool,
-    /// The program and its arguments.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
-    command: Vec<OsString>,
-}
-
-/// How many values each of mpiexec's flags takes: what follows them is not the program.
-const VALUES: [(&str, usize); 14] = [
-    ("--memory", 1),
-    ("--cpus", 1),
-    ("--processes", 1),
-    ("--ppn", 1),
-    ("--hosts", 1),
-    ("--host", 1),
-    ("--wdir", 1),
-    ("--env", 2),
-    ("--np", 1),
-    ("--perhost", 1),
-    ("--ranks", 1),
-    ("-n", 1),
-    ("--dir", 1),
-    ("--prepend-rank", 0),
-];
-
-/// Gives the one-dash flags of `flags` their second dash, up to the program's name.
-pub fn double_dashes(line: Vec<OsString>, flags: &[&str]) -> Vec<OsString> {
-    let mut out = Vec::with_capacity(line.len());
-    let mut words = line.into_iter();
-    out.extend(words.by_ref().take(2));
-    while let Some(word) = words.next() {
-        let text = word.to_str().unwrap_or_default();
-        let known = flags.contains(&text);
-        let flag = if known { OsString::from(format!("-{text}")) } else { word };
-        if !flag.to_str().is_some_and(|flag| flag.starts_with('-')) {
-            out.push(flag);
-            break;
-        }
-        let values = VALUES.iter().find(|(name, _)| flag == *name).map_or(0, |(_, values)| *values);
-        out.push(flag);
-        out.extend(words.by_ref().take(values));
-    }
-    out.extend(words);
-    out
-}
+type Environment = BTreeMap<OsString, OsString>;
 
 impl Ssirun {
     /// Places the ranks, runs them, and ends with the job's exit code.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
+        let programs = spelling::split_programs(&self).unwrap_or_else(|error| error.exit());
         let place = Place::find(dir)?;
-        let (table, _) = view(&place)?;
-        let wanted =
-            PlacementRequest { ranks: self.n, per_node: self.ppn.unwrap_or(0), hosts: self.hosts.clone() };
-        let nodes = place.ask(Ask::Placement(wanted))?.nodes;
-        let name = |id: u32| {
-            table.nodes.iter().find(|row| row.id == id).map_or_else(String::new, |row| row.name.clone())
+        let (table, local) = view(&place)?;
+        let mut resolver = Resolver::new(&table, NodeId(local));
+        let mut launch = self.launch();
+        launch.allocation = Allocation::from_environment(&mut resolver).map_err(Error::said)?;
+        let parts: Vec<Part> = programs
+            .iter()
+            .map(|program| program.part(&mut resolver))
+            .collect::<Result<_, _>>()
+            .map_err(Error::said)?;
+        let map_by = self.map_by.unwrap_or_default();
+        let policy = Policy {
+            view: &table,
+            allocation: launch.allocation.as_ref(),
+            per_node: self.ppn.filter(|count| *count > 0).or(map_by.per_node).or(self.pernode.then_some(1)),
+            nodes: self.nodes,
+            cores_per_rank: launch.binding.map_or(1, |binding| binding.width),
+            cyclic: map_by.cyclic,
+            oversubscribe: self.oversubscribe || map_by.oversubscribe,
         };
-        let placement = nodes.iter().map(|id| (NodeId(*id), name(*id))).collect();
-        let pairs = self.env.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
-        let options = launcher::Options {
-            env: pairs.collect(),
-            wdir: self.wdir,
-            prepend_rank: self.prepend_rank,
-            allowance: self.allowance.given(),
-            command: self.command,
+        let mut registry = registry::Client::connect(&place.admin_socket()).map_err(Error::said)?;
+        let placed = policy.place(&parts, &mut |demand| registry.place(demand)).map_err(Error::said)?;
+        let size: usize = placed.iter().map(Vec::len).sum();
+        if let Stdin::Rank(rank) = self.stdin
+            && rank as usize >= size
+        {
+            return Err(Error::Said(format!("--stdin {rank}: the job's last rank is {}", size - 1)));
+        }
+        let inherited = crate::view_env::inherited(&place).into_iter().collect();
+        for (program, nodes) in programs.iter().zip(placed) {
+            launch.apps.push(App {
+                command: program.command.clone(),
+                env: self.environment(program, &inherited),
+                wdir: program.wdir.clone().or(self.first.wdir.clone()),
+                placement: nodes.into_iter().map(|node| (node, table.name_of(node.0))).collect(),
+            });
+        }
+        Ok(launch.run(&place.admin_socket(), Some(registry)))
+    }
+
+    fn launch(&self) -> Launch {
+        let in_directory = |stream: &str| {
+            self.output_filename
+                .as_ref()
+                .map(|directory| format!("{}/1/rank.%r/{stream}", directory.replace('%', "%%")))
         };
-        let code = launcher::run(options, placement, &place.admin_socket());
-        u8::try_from(code).map_err(|_| Error::Said(format!("the job ended with the impossible code {code}")))
+        let from_environment = || values::duration(&std::env::var("MPIEXEC_TIMEOUT").ok()?).ok();
+        let mut launch = Launch::default();
+        launch.mpi = self.mpi;
+        launch.binding = self.binding();
+        launch.report_bindings = self.report_bindings;
+        launch.dry_run = self.dry_run;
+        launch.stdin = self.stdin;
+        launch.label = self.prepend_rank;
+        launch.output_files = [(&self.outfile_pattern, "stdout"), (&self.error, "stderr")]
+            .map(|(own, stream)| own.clone().or(self.output.clone()).or(in_directory(stream)));
+        launch.timeout = self.timeout.or_else(from_environment).filter(|timeout| !timeout.is_zero());
+        launch.local_view = self.localview;
+        launch.verbose = self.verbose;
+        launch.allowance = self.allowance.given();
+        launch
+    }
+
+    /// Ranks are bound only on request; a missing option follows from the others.
+    fn binding(&self) -> Option<Binding> {
+        let map_by = self.map_by.unwrap_or_default();
+        let width = self.cpus_per_task.or(map_by.width).or(self.bind_to.and_then(|bind_to| bind_to.width));
+        let unit = if self.use_hwthread_cpus || map_by.level == Some(Level::Thread) {
+            Level::Thread
+        } else {
+            Level::Core
+        };
+        let bind_to = self.bind_to.map(|bind_to| bind_to.level).or(width.map(|_| unit)).or(map_by.level)?;
+        let binding = Binding {
+            map_by: map_by.level.unwrap_or(bind_to).into(),
+            bind_to: bind_to.into(),
+            width: width.unwrap_or(1),
+        };
+        (bind_to != Level::Machine || width.is_some()).then_some(binding)
+    }
+
+    fn environment(&self, program: &Program, inherited: &Environment) -> Environment {
+        let only = |none: bool, list: &[OsString]| (none || !list.is_empty()).then(|| list.to_vec());
+        let exports_all =
+            self.export.is_empty() || self.export.iter().any(|word| word.eq_ignore_ascii_case("ALL"));
+        let mut env = inherited.clone();
+        if let Some(kept) =
+            only(program.envnone, &program.envlist).or(only(self.genvnone || !exports_all, &self.genvlist))
+        {
+            env.retain(|name, _| kept.contains(name) || name == "PATH");
+        }
+        for word in self.export.iter().chain(&self.first.x).chain(&program.x).map(|word| word.as_bytes()) {
+            if let Some(at) = word.iter().position(|byte| *byte == b'=') {
+                env.insert(OsStr::from_bytes(&word[..at]).into(), OsStr::from_bytes(&word[at + 1..]).into());
+            } else if let Some((name, value)) = inherited.get_key_value(OsStr::from_bytes(word)) {
+                env.insert(name.clone(), value.clone());
+            }
+        }
+        for (prefix, pairs) in [("OMPI_MCA_", &self.mca), ("", &self.genv), ("", &program.env)] {
+            env.extend(
+                pairs
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|[name, value]| (OsString::from_iter([OsStr::new(prefix), name]), value.clone())),
+            );
+        }
+        env
+    }
+}
+
+impl Program {
+    fn part(&self, resolver: &mut Resolver<'_>) -> Result<Part, launcher::hosts::Error> {
+        let hosts = match &self.hostfile {
+            Some(file) => resolver.file(file)?,
+            None if self.hosts.is_empty() => Vec::new(),
+            None => resolver.list("--hosts", &self.hosts.join(","))?,
+        };
+        Ok(Part { ranks: self.ranks, hosts })
     }
 }

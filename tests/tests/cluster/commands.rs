@@ -134,9 +134,11 @@ fn ps_shows_one_tree_over_all_nodes() {
     wait_until("the job runs", PATIENCE, || job_rows().len() == 3);
     let id = job_rows()[0]["job"].as_str().unwrap().to_owned();
     let ranks = ps(&cluster, &format!("--job {id}"));
-    let parent = ranks[0]["ppid"].as_u64().unwrap();
-    assert!(ranks.len() == 3 && ranks.iter().all(|row| row["ppid"] == parent), "{ranks:?}");
-    assert!(cluster.ok(1, &format!("ps -o args= {parent}")).starts_with("ssirun "));
+    assert_eq!(ranks.len(), 3, "{ranks:?}");
+    for rank in ranks {
+        let launcher = format!("ps -o args= $(ps -o ppid= {})", rank["ppid"]);
+        assert!(cluster.ok(1, &launcher).starts_with("ssirun "));
+    }
     for child in [&mut job, &mut child] {
         child.kill().unwrap();
         child.wait().unwrap();

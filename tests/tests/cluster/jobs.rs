@@ -27,7 +27,7 @@ int main(int argc, char **argv) {
 
 fn compile(cluster: &Cluster) {
     std::fs::write(cluster.dir.join("hello.c"), HELLO).unwrap();
-    cluster.ok(1, &format!("mpicc -o /ssi/hello {}", cluster.dir.join("hello.c").display()));
+    cluster.ok(1, &format!("mpicc.mpich -o /ssi/hello {}", cluster.dir.join("hello.c").display()));
 }
 
 #[test]

@@ -1,0 +1,488 @@
+//! The job agent: one process per node and job, running as the job's user.
+//!
+//! It forks the node's ranks, binds them, serves PMI to them, collects their output and ends what they leave behind. It stays
+//! until `ssirun` says that the whole job is over, or is gone.
+
+mod affinity;
+mod descendants;
+mod environment;
+mod hwloc;
+mod io;
+mod pmix;
+mod ranks;
+mod spawn;
+mod stdio;
+mod wireup;
+
+use crate::KILL_GRACE;
+use crate::protocol::{Decoder, Mpi, Order, OrderFrame, Plan, Report, ReportFrame};
+use affinity::Affinity;
+use io::Sender;
+use pm::sys::signal;
+use pmix::Pmix;
+use ranks::{Ranks, Starter};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{self, Resource, Rlimit, Signal, WaitOptions};
+use spawn::{Failure, Inherited, Program};
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::{Duration, Instant};
+use stdio::Collector;
+use wireup::Wireup;
+
+/// The name under which the `ssi` binary acts as a job agent.
+pub const NAME: &str = "ssi-job-agent";
+
+/// Ranks started between two rounds of the event loop.
+const START_BATCH: usize = 24;
+/// Between rounds of SIGKILL: a process may fork while the list is read.
+const KILL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long idle processes may keep the output of a finished job open.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Successful exits are reported in batches, at most this late.
+const EXIT_DELAY: Duration = Duration::from_millis(50);
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("the program needs PMIx, but OpenPMIx 4.1 or later cannot be loaded ({}); install libpmix2 on this node", detail(.0))]
+    NoPmix(libloading::Error),
+    #[error("the PMIx server failed in {0} with status {1}")]
+    Pmix(&'static str, i32),
+    #[error("binding needs hwloc 2, which cannot be loaded ({}); install libhwloc15 on this node", detail(.0))]
+    NoHwloc(libloading::Error),
+    #[error("hwloc cannot read the topology; check the HWLOC_* variables")]
+    Topology,
+    #[error(transparent)]
+    TooWide(#[from] crate::binding::TooWide),
+    #[error(transparent)]
+    Attach(#[from] crate::allocation::CommandError),
+    #[error(transparent)]
+    Daemon(#[from] crate::rpc::Error),
+    #[error("malformed message from ssirun: {0}")]
+    Malformed(#[from] prost::DecodeError),
+    #[error("ssirun is gone")]
+    Abandoned,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    System(#[from] Errno),
+}
+
+fn detail(error: &dyn std::error::Error) -> String {
+    error.source().unwrap_or(error).to_string()
+}
+
+/// Runs the agent: `ssi-job-agent JOB NODE-INDEX`. It ends as its first failed rank did, for the usage record.
+pub fn main(arguments: &[OsString]) -> u8 {
+    let Some(node) = arguments.get(2).and_then(|word| word.to_str()?.parse().ok()) else {
+        eprintln!("{NAME}: only ssirun starts this program");
+        return 2;
+    };
+    match Agent::new(node).and_then(Agent::run) {
+        Ok(status) => match (status & 0x7f) as u8 {
+            0 => pm::sys::clone::exit_at_once(status >> 8),
+            signal => pm::client::Ending::Killed { signal, core: false }.imitate(),
+        },
+        Err(Error::Abandoned) => 255,
+        Err(error) => {
+            eprintln!("{NAME}: {error}");
+            255
+        }
+    }
+}
+
+/// Raises a soft limit to the hard one, and returns what it was.
+fn raise(resource: Resource) -> Rlimit {
+    let before = process::getrlimit(resource);
+    let _ = process::setrlimit(resource, Rlimit { current: before.maximum, ..before });
+    before
+}
+
+fn receive(channel: &OwnedFd, decoder: &mut Decoder) -> Result<(), Error> {
+    let mut buffer = [0; 32 << 10];
+    match rustix::io::read(channel, &mut buffer) {
+        Err(Errno::AGAIN) => {}
+        Ok(0) | Err(_) => return Err(Error::Abandoned),
+        Ok(length) => decoder.push(&buffer[..length]),
+    }
+    Ok(())
+}
+
+/// The timers of an aborted job.
+struct Abort {
+    next_kill: Instant,
+    /// A process that has become another user's, or hangs in the kernel, is not waited for beyond this.
+    give_up: Instant,
+}
+
+struct Agent {
+    plan: Plan,
+    node: u32,
+    channel: Sender,
+    orders: Decoder,
+    signals: OwnedFd,
+    ranks: Ranks,
+    /// Local ranks that have not been started.
+    unstarted: std::ops::Range<usize>,
+    output: Collector,
+    wireup: Wireup,
+    /// When queued reports must be sent.
+    report_due: Option<Instant>,
+    abort: Option<Abort>,
+    is_finishing: bool,
+    has_children: bool,
+    first_failure: i32,
+}
+
+impl Agent {
+    fn new(node: u32) -> Result<Agent, Error> {
+        let channel = spawn::channel()?;
+        let mut orders = Decoder::default();
+        let plan: Plan = loop {
+            receive(&channel, &mut orders)?;
+            if let Some(plan) = orders.pop()? {
+                break plan;
+            }
+        };
+        // A batch system signals the whole session; what is meant for the ranks must not end the agent.
+        signal::block_all();
+        process::set_child_subreaper(Some(process::getpid()))?;
+        let output = Collector::new(rustix::stdio::stdout().try_clone_to_owned()?)?;
+        // Whatever a library prints must stay out of the frames.
+        rustix::stdio::dup2_stdout(rustix::stdio::stderr())?;
+        let ranks = Ranks::new(plan.ranks_of(node));
+        Ok(Agent {
+            wireup: Wireup::new(&plan, &ranks)?,
+            unstarted: 0..ranks.numbers.len(),
+            channel: Sender::new(channel)?,
+            signals: signal::listen()?,
+            plan,
+            node,
+            orders,
+            ranks,
+            output,
+            report_due: None,
+            abort: None,
+            is_finishing: false,
+            has_children: false,
+            first_failure: 0,
+        })
+    }
+
+    fn run(mut self) -> Result<i32, Error> {
+        // Kept to the end: it holds the claims on the cores.
+        let mut starter = self.prepare().map_err(|error| self.cancel_starts(255, &error.to_string())).ok();
+        let served = self.serve(&mut starter);
+        let give_up = Instant::now() + KILL_GRACE;
+        while served.is_err() && self.has_children && Instant::now() < give_up {
+            descendants::signal(&[Signal::KILL]);
+            let _ = poll(&mut [], Timespec::try_from(KILL_INTERVAL).ok().as_ref());
+            self.reap();
+        }
+        served.map(|()| self.first_failure)
+    }
+
+    fn prepare(&mut self) -> Result<Starter, Error> {
+        raise(Resource::Memlock);
+        let Plan { ignored_signals, blocked_signals, .. } = self.plan;
+        let inherited = Inherited { ignored_signals, blocked_signals, open_files: raise(Resource::Nofile) };
+        self.join_batch_job()?;
+        let count = self.ranks.numbers.len();
+        let affinity = Affinity::choose(&self.plan, self.node, count)?;
+        if self.plan.report_bindings {
+            for local in 0..count {
+                self.report(Report::Bound(self.ranks.event(local, 0, affinity.describe(local))));
+            }
+        }
+        let has_pmix = matches!(self.plan.mpi(), Mpi::Auto | Mpi::Pmix);
+        let mut added = Vec::new();
+        if has_pmix {
+            let pmix = self.wireup.pmix.insert(Pmix::listen(&self.plan, self.node)?);
+            added =
+                [pmix.environment(&self.plan)?, environment::for_open_mpi(pmix.directory(), count)].concat();
+            if self.plan.mpi() == Mpi::Pmix {
+                pmix.start(&self.plan)?;
+            }
+        }
+        let mut programs = HashMap::new();
+        for app in self.ranks.numbers.iter().map(|rank| self.plan.app_of(*rank)) {
+            programs.entry(app).or_insert_with(|| {
+                Program::new(&self.plan.apps[app], environment::of_app(&self.plan, app, count, &added))
+            });
+        }
+        Ok(Starter {
+            affinity,
+            programs,
+            inherited,
+            has_pmix,
+            null: std::fs::File::open("/dev/null")?,
+            inputs: Vec::new(),
+        })
+    }
+
+    /// Has PBS adopt our session, before there is a rank in it.
+    fn join_batch_job(&mut self) -> Result<(), Error> {
+        if self.plan.attach.is_empty() && !self.plan.report_host_pid {
+            return Ok(());
+        }
+        let pid = crate::registry::Client::connect("/run/ssi/admin.sock".as_ref())?.host_pid()?;
+        match self.plan.attach.split_first() {
+            Some((program, arguments)) => {
+                crate::allocation::output_of(
+                    std::process::Command::new(program).args(arguments).arg(pid.to_string()),
+                )?;
+            }
+            None => self.report(Report::HostPid(pid)),
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self, starter: &mut Option<Starter>) -> Result<(), Error> {
+        loop {
+            while let Some(OrderFrame { order }) = self.orders.pop()? {
+                order.into_iter().for_each(|order| self.obey(order));
+            }
+            if let Some(starter) = starter {
+                self.start_some(starter)?;
+            }
+            let now = Instant::now();
+            self.tick(now);
+            self.flush(now).map_err(|_| Error::Abandoned)?;
+            let is_clean = self.abort.is_none() || !self.has_children;
+            let is_sent = self.output.sender.queue.is_empty() && self.channel.queue.is_empty();
+            if self.is_finishing && is_clean && is_sent && !self.output.has_open_pipes() {
+                return Ok(());
+            }
+            self.wait(now)?;
+        }
+    }
+
+    /// Waits for one round of events and handles them.
+    fn wait(&mut self, now: Instant) -> Result<(), Error> {
+        let deadlines = [
+            (!self.unstarted.is_empty()).then_some(now),
+            self.abort.as_ref().filter(|_| self.has_children).map(|abort| abort.next_kill),
+            self.output_deadline(),
+            self.report_due,
+            self.output.deadline(),
+            self.wireup.deadline(),
+        ];
+        let timeout = deadlines.into_iter().flatten().min().and_then(|at| Timespec::try_from(at - now).ok());
+        let only_if = |wanted: bool, flags| if wanted { flags } else { PollFlags::empty() };
+        let is_blocked = self.report_due.is_none() && !self.channel.queue.is_empty();
+        let pmix = self.wireup.pmix.as_ref().map(Pmix::fd);
+        let mut fds = [
+            PollFd::new(&self.channel.fd, PollFlags::IN | only_if(is_blocked, PollFlags::OUT)),
+            PollFd::new(&self.signals, PollFlags::IN),
+            PollFd::new(&self.wireup.sockets.0, PollFlags::IN),
+            PollFd::from_borrowed_fd(
+                pmix.unwrap_or(self.signals.as_fd()),
+                only_if(pmix.is_some(), PollFlags::IN),
+            ),
+            PollFd::new(&self.output.pipes.0, only_if(self.output.has_room(), PollFlags::IN)),
+            PollFd::new(
+                &self.output.sender.fd,
+                only_if(!self.output.sender.queue.is_empty(), PollFlags::OUT),
+            ),
+        ];
+        rustix::io::retry_on_intr(|| poll(&mut fds, timeout.as_ref()))?;
+        let [channel, signals, pmi, pmix, pipes, _] = fds.map(|fd| !fd.revents().is_empty());
+        if pipes {
+            self.output.read_ready();
+        }
+        if pmi {
+            for local in self.wireup.sockets.ready(256) {
+                self.wireup.read(local, &mut self.ranks);
+            }
+        }
+        if pmix {
+            self.with_pmix(Pmix::accept);
+            self.wireup.serve_pmix(&mut self.ranks);
+        }
+        if signals {
+            self.take_signals()?;
+        }
+        if channel {
+            receive(&self.channel.fd, &mut self.orders)?;
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, report: Report) {
+        let can_wait = matches!(&report, Report::Exited(event) if event.code == 0)
+            && (self.ranks.any_running() || !self.unstarted.is_empty());
+        self.report_due = match self.channel.queue.is_empty() {
+            true => can_wait.then(|| Instant::now() + EXIT_DELAY),
+            false => self.report_due.filter(|_| can_wait),
+        };
+        self.channel.send(&ReportFrame { report: Some(report) });
+    }
+
+    fn report_wireup(&mut self) {
+        std::mem::take(&mut self.wireup.reports).into_iter().for_each(|report| self.report(report));
+    }
+
+    fn flush(&mut self, now: Instant) -> Result<(), Errno> {
+        self.report_wireup();
+        self.report_due.take_if(|due| *due <= now);
+        if self.report_due.is_none() {
+            self.channel.flush()?;
+        }
+        self.output.sender.flush()
+    }
+
+    fn start_some(&mut self, starter: &mut Starter) -> Result<(), Error> {
+        for local in self.unstarted.clone().take(START_BATCH) {
+            if self.plan.dry_run {
+                self.unstarted.next();
+                self.report(Report::Exited(self.ranks.event(local, 0, String::new())));
+                continue;
+            }
+            let rank = self.ranks.numbers[local];
+            let socket = environment::has_pmi1(&self.plan).then(|| self.wireup.socket(local)).transpose();
+            match socket
+                .map_err(Failure::Fork)
+                .and_then(|socket| starter.start(&self.plan, rank, local, &mut self.output, socket))
+            {
+                Ok(pid) => {
+                    self.unstarted.next();
+                    self.ranks.started(local, pid);
+                    self.has_children = true;
+                }
+                Err(failure) => {
+                    let (code, message) = ranks::explain(failure, &self.plan, rank);
+                    self.cancel_starts(code, &message);
+                    break;
+                }
+            }
+        }
+        if self.unstarted.is_empty() && !starter.inputs.is_empty() {
+            stdio::broadcast_stdin(std::mem::take(&mut starter.inputs))?;
+        }
+        Ok(())
+    }
+
+    fn cancel_starts(&mut self, code: u32, message: &str) {
+        for local in std::mem::take(&mut self.unstarted) {
+            self.note_status(code.cast_signed() << 8);
+            self.report(Report::NotStarted(self.ranks.event(local, code, message.into())));
+        }
+    }
+
+    fn note_status(&mut self, status: i32) {
+        if self.first_failure == 0 {
+            self.first_failure = status;
+        }
+    }
+
+    fn with_pmix(&mut self, action: impl FnOnce(&mut Pmix, &Plan) -> Result<(), Error>) {
+        if let Some(pmix) = &mut self.wireup.pmix
+            && let Err(error) = action(pmix, &self.plan)
+        {
+            self.report(Report::Failed(self.ranks.event(0, 255, error.to_string())));
+            // Before the ranks bury the cause under messages of their own.
+            self.obey(Order::Abort(libc::SIGTERM));
+            self.wireup.pmix = None;
+        }
+    }
+
+    fn obey(&mut self, order: Order) {
+        match order {
+            Order::Signal(number) => match Signal::from_named_raw(number) {
+                Some(signal @ (Signal::STOP | Signal::CONT)) => descendants::signal(&[signal]),
+                Some(signal) => self.ranks.signal(signal),
+                None => {}
+            },
+            Order::Abort(number) => {
+                self.cancel_starts(255, "the job was aborted");
+                let mut next_kill = Instant::now();
+                if number == libc::SIGTERM {
+                    descendants::signal(&[Signal::TERM, Signal::CONT]);
+                    next_kill += KILL_GRACE;
+                }
+                self.abort = Some(Abort { next_kill, give_up: next_kill + KILL_GRACE });
+            }
+            Order::Finish(()) => {
+                self.is_finishing = true;
+                self.output.last_activity = Instant::now();
+            }
+            Order::Fence(fence) => self.wireup.complete(fence, &mut self.ranks),
+            Order::ModexRequest(request) => self.with_pmix(|pmix, plan| pmix.serve_fetch(plan, request)),
+            Order::ModexReply(reply) => {
+                self.wireup.pmix.iter_mut().for_each(|pmix| pmix.complete_fetch(&reply))
+            }
+            Order::NameReply(reply) => {
+                if let Some(local) = self.ranks.local(reply.rank) {
+                    self.wireup.reply(local, reply.text.as_bytes(), &self.ranks);
+                }
+            }
+        }
+    }
+
+    fn output_deadline(&self) -> Option<Instant> {
+        (self.is_finishing && self.output.has_open_pipes())
+            .then(|| self.output.last_activity + OUTPUT_TIMEOUT)
+    }
+
+    fn tick(&mut self, now: Instant) {
+        self.wireup.tick(&mut self.ranks);
+        self.output.tick(now);
+        if let Some(abort) = self.abort.as_mut().filter(|abort| self.has_children && abort.next_kill <= now) {
+            descendants::signal(&[Signal::KILL]);
+            abort.next_kill = now + KILL_INTERVAL;
+            self.has_children = now < abort.give_up;
+        }
+        if !self.output.sender.queue.is_empty() {
+            self.output.last_activity = now;
+        }
+        if self.output_deadline().is_some_and(|deadline| deadline <= now) {
+            self.output.last_activity = now;
+            if self.abort.is_some() || !descendants::any_busy() {
+                self.output.close_all();
+                self.report(Report::Warning(
+                    "an idle background process still holds the job's output open; not waiting for it".into(),
+                ));
+            }
+        }
+    }
+
+    fn take_signals(&mut self) -> Result<(), Error> {
+        while let Some((number, _)) = signal::next(self.signals.as_fd()) {
+            match number {
+                libc::SIGCHLD => self.reap(),
+                libc::SIGHUP => return Err(Error::Abandoned),
+                _ => {
+                    let text = format!("its job agent received signal {number}");
+                    self.report(Report::Failed(self.ranks.event(0, 128 + number.cast_unsigned(), text)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn reap(&mut self) {
+        loop {
+            let (pid, status) = match process::wait(WaitOptions::NOHANG) {
+                Ok(Some(ended)) => ended,
+                other => return self.has_children = other.is_ok(),
+            };
+            let Some(local) = self.ranks.ended(pid) else { continue };
+            // What it said before it ended comes first.
+            self.wireup.read(local, &mut self.ranks);
+            self.wireup.serve_pmix(&mut self.ranks);
+            self.report_wireup();
+            self.note_status(status.as_raw());
+            let rank = self.ranks.numbers[local];
+            let unloadable =
+                (status.exit_status() == Some(127)).then(|| self.output.loader_error(rank)).flatten();
+            self.report(match unloadable {
+                Some(message) => Report::NotStarted(self.ranks.event(local, 127, message)),
+                None => {
+                    Report::Exited(self.ranks.event(local, status.as_raw().cast_unsigned(), String::new()))
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Finds everything that the ranks have started. The agent is a subreaper, so nothing leaves its tree.
+
+use rustix::process::{Pid, Signal, kill_process};
+use std::collections::HashMap;
+
+/// The kernel's own procfs in a node view.
+pub const PROC: &str = "/run/ssi/localproc";
+
+/// Each descendant with its state letter, parents first.
+fn list() -> Vec<(i32, char)> {
+    let read = |entry: std::fs::DirEntry| {
+        let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+        Some((pid, fields.next()?.chars().next()?, fields.next()?.parse::<i32>().ok()?))
+    };
+    let mut children: HashMap<i32, Vec<(i32, char)>> = HashMap::new();
+    for (pid, state, parent) in std::fs::read_dir(PROC).into_iter().flatten().flatten().filter_map(read) {
+        children.entry(parent).or_default().push((pid, state));
+    }
+    let mut found = children.remove(&std::process::id().cast_signed()).unwrap_or_default();
+    let mut next = 0;
+    while let Some(&(pid, _)) = found.get(next) {
+        found.extend(children.remove(&pid).unwrap_or_default());
+        next += 1;
+    }
+    found
+}
+
+pub fn signal(signals: &[Signal]) {
+    for pid in list().into_iter().filter_map(|(pid, _)| Pid::from_raw(pid)) {
+        for signal in signals {
+            // It may have ended since.
+            let _ = kill_process(pid, *signal);
+        }
+    }
+}
+
+/// True if one of them computes or waits for a disk.
+pub fn any_busy() -> bool {
+    list().iter().any(|(_, state)| matches!(state, 'R' | 'D'))
+}
+
+/// True if the rank, or a program that it runs, has both MPICH and UCX loaded.
+pub fn uses_mpich_with_ucx(rank: u32) -> bool {
+    let variable = format!("PMI_RANK={rank}");
+    list().into_iter().any(|(pid, _)| {
+        let read = |name: &str| std::fs::read(format!("{PROC}/{pid}/{name}")).unwrap_or_default();
+        read("environ").split(|byte| *byte == 0).any(|pair| pair == variable.as_bytes()) && {
+            let maps = String::from_utf8_lossy(&read("maps")).into_owned();
+            maps.contains("/libucp") && (maps.contains("/libmpich") || maps.contains("/libmpi.so.12"))
+        }
+    })
+}

@@ -1,0 +1,83 @@
+//! The variables that tell a rank its place in the job and how to reach PMI.
+
+use super::spawn::c_string;
+use crate::protocol::{Mpi, Plan};
+use std::ffi::CString;
+use std::path::Path;
+
+/// Prefixes of what an enclosing job may have set for its own ranks.
+const STALE: [&str; 19] = [
+    "PMI_FD=",
+    "PMI_PORT=",
+    "PMI_ID=",
+    "PMI_RANK=",
+    "PMI_SIZE=",
+    "MPI_LOCAL",
+    "SSI_JOB_ID=",
+    "OMPI_COMM_WORLD_",
+    "PMIX_NAMESPACE=",
+    "PMIX_RANK=",
+    "PMIX_SERVER_",
+    "PMIX_HOSTNAME=",
+    "PMIX_GDS_MODULE=",
+    "PMIX_SECURITY_MODE=",
+    "PMIX_BFROP_",
+    "PMIX_DSTORE_",
+    "JSM_JSRUN_PORT=",
+    "OMPI_MCA_btl_vader_backing_directory=/dev/shm/ssi-job-",
+    "OMPI_MCA_btl_sm_backing_directory=/dev/shm/ssi-job-",
+];
+
+pub fn has_pmi1(plan: &Plan) -> bool {
+    matches!(plan.mpi(), Mpi::Auto | Mpi::Pmi1)
+}
+
+/// The environment that the local ranks of one program share. `added` does not override the user's settings.
+pub fn of_app(plan: &Plan, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
+    let is_stale = |pair: &[u8]| STALE.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
+    let mut env: Vec<CString> =
+        plan.apps[app].env.iter().filter(|pair| !is_stale(pair)).map(c_string).collect();
+    let size = plan.placement.len();
+    let ours = [
+        format!("SSI_JOB_ID={}", plan.job),
+        format!("MPI_LOCALNRANKS={local_size}"),
+        format!("OMPI_COMM_WORLD_SIZE={size}"),
+        format!("OMPI_COMM_WORLD_LOCAL_SIZE={local_size}"),
+    ];
+    env.extend(ours.map(c_string));
+    env.extend(has_pmi1(plan).then(|| c_string("PMI_FD=3")));
+    // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
+    env.extend((plan.mpi() != Mpi::Pmix).then(|| c_string(format!("PMI_SIZE={size}"))));
+    let version = (plan.mpi() == Mpi::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");
+    for pair in added.iter().map(String::as_str).chain(version) {
+        let name = pair.split_inclusive('=').next().unwrap_or_default();
+        if !env.iter().any(|set| set.as_bytes().starts_with(name.as_bytes())) {
+            env.push(c_string(pair));
+        }
+    }
+    env
+}
+
+pub fn of_rank(rank: u32, local: usize, has_pmix: bool) -> Vec<CString> {
+    let pairs = [
+        format!("PMI_RANK={rank}"),
+        format!("MPI_LOCALRANKID={local}"),
+        format!("OMPI_COMM_WORLD_RANK={rank}"),
+        format!("OMPI_COMM_WORLD_LOCAL_RANK={local}"),
+    ];
+    pairs.into_iter().chain(has_pmix.then(|| format!("PMIX_RANK={rank}"))).map(c_string).collect()
+}
+
+/// What Open MPI's own launcher would tell it.
+pub fn for_open_mpi(directory: &Path, local_size: usize) -> Vec<String> {
+    let cpus = rustix::thread::sched_getaffinity(None).map_or(usize::MAX, |cpus| cpus.count() as usize);
+    vec![
+        // Version 4 runs as a singleton unless it recognises the launcher. This is the mark of a plain PMIx one.
+        "JSM_JSRUN_PORT=1".into(),
+        // It must not bind itself.
+        "OMPI_MCA_orte_bound_at_launch=1".into(),
+        format!("OMPI_MCA_mpi_oversubscribe={}", u8::from(local_size > cpus)),
+        format!("OMPI_MCA_btl_vader_backing_directory={}", directory.display()),
+        format!("OMPI_MCA_btl_sm_backing_directory={}", directory.display()),
+    ]
+}

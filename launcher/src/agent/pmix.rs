@@ -1,0 +1,170 @@
+//! The PMIx server of one node, started on demand.
+//!
+//! Nobody can tell in advance whether a script will run an Open MPI program, and loading OpenPMIx takes longer than most
+//! launches. So ranks get the address of a loopback port of ours. The first connection starts the real server, and all
+//! connections are relayed to it.
+
+mod ffi;
+mod namespace;
+
+pub use ffi::Upcall;
+
+use super::Error;
+use crate::peer::tcp_peer_uid;
+use crate::protocol::{Fence, Modex, Plan, Report};
+use ffi::{Completion, Library, Value};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use tempfile::TempDir;
+
+pub struct Pmix {
+    listener: TcpListener,
+    /// The connection that waits for the server to start.
+    first: Option<TcpStream>,
+    /// For the files of the server and of the MPI library. Removed when the agent ends.
+    directory: TempDir,
+    namespace: String,
+    node: u32,
+    library: Option<Library>,
+    /// Fences in progress, oldest first, by their participants.
+    fences: Vec<(Vec<u32>, Completion)>,
+    fetches: Vec<(u32, Completion)>,
+}
+
+impl Pmix {
+    pub fn listen(plan: &Plan, node: u32) -> Result<Pmix, Error> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        // All ranks may connect while the library loads.
+        rustix::net::listen(&listener, libc::SOMAXCONN)?;
+        listener.set_nonblocking(true)?;
+        let mut builder = tempfile::Builder::new();
+        builder.prefix("ssi-job-").permissions(PermissionsExt::from_mode(0o700));
+        let directory = builder.tempdir_in("/dev/shm").or_else(|_| builder.tempdir())?;
+        Ok(Pmix {
+            listener,
+            first: None,
+            directory,
+            namespace: format!("ssi-{}", plan.job),
+            node,
+            library: None,
+            fences: Vec::new(),
+            fetches: Vec::new(),
+        })
+    }
+
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// What `PMIx_server_setup_fork` would set, with our port in place of the server's.
+    pub fn environment(&self, plan: &Plan) -> Result<Vec<String>, Error> {
+        let uri = format!("{}-agent.{};tcp4://{}", self.namespace, self.node, self.listener.local_addr()?);
+        let mut env = vec![
+            format!("PMIX_NAMESPACE={}", self.namespace),
+            format!("PMIX_HOSTNAME={}", plan.nodes[self.node as usize].name),
+            format!("PMIX_SERVER_TMPDIR={}", self.directory().display()),
+            "PMIX_SECURITY_MODE=native".into(),
+            "PMIX_GDS_MODULE=hash".into(),
+            "PMIX_BFROP_BUFFER_TYPE=PMIX_BFROP_BUFFER_NON_DESC".into(),
+        ];
+        env.extend(["2", "21", "3", "4", "41"].map(|version| format!("PMIX_SERVER_URI{version}={uri}")));
+        Ok(env)
+    }
+
+    /// Readable when there is work for [`Pmix::accept`] or [`Pmix::upcalls`].
+    pub fn fd(&self) -> BorrowedFd<'_> {
+        self.library.as_ref().map_or(self.listener.as_fd(), Library::fd)
+    }
+
+    /// Starts the server if the job's user has connected.
+    pub fn accept(&mut self, plan: &Plan) -> Result<(), Error> {
+        if self.library.is_none()
+            && let Ok((stream, _)) = self.listener.accept()
+            && tcp_peer_uid(&stream) == Some(rustix::process::geteuid().as_raw())
+        {
+            self.first = Some(stream);
+            self.start(plan)?;
+        }
+        Ok(())
+    }
+
+    /// Starts the server, unless it runs.
+    pub fn start(&mut self, plan: &Plan) -> Result<(), Error> {
+        if self.library.is_some() {
+            return Ok(());
+        }
+        let directory = self.directory().display().to_string();
+        let library = Library::start(&[
+            (c"pmix.srv.nspace", Value::Text(format!("{}-agent", self.namespace))),
+            (c"pmix.srv.rank", Value::Rank(self.node)),
+            (c"pmix.hname", Value::Text(plan.nodes[self.node as usize].name.clone())),
+            (c"pmix.srvr.tmpdir", Value::Text(directory.clone())),
+            (c"pmix.sys.tmpdir", Value::Text(directory.clone())),
+            (c"pmix.srvr.share", Value::Flag(true)),
+        ])?;
+        let description = namespace::describe(plan, self.node, &directory);
+        let server = library.register(&self.namespace, &description, &plan.ranks_of(self.node))?;
+        self.library = Some(library);
+        Ok(relay(self.listener.try_clone()?, self.first.take(), server)?)
+    }
+
+    pub fn upcalls(&self) -> Vec<Upcall> {
+        self.library.as_ref().map(Library::upcalls).unwrap_or_default()
+    }
+
+    pub fn begin_fence(&mut self, fence: Fence, completion: Completion) -> Report {
+        self.fences.push((fence.ranks.clone(), completion));
+        Report::Fence(fence)
+    }
+
+    pub fn complete_fence(&mut self, fence: Fence) {
+        if let Some(at) = self.fences.iter().position(|(ranks, _)| *ranks == fence.ranks) {
+            self.fences.remove(at).1.finish(0, &fence.data);
+        }
+    }
+
+    pub fn begin_fetch(&mut self, rank: u32, completion: Completion) -> Report {
+        self.fetches.push((rank, completion));
+        Report::ModexRequest(Modex { rank, node: self.node, ..Modex::default() })
+    }
+
+    pub fn complete_fetch(&mut self, modex: &Modex) {
+        if let Some(at) = self.fetches.iter().position(|(rank, _)| *rank == modex.rank) {
+            self.fetches.remove(at).1.finish(modex.status, &modex.data);
+        }
+    }
+
+    /// Another node wants the data of a local rank; the result comes as [`Upcall::Fetched`].
+    pub fn serve_fetch(&mut self, plan: &Plan, request: Modex) -> Result<(), Error> {
+        self.start(plan)?;
+        self.library.as_ref().map_or(Ok(()), |library| library.fetch(&self.namespace, request))
+    }
+}
+
+/// Relays `first` and every later connection to `server`, on a thread.
+fn relay(listener: TcpListener, first: Option<TcpStream>, server: SocketAddr) -> std::io::Result<()> {
+    let copy = move |mut rank: tokio::net::TcpStream| async move {
+        let mut server = tokio::net::TcpStream::connect(server).await?;
+        rank.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        tokio::io::copy_bidirectional(&mut rank, &mut server).await
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let context = runtime.enter();
+    if let Some(first) = first {
+        first.set_nonblocking(true)?;
+        runtime.spawn(copy(tokio::net::TcpStream::from_std(first)?));
+    }
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+    drop(context);
+    let accept = async move {
+        while let Ok((rank, _)) = listener.accept().await {
+            tokio::spawn(copy(rank));
+        }
+        // Out of descriptors: later ranks must fail, not wait.
+        let _ = rustix::net::shutdown(&listener, rustix::net::Shutdown::Both);
+    };
+    std::thread::Builder::new().spawn(move || runtime.block_on(accept)).map(drop)
+}

@@ -1,0 +1,54 @@
+//! The description of a job in the attributes of the PMIx standard.
+
+use super::ffi::Info;
+use super::ffi::Value::{Flag, List, NodeMap, ProcMap, Rank, Text, U16, U32};
+use crate::protocol::Plan;
+
+pub fn describe(plan: &Plan, node: u32, directory: &str) -> Vec<Info> {
+    let mut by_node = vec![Vec::new(); plan.nodes.len()];
+    let mut processes = Vec::new();
+    for (rank, &at) in (0..).zip(&plan.placement) {
+        let (local, app) = (by_node[at as usize].len() as u16, plan.app_of(rank));
+        by_node[at as usize].push(rank);
+        let process = vec![
+            (c"pmix.rank", Rank(rank)),
+            (c"pmix.grank", Rank(rank)),
+            (c"pmix.appnum", U32(app as u32)),
+            (c"pmix.apprank", Rank(rank - plan.apps[app].first_rank)),
+            (c"pmix.lrank", U16(local)),
+            (c"pmix.nrank", U16(local)),
+            (c"pmix.nodeid", U32(at)),
+        ];
+        processes.push((c"pmix.pdata", List(process)));
+    }
+    let list = |ranks: &Vec<u32>| ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+    let names: Vec<&str> = plan.nodes.iter().map(|node| node.name.as_str()).collect();
+    let (size, here) = (plan.placement.len() as u32, &by_node[node as usize]);
+    let mut job = vec![
+        (c"pmix.jobid", Text(plan.job.to_string())),
+        (c"pmix.job.size", U32(size)),
+        (c"pmix.univ.size", U32(size)),
+        (c"pmix.max.size", U32(size)),
+        (c"pmix.job.napps", U32(plan.apps.len() as u32)),
+        (c"pmix.num.nodes", U32(names.len() as u32)),
+        (c"pmix.nmap", NodeMap(names.join(","))),
+        (c"pmix.pmap", ProcMap(by_node.iter().map(list).collect::<Vec<_>>().join(";"))),
+        (c"pmix.local.size", U32(here.len() as u32)),
+        (c"pmix.node.size", U32(here.len() as u32)),
+        (c"pmix.lpeers", Text(list(here))),
+        (c"pmix.lldr", Rank(here[0])),
+        (c"pmix.tmpdir", Text(directory.into())),
+        (c"pmix.nsdir", Text(directory.into())),
+        (c"pmix.tdir.rmclean", Flag(true)),
+    ];
+    for (number, app) in (0..).zip(&plan.apps) {
+        let app = vec![
+            (c"pmix.appnum", U32(number)),
+            (c"pmix.app.size", U32(app.ranks)),
+            (c"pmix.aldr", Rank(app.first_rank)),
+        ];
+        job.push((c"pmix.app.arr", List(app)));
+    }
+    job.extend(processes);
+    job
+}

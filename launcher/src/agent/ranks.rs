@@ -1,0 +1,129 @@
+//! The processes of this node's ranks: starting, signalling and identifying them.
+
+use super::affinity::Affinity;
+use super::environment;
+use super::spawn::{Failure, Inherited, Program};
+use super::stdio::Collector;
+use crate::pmi::Phase;
+use crate::protocol::{Plan, RankEvent};
+use rustix::io::{Errno, fcntl_dupfd_cloexec};
+use rustix::pipe::{PipeFlags, pipe_with};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use std::collections::HashMap;
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+
+/// Methods take a local rank: an index into `numbers`.
+pub struct Ranks {
+    pub numbers: Vec<u32>,
+    pub phases: Vec<Phase>,
+    pids: Vec<u32>,
+    running: HashMap<Pid, usize>,
+}
+
+impl Ranks {
+    pub fn new(numbers: Vec<u32>) -> Ranks {
+        Ranks {
+            phases: vec![Phase::Fresh; numbers.len()],
+            pids: vec![0; numbers.len()],
+            numbers,
+            running: HashMap::new(),
+        }
+    }
+
+    pub fn local(&self, rank: u32) -> Option<usize> {
+        self.numbers.binary_search(&rank).ok()
+    }
+
+    pub fn started(&mut self, local: usize, pid: Pid) {
+        self.pids[local] = pid.as_raw_pid().cast_unsigned();
+        self.running.insert(pid, local);
+    }
+
+    /// The rank that this reaped child was, if any.
+    pub fn ended(&mut self, pid: Pid) -> Option<usize> {
+        self.running.remove(&pid)
+    }
+
+    pub fn any_running(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    pub fn event(&self, local: usize, code: u32, text: String) -> RankEvent {
+        RankEvent {
+            rank: self.numbers[local],
+            pid: self.pids[local],
+            code,
+            text,
+            phase: self.phases[local].into(),
+        }
+    }
+
+    /// Signals each rank's process group, so that the program behind a wrapper script gets it too.
+    pub fn signal(&self, signal: Signal) {
+        for pid in self.running.keys() {
+            let _ = kill_process_group(*pid, signal).or_else(|_| kill_process(*pid, signal));
+        }
+    }
+}
+
+/// What it takes to start the ranks.
+pub struct Starter {
+    pub affinity: Affinity,
+    pub programs: HashMap<usize, Program>,
+    pub inherited: Inherited,
+    pub has_pmix: bool,
+    pub null: File,
+    /// The writing ends of the ranks' stdin, if all of them get the input.
+    pub inputs: Vec<File>,
+}
+
+impl Starter {
+    pub fn start(
+        &mut self,
+        plan: &Plan,
+        rank: u32,
+        local: usize,
+        output: &mut Collector,
+        pmi: Option<OwnedFd>,
+    ) -> Result<Pid, Failure> {
+        let stdin = self.stdin(plan, rank).map_err(Failure::Fork)?;
+        let stdout = output.pipe(rank, false).map_err(Failure::Fork)?;
+        let stderr = (!plan.merged).then(|| output.pipe(rank, true)).transpose().map_err(Failure::Fork)?;
+        let mut fds = vec![
+            stdin.as_ref().map_or(self.null.as_fd(), AsFd::as_fd),
+            stdout.as_fd(),
+            stderr.as_ref().unwrap_or(&stdout).as_fd(),
+        ];
+        fds.extend(pmi.as_ref().map(AsFd::as_fd));
+        let env = environment::of_rank(rank, local, self.has_pmix);
+        self.programs[&plan.app_of(rank)].spawn(&env, &fds, self.affinity.mask(local), self.inherited)
+    }
+
+    fn stdin(&mut self, plan: &Plan, rank: u32) -> Result<Option<OwnedFd>, Errno> {
+        if plan.stdin_to_all {
+            let (theirs, ours) = pipe_with(PipeFlags::CLOEXEC)?;
+            self.inputs.push(ours.into());
+            return Ok(Some(theirs));
+        }
+        // The rank reads our own pipe, so `ssi-init` can tell how much of the input was left unread.
+        (plan.stdin_rank == Some(rank)).then(|| fcntl_dupfd_cloexec(rustix::stdio::stdin(), 0)).transpose()
+    }
+}
+
+/// The job's exit code and the message for a rank that could not be started.
+pub fn explain(failure: Failure, plan: &Plan, rank: u32) -> (u32, String) {
+    let app = &plan.apps[plan.app_of(rank)];
+    let (code, step, errno) = match failure {
+        Failure::Exec(errno) => (
+            if errno == Errno::NOENT { 127 } else { 126 },
+            format!("exec {}", String::from_utf8_lossy(&app.argv[0])),
+            errno,
+        ),
+        Failure::Chdir(errno) => (255, format!("chdir {}", String::from_utf8_lossy(&app.cwd)), errno),
+        Failure::Bind(errno) => (255, "bind to its CPUs".into(), errno),
+        Failure::Fork(errno) => (255, "start a process".into(), errno),
+    };
+    let reason = errno.to_string();
+    (code, format!("{step}: {}", reason.split(" (os error").next().unwrap_or_default()))
+}

@@ -1,0 +1,166 @@
+//! Starts a rank with vfork semantics. `std::process::Command` would copy the agent for each rank as soon as the
+//! child needs an affinity, a limit or a parent-death signal.
+#![allow(unsafe_code)]
+
+use crate::protocol::PlanApp;
+use pm::sys::signal;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+use rustix::process::{self, Pid, Resource, Rlimit, Signal};
+use rustix::thread::{CpuSet, sched_setaffinity};
+use std::ffi::{CString, OsStr, c_char, c_int, c_void};
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+const STACK_BYTES: usize = 64 << 10;
+
+/// The step at which a start failed.
+#[derive(Clone, Copy, Debug)]
+pub enum Failure {
+    Fork(Errno),
+    Bind(Errno),
+    Chdir(Errno),
+    Exec(Errno),
+}
+
+/// One program of the job, ready for execve(2).
+pub struct Program {
+    path: CString,
+    argv: Vec<CString>,
+    env: Vec<CString>,
+    cwd: CString,
+}
+
+/// What a rank inherits from `ssirun` and the agent has changed for itself.
+#[derive(Clone, Copy)]
+pub struct Inherited {
+    pub ignored_signals: u64,
+    pub blocked_signals: u64,
+    pub open_files: Rlimit,
+}
+
+/// `ssirun` refuses strings with a zero byte.
+pub fn c_string(bytes: impl AsRef<[u8]>) -> CString {
+    CString::new(bytes.as_ref()).unwrap_or_default()
+}
+
+/// Searches PATH and then, like mpirun, the working directory.
+fn find(app: &PlanApp) -> CString {
+    let name = &app.argv[0];
+    if name.contains(&b'/') {
+        return c_string(name);
+    }
+    let path = app.env.iter().find_map(|pair| pair.strip_prefix(b"PATH=")).unwrap_or(b"/bin:/usr/bin");
+    let cwd = Path::new(OsStr::from_bytes(&app.cwd));
+    let files = path
+        .split(|byte| *byte == b':')
+        .map(|directory| cwd.join(OsStr::from_bytes(directory)).join(OsStr::from_bytes(name)));
+    let mut files = files.filter(|file| file.is_file());
+    let found = files.clone().find(|file| access(file, Access::EXEC_OK).is_ok()).or_else(|| files.next());
+    found.map_or_else(|| c_string(name), |file| c_string(file.as_os_str().as_bytes()))
+}
+
+/// What the child reads, and where it leaves its failure.
+struct Child<'a> {
+    program: &'a Program,
+    /// `/bin/sh`, then the arguments.
+    argv: Vec<*const c_char>,
+    env: Vec<*const c_char>,
+    fds: &'a [BorrowedFd<'a>],
+    cpus: Option<CpuSet>,
+    inherited: Inherited,
+    failure: Option<Failure>,
+}
+
+impl Program {
+    pub fn new(app: &PlanApp, env: Vec<CString>) -> Program {
+        Program {
+            path: find(app),
+            argv: app.argv.iter().map(c_string).collect(),
+            env,
+            cwd: c_string(&app.cwd),
+        }
+    }
+
+    /// Starts it in a process group of its own. `fds` become its descriptors from 0 on, and must all be above those.
+    pub fn spawn(
+        &self,
+        more_env: &[CString],
+        fds: &[BorrowedFd<'_>],
+        cpus: Option<CpuSet>,
+        inherited: Inherited,
+    ) -> Result<Pid, Failure> {
+        let end = [std::ptr::null()];
+        let argv = [c"/bin/sh".as_ptr()]
+            .into_iter()
+            .chain(self.argv.iter().map(|word| word.as_ptr()))
+            .chain(end)
+            .collect();
+        let env = self.env.iter().chain(more_env).map(|pair| pair.as_ptr()).chain(end).collect();
+        let mut child = Child { program: self, argv, env, fds, cpus, inherited, failure: None };
+        let mut stack = Vec::<u128>::with_capacity(STACK_BYTES / size_of::<u128>());
+        let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
+        let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
+        // SAFETY: this thread is suspended until the child has called execve or ended, so `child` and the stack outlive
+        // its use of them. The child only makes system calls, and the agent has no handlers for asynchronous signals.
+        let pid = unsafe { libc::clone(enter, top.cast(), flags, (&raw mut child).cast()) };
+        match child.failure {
+            Some(failure) => Err(failure),
+            None => Pid::from_raw(pid.max(0)).ok_or_else(|| Failure::Fork(errno())),
+        }
+    }
+}
+
+fn errno() -> Errno {
+    Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO)
+}
+
+extern "C" fn enter(child: *mut c_void) -> c_int {
+    // SAFETY: `spawn` passes its `Child` and does not run meanwhile.
+    let child = unsafe { &mut *child.cast::<Child<'_>>() };
+    child.failure = child.exec().err();
+    127
+}
+
+impl Child<'_> {
+    fn exec(&mut self) -> Result<(), Failure> {
+        process::setpgid(None, None).map_err(Failure::Fork)?;
+        process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(Failure::Fork)?;
+        for (number, fd) in (0..).zip(self.fds) {
+            // SAFETY: the child has its own descriptor table and never uses what this replaces.
+            if unsafe { libc::dup2(fd.as_raw_fd(), number) } < 0 {
+                return Err(Failure::Fork(errno()));
+            }
+        }
+        // SAFETY: as above. libpmix opens descriptors without O_CLOEXEC.
+        unsafe { libc::syscall(libc::SYS_close_range, self.fds.len(), u32::MAX, 0) };
+        process::setrlimit(Resource::Nofile, self.inherited.open_files).map_err(Failure::Fork)?;
+        if let Some(cpus) = &self.cpus {
+            sched_setaffinity(None, cpus).map_err(Failure::Bind)?;
+        }
+        if !self.program.cwd.is_empty() {
+            process::chdir(self.program.cwd.as_c_str()).map_err(Failure::Chdir)?;
+        }
+        signal::ignore_only(self.inherited.ignored_signals);
+        signal::block_only(self.inherited.blocked_signals);
+        let path = self.program.path.as_ptr();
+        // SAFETY: both vectors end with a null pointer and point to live strings.
+        unsafe {
+            libc::execve(path, self.argv[1..].as_ptr(), self.env.as_ptr());
+            if errno() == Errno::NOEXEC {
+                self.argv[1] = path;
+                libc::execve(self.argv[0], self.argv.as_ptr(), self.env.as_ptr());
+            }
+        }
+        Err(Failure::Exec(errno()))
+    }
+}
+
+/// A copy of the channel to `ssirun`. The original stays open, so that no other file gets the number of `PMI_FD`.
+pub fn channel() -> std::io::Result<std::os::fd::OwnedFd> {
+    // SAFETY: `ssi-init` passes the channel as descriptor 3, which nothing here closes. Without it, this fails with EBADF.
+    let channel = unsafe { BorrowedFd::borrow_raw(3) };
+    rustix::io::fcntl_setfd(channel, rustix::io::FdFlags::CLOEXEC)?;
+    channel.try_clone_to_owned()
+}

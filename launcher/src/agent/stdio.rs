@@ -1,0 +1,151 @@
+//! The ranks' standard streams on their node.
+
+use super::io::{ReadSet, Sender};
+use crate::protocol::Chunk;
+use bytes::Bytes;
+use rustix::io::{Errno, Result, read};
+use rustix::pipe::{PipeFlags, pipe_with};
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+/// With this much waiting for `ssirun`, the ranks' pipes are not read, so that their writes block.
+const QUEUE_BYTES_MAX: usize = 256 << 10;
+/// A partial line is shown after this much silence.
+const PAUSE: Duration = Duration::from_millis(200);
+/// The C library writes to a pipe in blocks of this size. A line that such a block cuts is no prompt.
+const STDIO_BLOCK: usize = 4_096;
+const LOADER_ERROR: &str = "error while loading shared libraries";
+
+/// Reads the ranks' output pipes and sends [`Chunk`]s.
+pub struct Collector {
+    pub sender: Sender,
+    pub pipes: ReadSet,
+    /// By twice the rank, plus one for stderr: the pipe, and whether anything came through it.
+    open: HashMap<usize, (OwnedFd, bool)>,
+    /// When to announce the partial line of a pipe.
+    partial: HashMap<usize, Instant>,
+    loader_errors: HashMap<u32, String>,
+    pub last_activity: Instant,
+    buffer: Vec<u8>,
+}
+
+fn chunk(key: usize) -> Chunk {
+    Chunk { rank: (key / 2) as u32, stderr: key % 2 == 1, ..Chunk::default() }
+}
+
+impl Collector {
+    pub fn new(to_launcher: OwnedFd) -> Result<Collector> {
+        let (open, partial, loader_errors) = Default::default();
+        Ok(Collector {
+            sender: Sender::new(to_launcher)?,
+            pipes: ReadSet::new()?,
+            open,
+            partial,
+            loader_errors,
+            last_activity: Instant::now(),
+            buffer: vec![0; 64 << 10],
+        })
+    }
+
+    /// Makes a pipe and returns the rank's end.
+    pub fn pipe(&mut self, rank: u32, stderr: bool) -> Result<OwnedFd> {
+        let (ours, theirs) = pipe_with(PipeFlags::CLOEXEC)?;
+        let key = rank as usize * 2 + usize::from(stderr);
+        self.pipes.add(&ours, key)?;
+        self.open.insert(key, (ours, false));
+        Ok(theirs)
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.sender.queue.len() < QUEUE_BYTES_MAX
+    }
+
+    pub fn has_open_pipes(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.partial.values().min().copied().filter(|_| self.has_room())
+    }
+
+    pub fn read_ready(&mut self) {
+        for key in self.pipes.ready(64) {
+            self.read(key);
+        }
+    }
+
+    /// Announces partial lines whose writers have paused.
+    pub fn tick(&mut self, now: Instant) {
+        if !self.has_room() {
+            return;
+        }
+        let due: Vec<usize> =
+            self.partial.iter().filter(|(_, at)| **at <= now).map(|(key, _)| *key).collect();
+        for key in due {
+            self.read(key);
+            if self.partial.get(&key).is_some_and(|at| *at <= now) {
+                self.partial.remove(&key);
+                self.sender.send(&chunk(key));
+            }
+        }
+    }
+
+    fn read(&mut self, key: usize) {
+        let Some((fd, used)) = self.open.get_mut(&key) else { return };
+        let data = match read(fd, &mut self.buffer[..]) {
+            Err(Errno::AGAIN) => return,
+            Ok(0) | Err(_) => return self.close(key),
+            Ok(length) => &self.buffer[..length],
+        };
+        if !std::mem::replace(used, true)
+            && let Some(line) = String::from_utf8_lossy(data).lines().find(|line| line.contains(LOADER_ERROR))
+        {
+            self.loader_errors.insert(chunk(key).rank, line.to_owned());
+        }
+        self.last_activity = Instant::now();
+        let is_block = data.len().is_multiple_of(STDIO_BLOCK);
+        if is_block || data.contains(&b'\n') {
+            self.partial.remove(&key);
+        }
+        if !is_block && !data.ends_with(b"\n") {
+            self.partial.entry(key).or_insert(self.last_activity + PAUSE);
+        }
+        self.sender.send(&Chunk { data: Bytes::copy_from_slice(data), ..chunk(key) });
+    }
+
+    fn close(&mut self, key: usize) {
+        self.partial.remove(&key);
+        if let Some((_, true)) = self.open.remove(&key) {
+            self.sender.send(&Chunk { end: true, ..chunk(key) });
+        }
+    }
+
+    /// Stops waiting for the end of the pipes.
+    pub fn close_all(&mut self) {
+        for key in self.open.keys().copied().collect::<Vec<_>>() {
+            self.read(key);
+            self.close(key);
+        }
+    }
+
+    /// The dynamic linker's message, if that is the first thing that an ended rank wrote.
+    pub fn loader_error(&mut self, rank: u32) -> Option<String> {
+        self.read(rank as usize * 2);
+        self.read(rank as usize * 2 + 1);
+        self.loader_errors.remove(&rank)
+    }
+}
+
+/// Copies our stdin to every pipe, at the pace of the slowest reader.
+pub fn broadcast_stdin(mut pipes: Vec<File>) -> std::io::Result<()> {
+    let copy = move || {
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(length @ 1..) = read(rustix::stdio::stdin(), &mut buffer[..]) {
+            pipes.retain_mut(|pipe| pipe.write_all(&buffer[..length]).is_ok());
+        }
+    };
+    std::thread::Builder::new().spawn(copy).map(drop)
+}

@@ -1,0 +1,143 @@
+//! Connects this node's ranks to the PMI-1 and PMIx servers, and those to `ssirun`.
+
+use super::io::ReadSet;
+use super::pmix::{Pmix, Upcall};
+use super::ranks::Ranks;
+use super::{Error, descendants};
+use crate::pmi::{Output, Phase, Server};
+use crate::protocol::{Fence, Plan, Report};
+use base::{JobId, NodeId, Time};
+use rustix::io::{Errno, read, write};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use std::os::fd::OwnedFd;
+use std::time::Instant;
+
+pub struct Wireup {
+    pub sockets: ReadSet,
+    pub pmix: Option<Pmix>,
+    /// For `ssirun`.
+    pub reports: Vec<Report>,
+    server: Server,
+    open: Vec<Option<OwnedFd>>,
+    has_joined: bool,
+    epoch: Instant,
+}
+
+impl Wireup {
+    pub fn new(plan: &Plan, ranks: &Ranks) -> Result<Wireup, Error> {
+        let placement: Vec<NodeId> = plan.placement.iter().copied().map(NodeId).collect();
+        let apps: Vec<usize> = ranks.numbers.iter().map(|rank| plan.app_of(*rank)).collect();
+        Ok(Wireup {
+            sockets: ReadSet::new()?,
+            pmix: None,
+            reports: Vec::new(),
+            server: Server::new(JobId(plan.job), &placement, &apps),
+            open: apps.iter().map(|_| None).collect(),
+            has_joined: false,
+            epoch: Instant::now(),
+        })
+    }
+
+    /// Makes a PMI-1 socket and returns the rank's end.
+    pub fn socket(&mut self, local: usize) -> Result<OwnedFd, Errno> {
+        let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        self.sockets.add(&ours, local)?;
+        self.open[local] = Some(ours);
+        Ok(theirs)
+    }
+
+    fn now(&self) -> Time {
+        Time(0) + self.epoch.elapsed()
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.server.deadline().map(|at| self.epoch + at.since(Time(0)))
+    }
+
+    pub fn tick(&mut self, ranks: &mut Ranks) {
+        let outputs =
+            self.server.tick(self.now(), |local| descendants::uses_mpich_with_ucx(ranks.numbers[local]));
+        self.apply(outputs, ranks);
+    }
+
+    /// Serves what a rank has written to its PMI-1 socket.
+    pub fn read(&mut self, local: usize, ranks: &mut Ranks) {
+        let Some(socket) = &self.open[local] else { return };
+        let mut buffer = [0; 4_096];
+        match read(socket, &mut buffer) {
+            Err(Errno::AGAIN) => {}
+            Ok(0) | Err(_) => self.open[local] = None,
+            Ok(length) => {
+                let outputs = self.server.receive(self.now(), local as u32, &buffer[..length]);
+                self.apply(outputs, ranks);
+            }
+        }
+    }
+
+    pub fn complete(&mut self, fence: Fence, ranks: &mut Ranks) {
+        match &mut self.pmix {
+            Some(pmix) if fence.pmix => pmix.complete_fence(fence),
+            _ => {
+                let outputs = self.server.complete_fence(self.now(), &fence.data);
+                self.apply(outputs, ranks);
+            }
+        }
+    }
+
+    /// PMI-1 is lock-step, so a reply always fits into the socket.
+    pub fn reply(&mut self, local: usize, bytes: &[u8], ranks: &Ranks) {
+        let Some(socket) = &self.open[local] else { return };
+        if write(socket, bytes).map_or_else(|errno| errno == Errno::AGAIN, |written| written < bytes.len()) {
+            self.open[local] = None;
+            self.reports.push(Report::Broken(ranks.event(local, 1, "it does not read the replies".into())));
+        }
+    }
+
+    fn apply(&mut self, outputs: Vec<Output>, ranks: &mut Ranks) {
+        for output in outputs {
+            match output {
+                Output::Reply { rank, bytes } => self.reply(rank as usize, &bytes, ranks),
+                Output::Phase { rank, phase } => self.enter(rank as usize, phase, ranks),
+                Output::Abort { rank, code, message } => {
+                    self.reports.push(Report::Aborted(ranks.event(rank as usize, code.into(), message)))
+                }
+                Output::Broken { rank, why } => {
+                    self.reports.push(Report::Broken(ranks.event(rank as usize, 1, why)))
+                }
+                Output::Name { rank, line } => {
+                    self.reports.push(Report::NameRequest(ranks.event(rank as usize, 0, line)))
+                }
+                Output::Fence(data) => {
+                    self.reports.push(Report::Fence(Fence { data: data.into(), ..Fence::default() }))
+                }
+            }
+        }
+    }
+
+    fn enter(&mut self, local: usize, phase: Phase, ranks: &mut Ranks) {
+        ranks.phases[local] = phase;
+        if !std::mem::replace(&mut self.has_joined, true) {
+            self.reports.push(Report::Joined(ranks.numbers[local]));
+        }
+    }
+
+    /// Takes what the PMIx server has to report.
+    pub fn serve_pmix(&mut self, ranks: &mut Ranks) {
+        for upcall in self.pmix.as_ref().map(Pmix::upcalls).unwrap_or_default() {
+            let Some(pmix) = &mut self.pmix else { return };
+            match upcall {
+                Upcall::Phase(rank, phase) => {
+                    if let Some(local) = ranks.local(rank) {
+                        self.enter(local, phase, ranks);
+                    }
+                }
+                Upcall::Abort(rank, code, message) => self.reports.extend(
+                    ranks.local(rank).map(|local| Report::Aborted(ranks.event(local, code.into(), message))),
+                ),
+                Upcall::Fence(fence, completion) => self.reports.push(pmix.begin_fence(fence, completion)),
+                Upcall::Fetch(rank, completion) => self.reports.push(pmix.begin_fetch(rank, completion)),
+                Upcall::Fetched(modex) => self.reports.push(Report::ModexReply(modex)),
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Slurm's environment variables, and the output of `scontrol`.
+
+use super::{Allocation, CommandError, System, output_of, variable};
+use crate::hosts::{Error, Problem, Resolver, count, expand, split_list};
+use std::collections::HashMap;
+use std::process::Command;
+
+pub fn node_list() -> Option<String> {
+    variable("SLURM_JOB_NODELIST").or_else(|| variable("SLURM_NODELIST"))
+}
+
+pub fn allocation(list: &str, resolver: &mut Resolver<'_>) -> Result<Allocation, Error> {
+    let mut hosts = resolver.list("SLURM_JOB_NODELIST", list)?;
+    let per_node = |name| {
+        variable(name).map(|text| counts(&text, hosts.len()).map_err(|problem| problem.at(name))).transpose()
+    };
+    let (tasks, cpus) = (per_node("SLURM_TASKS_PER_NODE")?, per_node("SLURM_JOB_CPUS_PER_NODE")?);
+    for (index, host) in hosts.iter_mut().enumerate() {
+        let [tasks, cpus] = [&tasks, &cpus].map(|counts| counts.as_ref().map(|counts| counts[index]));
+        (host.slots, host.max_slots) = (tasks.or(cpus).or(Some(1)), tasks.max(cpus));
+    }
+    let job = variable("SLURM_JOB_ID").or_else(|| variable("SLURM_JOBID")).unwrap_or_default();
+    Ok(Allocation { system: System::Slurm, job, hosts })
+}
+
+/// `2(x3),1` as one count for each node.
+fn counts(text: &str, nodes: usize) -> Result<Vec<u32>, Problem> {
+    let mut counts = Vec::new();
+    for part in text.split(',') {
+        let (each, times) =
+            part.strip_suffix(')').and_then(|part| part.split_once("(x")).unwrap_or((part, "1"));
+        counts.extend(std::iter::repeat_n(count(each)?, count(times)? as usize));
+        counts.truncate(nodes + 1);
+    }
+    if counts.len() == nodes { Ok(counts) } else { Err(Problem::Counts(nodes)) }
+}
+
+pub fn show_job(job: &str) -> Result<String, CommandError> {
+    output_of(Command::new("scontrol").args(["--details", "show", "job", job]))
+}
+
+/// The lines about `job`. For the task of an array that bears the array's id, `scontrol` shows the other tasks too.
+fn record<'a>(shown: &'a str, job: &str) -> impl Iterator<Item = &'a str> {
+    let head = format!("JobId={job} ");
+    let lines = shown.lines().skip_while(move |line| !line.starts_with(&head)).skip(1);
+    lines.take_while(|line| !line.starts_with("JobId=")).map(str::trim)
+}
+
+pub fn has_ended(shown: &str, job: &str) -> bool {
+    let state = record(shown, job).find_map(|line| line.strip_prefix("JobState=")?.split(' ').next());
+    state.is_some_and(|state| !matches!(state, "RUNNING" | "SUSPENDED" | "CONFIGURING" | "RESIZING"))
+}
+
+/// The CPU ids of each node. Slurm counts by socket, core and thread, as hwloc's logical indices do.
+pub fn cpus(shown: &str, job: &str) -> HashMap<String, Vec<u32>> {
+    let mut cpus = HashMap::new();
+    for (nodes, rest) in
+        record(shown, job).filter_map(|line| line.strip_prefix("Nodes=")?.split_once(" CPU_IDs="))
+    {
+        let ids = expand(&format!("[{}]", rest.split(' ').next().unwrap_or_default())).unwrap_or_default();
+        let ids: Vec<u32> = ids.iter().filter_map(|id| id.parse().ok()).collect();
+        cpus.extend(split_list(nodes).flat_map(expand).flatten().map(|name| (name, ids.clone())));
+    }
+    cpus
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compressed_counts_expand() {
+        assert_eq!(counts("2(x3),1", 4).unwrap(), [2, 2, 2, 1]);
+        for bad in ["2(x3)", "2(x5)", "2(x", "", "0(x4)"] {
+            assert!(counts(bad, 4).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn only_our_task_of_an_array_is_read() {
+        let shown = "JobId=7 JobName=a\n JobState=RUNNING Reason=None\n  Nodes=n[1,3],m CPU_IDs=0-1,4 Mem=0\n\n\
+                     JobId=8 JobName=a\n JobState=CANCELLED Reason=None\n  Nodes=m CPU_IDs=9 Mem=0\n";
+        assert_eq!(cpus(shown, "7"), ["n1", "n3", "m"].map(|name| (name.into(), vec![0, 1, 4])).into());
+        assert_eq!((has_ended(shown, "7"), has_ended(shown, "8")), (false, true));
+    }
+}

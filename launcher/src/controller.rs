@@ -1,0 +1,440 @@
+//! The event loop of `ssirun`: it connects the job agents, the [`Job`] state machine, our streams and signals.
+
+mod agents;
+mod fences;
+mod input;
+mod output;
+
+use crate::allocation::Attachment;
+use crate::job::{Config, Effect, Event, Job, Severity, ranges};
+use crate::pmi::{Names, Phase};
+use crate::protocol::{Chunk, Order, Plan, RankEvent, Report, ReportFrame};
+use crate::registry::{self, Control, JobInfo, Registration, Share};
+use crate::{Error, KILL_GRACE, Launch};
+use agents::Agents;
+use base::Time;
+use fences::Fences;
+use input::Forwarder;
+use libc::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
+use output::{FileError, Merger};
+use pm::client::{Credit, Ending, News, Signals, TaskEvent, Watch};
+use pm::wire::{CHANNEL, Change, STDERR, STDOUT, TaskSpec};
+use rustix::event::PollFlags;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::{AsFd, AsRawFd};
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+/// How long our last messages to `ssid` may take.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the agents of an aborted job may be silent before we stop waiting for them.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The exit code after `--timeout`, as that of timeout(1).
+const TIMED_OUT: u8 = 124;
+
+pub(crate) struct Controller<'a> {
+    launch: &'a Launch,
+    plan: Plan,
+    job: Job,
+    agents: Agents,
+    fences: Fences,
+    names: Names,
+    input: Forwarder,
+    output: Merger,
+    signals: Signals,
+    registration: Registration,
+    attachment: Option<Attachment<'a>>,
+    start: Instant,
+    wake: Option<Instant>,
+    timeout: Option<Instant>,
+    last_progress: Instant,
+    /// What the agents were last told of an abort.
+    aborted: Option<Severity>,
+    was_interrupted: bool,
+    /// Set once all ranks are over.
+    code: Option<u8>,
+    /// Why the job failed. Printed last, behind the ranks' output.
+    verdict: Option<String>,
+    has_lost_output: bool,
+    bindings: BTreeMap<u32, String>,
+    warnings: BTreeSet<String>,
+    /// Reports received, except that of each rank's exit.
+    messages: u64,
+}
+
+impl<'a> Controller<'a> {
+    pub fn start(
+        launch: &'a Launch,
+        socket: &Path,
+        reservation: Option<registry::Client>,
+    ) -> Result<Self, Error> {
+        let here = TaskSpec::from_here(Vec::new())?;
+        let (mut plan, nodes) = launch.plan(&here)?;
+        let attachment =
+            launch.allocation.as_ref().map(|allocation| Attachment::prepare(allocation, &mut plan, &nodes));
+        // Caught before the first rank starts, so that ^C always ends the job in order.
+        let signals =
+            Signals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
+        let agents = Agents::open(socket, &plan)?;
+        let width = launch.binding.map_or(1, |binding| binding.width.max(1));
+        let shares = nodes.iter().zip(&agents.links).map(|(node, link)| Share {
+            node: node.0,
+            cores: width.saturating_mul(link.ranks.len() as u32),
+            ranks: ranges(&link.ranks).replace(' ', ""),
+        });
+        let info = JobInfo {
+            id: plan.job,
+            ranks: plan.placement.len() as u32,
+            shares: shares.collect(),
+            command: launch.command(),
+            batch_job: launch.allocation.as_ref().map(|allocation| allocation.job.clone()),
+            started: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
+            ..JobInfo::default()
+        };
+        let start = Instant::now();
+        let mut controller = Controller {
+            job: Job::new(Config { placement: launch.placement().cloned().collect(), grace: KILL_GRACE }),
+            fences: Fences::default(),
+            names: Names::default(),
+            input: Forwarder::new(&plan),
+            output: Merger::new(launch, &plan),
+            registration: Registration::new(socket, reservation, info),
+            wake: None,
+            timeout: launch.timeout.and_then(|timeout| start.checked_add(timeout)),
+            last_progress: start,
+            aborted: None,
+            was_interrupted: false,
+            code: None,
+            verdict: None,
+            has_lost_output: false,
+            bindings: BTreeMap::new(),
+            warnings: BTreeSet::new(),
+            messages: 0,
+            launch,
+            plan,
+            agents,
+            signals,
+            attachment,
+            start,
+        };
+        match controller.output.create_files() {
+            Ok(()) => controller.agents.spawn(launch, &controller.plan, &nodes, here, &controller.input)?,
+            failed => controller.check_written(failed),
+        }
+        Ok(controller)
+    }
+
+    pub fn run(mut self) -> Result<u8, Error> {
+        while !self.agents.alive.is_empty() || self.output.outputs.is_waiting() {
+            self.step()?;
+        }
+        if self.launch.verbose {
+            let (nodes, fences, messages) = (self.plan.nodes.len(), self.fences.completed, self.messages);
+            self.output.outputs.say(&format!(
+                "ssirun: {nodes} nodes, {fences} fences, {messages} wire-up messages received"
+            ));
+        }
+        if let Some(verdict) = self.verdict.take() {
+            self.output.outputs.say(&verdict);
+        }
+        while self.output.outputs.is_waiting() {
+            self.step()?;
+        }
+        self.agents.tasks.flush(FLUSH_TIMEOUT);
+        Ok(if self.has_lost_output { 1 } else { self.code.unwrap_or(u8::MAX) })
+    }
+
+    /// Waits for one round of events and handles them.
+    fn step(&mut self) -> Result<(), Error> {
+        self.agents.flush(!self.output.outputs.is_waiting());
+        let batch = self.attachment.as_ref().and_then(Attachment::deadline);
+        let deadlines = [
+            self.wake,
+            self.timeout,
+            self.give_up_at(),
+            self.output.deadline(),
+            self.registration.deadline(),
+            batch,
+        ];
+        let timeout =
+            deadlines.into_iter().flatten().map(|at| at - Instant::now()).chain(self.input.timeout()).min();
+        let mut watches = vec![Watch::new(self.signals.as_fd(), PollFlags::IN)];
+        watches.extend(self.registration.fd().map(|fd| Watch::new(fd, PollFlags::IN)));
+        watches.extend(self.input.watch(&self.agents.tasks));
+        self.output.outputs.watch(&mut watches);
+        let events = self.agents.tasks.wait(&mut watches, timeout)?;
+        let caught = watches[0].is_ready();
+        let ready: Vec<i32> =
+            watches.iter().filter(|watch| watch.is_ready()).map(|watch| watch.fd.as_raw_fd()).collect();
+        if !events.is_empty() || !ready.is_empty() {
+            self.last_progress = Instant::now();
+        }
+        if caught {
+            self.signals.take().into_iter().for_each(|number| self.on_signal(number));
+        }
+        events.into_iter().for_each(|event| self.on_task(event));
+        for control in self.registration.poll(&ready) {
+            match control {
+                Control::Kill(()) => self.fail(128 + SIGTERM as u8, "the job was cancelled".into()),
+                Control::Signal(number) => self.forward(number),
+            }
+        }
+        self.input.feed(&ready, &mut self.agents.tasks);
+        if let Err((_, error)) = self.output.outputs.write(&ready, &mut self.agents.tasks) {
+            self.has_lost_output |= self.output.outputs.tell_lost(&error, "ssirun: cannot write the output");
+            self.on_signal(SIGPIPE);
+        }
+        self.tick(Instant::now());
+        Ok(())
+    }
+
+    fn give_up_at(&self) -> Option<Instant> {
+        let is_due = self.aborted.is_some() && self.code.is_some();
+        is_due
+            .then(|| self.last_progress + ABORT_TIMEOUT)
+            .filter(|_| self.was_interrupted || !self.output.outputs.is_waiting())
+    }
+
+    fn tick(&mut self, now: Instant) {
+        if self.wake.take_if(|wake| *wake <= now).is_some() {
+            self.handle(Event::Tick);
+        }
+        if let Some(timeout) = self.timeout.take_if(|timeout| *timeout <= now) {
+            self.fail(
+                TIMED_OUT,
+                format!("the job exceeded its time limit of {} s", (timeout - self.start).as_secs_f64()),
+            );
+        }
+        if let Some(why) = self.attachment.as_mut().and_then(|attachment| attachment.check(now)) {
+            self.fail(128 + SIGTERM as u8, why);
+        }
+        let written = self.output.tick(now);
+        self.check_written(written);
+        if self.give_up_at().is_some_and(|at| at <= now) {
+            // After a signal, a reader that has stopped reading does not hold us either.
+            self.output.outputs = pm::client::Outputs::here();
+            self.last_progress = now;
+            self.agents.alive.clone().into_iter().for_each(|node| self.drop_agent(node));
+        }
+    }
+
+    fn now(&self) -> Time {
+        Time(0) + self.start.elapsed()
+    }
+
+    fn handle(&mut self, event: Event) {
+        let effects = self.job.handle(self.now(), event);
+        self.apply(effects);
+    }
+
+    fn fail(&mut self, code: u8, why: String) {
+        if self.code.is_some() && self.aborted.is_none() {
+            // Only what the ranks left behind is still running.
+            (self.code, self.verdict) = (Some(code), Some(format!("ssirun: {why}")));
+            return self.abort(Severity::Terminate);
+        }
+        let effects = self.job.fail(self.now(), code, why);
+        self.apply(effects);
+    }
+
+    fn apply(&mut self, effects: Vec<Effect>) {
+        if let Some(severity) = self.job.severity() {
+            self.abort(severity);
+        }
+        for effect in effects {
+            match effect {
+                // An abort goes to whole nodes, and `give_up_at` drops those that do not respond.
+                Effect::Signal(..) | Effect::Forget(_) => {}
+                Effect::Say(line) => self.verdict = Some(line),
+                Effect::Wake(at) => self.wake = Some(self.start + at.since(Time(0))),
+                Effect::Done(code) => {
+                    self.code = Some(code);
+                    self.agents.broadcast(Order::Finish(()));
+                }
+            }
+        }
+    }
+
+    fn abort(&mut self, severity: Severity) {
+        if self.aborted != Some(severity) && self.aborted != Some(Severity::Kill) {
+            (self.aborted, self.last_progress) = (Some(severity), Instant::now());
+            self.agents.broadcast(Order::Abort(if severity == Severity::Kill { SIGKILL } else { SIGTERM }));
+        }
+    }
+
+    fn check_written(&mut self, result: Result<(), FileError>) {
+        if let Err(error) = result
+            && !std::mem::replace(&mut self.has_lost_output, true)
+        {
+            self.output.outputs.say(&format!("ssirun: {error}"));
+            self.on_signal(SIGPIPE);
+        }
+    }
+
+    fn on_signal(&mut self, number: i32) {
+        match number {
+            SIGCONT | SIGUSR1 | SIGUSR2 => self.forward(number),
+            SIGTSTP => {
+                self.forward(SIGSTOP);
+                self.agents.flush(false);
+                self.agents.tasks.flush(FLUSH_TIMEOUT);
+                // Should this fail, SIGCONT still wakes the job.
+                let _ =
+                    rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::STOP);
+            }
+            _ if std::mem::replace(&mut self.was_interrupted, true) => self.abort(Severity::Kill),
+            _ if self.aborted.is_some() => {}
+            _ => {
+                self.code = self
+                    .code
+                    .map(|code| if number == SIGPIPE && code != 0 { code } else { 128 + number as u8 });
+                self.abort(Severity::Terminate);
+                self.handle(Event::Interrupted(number as u8));
+            }
+        }
+    }
+
+    fn forward(&mut self, number: i32) {
+        self.agents.broadcast(Order::Signal(number));
+        if matches!(number, SIGSTOP | SIGCONT) {
+            self.registration.set_stopped(number == SIGSTOP);
+        }
+    }
+
+    fn on_task(&mut self, TaskEvent { index: node, news }: TaskEvent) {
+        let name = &self.plan.nodes[node as usize].name;
+        match news {
+            News::Started(started) => self.input.started(node, &started),
+            News::Output { stream: STDERR, data } => {
+                let credit = Credit { index: node, stream: STDERR, bytes: data.len() };
+                self.output.outputs.push(STDERR, data, Some(credit));
+            }
+            News::Output { stream, data } => {
+                let message = format!("the job agent on {name} sent a malformed message");
+                if self.on_frames(node, stream, &data).is_err() {
+                    self.lose_agent(node, &Ending::Lost { message });
+                }
+            }
+            News::OutputEnd { .. } | News::InputRoom { .. } => {}
+            News::Changed(change) => {
+                if let Some(taken) = change.taken {
+                    self.input.ended(node, taken);
+                }
+                match Ending::of(&change) {
+                    None => {}
+                    Some(_) if self.code.is_some() => self.agents.forget(node),
+                    Some(ending) => {
+                        let message = format!("the job agent on {name} ended with status {}", ending.code());
+                        self.lose_agent(node, &Ending::Lost { message });
+                    }
+                }
+            }
+            News::Failed(failed)
+                if failed.errno == libc::ENOENT as u32 && failed.what.starts_with("exec ") =>
+            {
+                let message = format!("{name} has no job agent; upgrade that node and restart it");
+                self.lose_agent(node, &Ending::NotStarted { code: 255, message });
+            }
+            News::Failed(failed) => self.lose_agent(node, &Ending::not_started(&failed, name)),
+            News::Lost(failed) => self.lose_agent(node, &Ending::lost(&failed, name)),
+        }
+    }
+
+    fn on_frames(&mut self, node: u32, stream: u32, data: &[u8]) -> Result<(), prost::DecodeError> {
+        let link = &mut self.agents.links[node as usize];
+        if stream == CHANNEL {
+            link.reports.push(data);
+            self.agents.tasks.written(node, CHANNEL, data.len());
+        } else {
+            link.chunks.push(data);
+            link.unacknowledged += data.len();
+        }
+        while let Some(chunk) = self.agents.links[node as usize].chunks.pop()? {
+            let written = self.output.push(chunk);
+            self.check_written(written);
+        }
+        while let Some(ReportFrame { report }) = self.agents.links[node as usize].reports.pop()? {
+            report.into_iter().for_each(|report| self.on_report(node, report));
+        }
+        Ok(())
+    }
+
+    fn lose_agent(&mut self, node: u32, ending: &Ending) {
+        self.drop_agent(node);
+        for rank in self.agents.links[node as usize].ranks.clone() {
+            self.handle(Event::Ended(rank, ending.clone(), Phase::Fresh));
+        }
+    }
+
+    /// Forgets an agent that has not ended in order, and writes its ranks' partial lines.
+    fn drop_agent(&mut self, node: u32) {
+        self.agents.forget(node);
+        for rank in self.agents.links[node as usize].ranks.clone() {
+            for stderr in [false, true] {
+                let written = self.output.push(Chunk { rank, stderr, end: true, ..Chunk::default() });
+                self.check_written(written);
+            }
+        }
+    }
+
+    fn on_report(&mut self, node: u32, report: Report) {
+        self.messages += u64::from(!matches!(report, Report::Exited(_)));
+        if let Report::Exited(event) | Report::Aborted(event) | Report::Broken(event) = &report {
+            self.handle(Event::Started(event.rank, event.pid));
+        }
+        let name = &self.plan.nodes[node as usize].name;
+        match report {
+            Report::Exited(event) => {
+                if let Some(ending) =
+                    Ending::of(&Change { wait_status: event.code, ended: true, ..Change::default() })
+                {
+                    self.handle(Event::Ended(event.rank, ending, event.phase()));
+                }
+            }
+            Report::NotStarted(RankEvent { rank, code, text, .. }) => {
+                let ending = Ending::NotStarted { code: code as u8, message: format!("{name}: {text}") };
+                self.handle(Event::Ended(rank, ending, Phase::Fresh));
+            }
+            Report::Joined(rank) => self.handle(Event::Joined(rank)),
+            Report::Aborted(event) => self.handle(Event::Abort(event.rank, event.code as u8, event.text)),
+            Report::Broken(event) => self.handle(Event::Broken(event.rank, event.text)),
+            Report::Failed(RankEvent { rank, code, text, .. }) => {
+                self.fail(code as u8, format!("rank {rank}: {name}: {text}"))
+            }
+            Report::Fence(part) => match self.fences.contribute(node, part, &self.plan.placement) {
+                Ok(Some((fence, nodes))) => self.agents.send(nodes, Order::Fence(fence)),
+                Ok(None) => {}
+                Err(error) => self.fail(1, format!("{name}: {error}")),
+            },
+            Report::ModexRequest(request) => match self.plan.placement.get(request.rank as usize) {
+                Some(owner) => self.agents.send([*owner], Order::ModexRequest(request)),
+                None => self
+                    .fail(1, format!("{name}: PMIx_Get names rank {}, which does not exist", request.rank)),
+            },
+            Report::ModexReply(reply) => self.agents.send([reply.node], Order::ModexReply(reply)),
+            Report::NameRequest(request) => match self.names.serve(&request.text) {
+                Ok(text) => self.agents.send([node], Order::NameReply(RankEvent { text, ..request })),
+                Err(why) => self.handle(Event::Broken(request.rank, why)),
+            },
+            Report::Bound(RankEvent { rank, text, .. }) => {
+                self.bindings.insert(rank, format!("rank {rank} on {name}: {text}\n"));
+                if self.bindings.len() == self.plan.placement.len() {
+                    let lines: String = std::mem::take(&mut self.bindings).into_values().collect();
+                    self.output.outputs.push(
+                        if self.plan.dry_run { STDOUT } else { STDERR },
+                        lines.into(),
+                        None,
+                    );
+                }
+            }
+            Report::Warning(text) => {
+                if self.warnings.insert(text.clone()) {
+                    self.output.outputs.say(&format!("ssirun: {name}: {text}"));
+                }
+            }
+            Report::HostPid(pid) => {
+                self.attachment.iter_mut().for_each(|attachment| attachment.track(node, pid))
+            }
+        }
+    }
+}

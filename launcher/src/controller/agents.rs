@@ -1,0 +1,118 @@
+//! The launcher's connections to its job agents. The agent of node n of the plan is task n.
+
+use super::input::Forwarder;
+use crate::protocol::{Decoder, Order, OrderFrame, Plan, frame};
+use crate::{Error, Launch, agent};
+use base::{NodeId, Rope};
+use bytes::Bytes;
+use pm::client::Tasks;
+use pm::wire::{Allowance, CHANNEL, JobAgent, STDOUT, Stdio, TaskSpec};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Prefixes of the job's variables that the agent's libraries and commands need too.
+const SHARED_VARIABLES: [&str; 6] =
+    ["PATH=", "LD_LIBRARY_PATH=", "HWLOC_", "PMIX_MCA_", "SSI_PMIX_LIBRARY=", "PBS_CONF_FILE="];
+/// The ranks are told to expect this store; hwloc's plugins would only load GPU and X11 libraries.
+const OWN_VARIABLES: [&str; 2] = ["PMIX_MCA_gds=hash", "HWLOC_PLUGINS_PATH="];
+
+#[derive(Default)]
+pub struct Link {
+    pub ranks: Vec<u32>,
+    pub reports: Decoder,
+    pub chunks: Decoder,
+    /// Output that was received and is not acknowledged yet.
+    pub unacknowledged: usize,
+    unsent: Rope,
+}
+
+pub struct Agents {
+    pub tasks: Tasks,
+    pub links: Vec<Link>,
+    pub alive: BTreeSet<u32>,
+}
+
+impl Agents {
+    pub fn open(socket: &Path, plan: &Plan) -> Result<Agents, Error> {
+        let mut links: Vec<Link> = plan.nodes.iter().map(|_| Link::default()).collect();
+        (0..).zip(&plan.placement).for_each(|(rank, node)| links[*node as usize].ranks.push(rank));
+        Ok(Agents { tasks: Tasks::open(socket)?, links, alive: BTreeSet::new() })
+    }
+
+    pub fn spawn(
+        &mut self,
+        launch: &Launch,
+        plan: &Plan,
+        nodes: &[NodeId],
+        here: TaskSpec,
+        input: &Forwarder,
+    ) -> Result<(), Error> {
+        let is_shared =
+            |pair: &&Bytes| SHARED_VARIABLES.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
+        let with_agent = |given: Allowance| Allowance {
+            processes: given.processes.saturating_add(given.processes.min(1)),
+            ..given
+        };
+        let common = TaskSpec {
+            program: format!("/run/ssi/bin/{}", agent::NAME).into(),
+            env: OWN_VARIABLES
+                .map(Bytes::from)
+                .into_iter()
+                .chain(plan.apps[0].env.iter().filter(is_shared).cloned())
+                .collect(),
+            cwd: if here.cwd.is_empty() { Vec::new() } else { "/".into() },
+            stdio: Stdio::Pipes.into(),
+            channel_env: "SSI_AGENT_FD".into(),
+            local_view: launch.local_view,
+            allowance: launch.allowance.map(with_agent),
+            accounted_as: vec![launch.command().into()],
+            ignored_signals: 0,
+            blocked_signals: 0,
+            ..here
+        };
+        let plan_frame = frame(plan);
+        for ((index, node), link) in (0..).zip(nodes).zip(&mut self.links) {
+            let spec = TaskSpec {
+                argv: vec![agent::NAME.into(), plan.job.to_string().into(), format!("{index}").into()],
+                agent: Some(JobAgent { launcher: 0, ranks: link.ranks.len() as u32 }),
+                sips: input.sips(index),
+                ..common.clone()
+            };
+            self.alive.insert(self.tasks.spawn(*node, spec)?);
+            link.unsent.push(plan_frame.clone());
+        }
+        Ok(())
+    }
+
+    pub fn send(&mut self, nodes: impl IntoIterator<Item = u32>, order: Order) {
+        let frame = frame(&OrderFrame { order: Some(order) });
+        for node in nodes.into_iter().filter(|node| self.alive.contains(node)) {
+            self.links[node as usize].unsent.push(frame.clone());
+        }
+    }
+
+    pub fn broadcast(&mut self, order: Order) {
+        self.send(0..self.links.len() as u32, order);
+    }
+
+    /// Sends queued orders as far as the windows allow. With `wants_output`, lets the agents send more of that.
+    pub fn flush(&mut self, wants_output: bool) {
+        for &node in &self.alive {
+            let link = &mut self.links[node as usize];
+            while !link.unsent.is_empty()
+                && let room @ 1.. = self.tasks.input_room(node, CHANNEL)
+            {
+                link.unsent.advance(self.tasks.input(node, CHANNEL, &link.unsent.piece(0, room)));
+            }
+            if wants_output && link.unacknowledged > 0 {
+                self.tasks.written(node, STDOUT, std::mem::take(&mut link.unacknowledged));
+            }
+        }
+    }
+
+    /// Drops an agent. If it still runs, it kills its ranks.
+    pub fn forget(&mut self, node: u32) {
+        self.alive.remove(&node);
+        self.tasks.forget(node);
+    }
+}

@@ -1,0 +1,67 @@
+//! Forwards our standard input to the agents whose ranks read it.
+
+use crate::protocol::Plan;
+use bytes::Bytes;
+use pm::client::{Input, Tasks, Watch};
+use pm::wire::{STDIN, Started};
+use std::time::Duration;
+
+pub struct Forwarder {
+    input: Input,
+    /// The agent that `input` feeds.
+    first: Option<u32>,
+    /// Agents that get a copy, and what they have not taken yet.
+    others: Vec<(u32, Bytes)>,
+}
+
+impl Forwarder {
+    pub fn new(plan: &Plan) -> Forwarder {
+        let others =
+            (1..plan.nodes.len() as u32).filter(|_| plan.stdin_to_all).map(|node| (node, Bytes::new()));
+        let first =
+            plan.stdin_rank.map(|rank| plan.placement[rank as usize]).or(plan.stdin_to_all.then_some(0));
+        Forwarder { input: Input::here(false), first, others: others.collect() }
+    }
+
+    /// See [`pm::wire::TaskSpec::sips`].
+    pub fn sips(&self, node: u32) -> bool {
+        self.first == Some(node) && self.others.is_empty() && self.input.sips()
+    }
+
+    pub fn started(&mut self, node: u32, started: &Started) {
+        if self.first == Some(node) {
+            self.input.begin(started);
+        }
+    }
+
+    /// Leaves what the rank has not read for our stdin's next reader.
+    pub fn ended(&mut self, node: u32, taken: u64) {
+        if self.first == Some(node) {
+            self.input.give_back(taken);
+        }
+    }
+
+    pub fn watch(&self, tasks: &Tasks) -> Option<Watch<'static>> {
+        self.input.watch(tasks, self.first?).filter(|_| self.others.iter().all(|(_, rest)| rest.is_empty()))
+    }
+
+    pub fn timeout(&self) -> Option<Duration> {
+        self.input.timeout()
+    }
+
+    pub fn feed(&mut self, ready: &[i32], tasks: &mut Tasks) {
+        let Some(first) = self.first else { return };
+        let new = self.input.feed(ready, tasks, first);
+        self.others.retain_mut(|(node, rest)| {
+            if !new.is_empty() {
+                *rest = new.clone();
+            }
+            *rest = rest.slice(tasks.input(*node, STDIN, rest)..);
+            let is_over = rest.is_empty() && self.input.has_ended();
+            if is_over {
+                tasks.end_input(*node, STDIN);
+            }
+            !is_over
+        });
+    }
+}

@@ -1,0 +1,169 @@
+//! Merges the ranks' output line by line into our stdout and stderr, or into files.
+
+use crate::Launch;
+use crate::protocol::{Chunk, Plan};
+use pm::client::{LineMux, Outputs};
+use pm::wire::{STDERR, STDOUT};
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How long other ranks wait behind a partial line before it is broken.
+const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(1);
+const OPEN_FILES_MAX: usize = 256;
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write {}: {source}", path.display())]
+pub struct FileError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+#[derive(Default)]
+struct Sink {
+    /// `None` for the first two, our own streams.
+    path: Option<PathBuf>,
+    lines: LineMux,
+    sources: u32,
+}
+
+pub struct Merger {
+    pub outputs: Outputs,
+    sinks: Vec<Sink>,
+    /// The sink of each source: twice the rank, plus one for stderr.
+    routes: Vec<usize>,
+    label: bool,
+    files: HashMap<usize, File>,
+    /// For each sink where ranks wait behind a partial line: when to break it.
+    blocked: HashMap<usize, Instant>,
+}
+
+/// Replaces `%r`, `%t`, `%h`, `%N` and `%j`. A width, as in `%3t`, pads with zeros.
+fn expand(pattern: &str, rank: u32, node: &str, job: &str) -> PathBuf {
+    let (mut path, mut rest) = (String::new(), pattern);
+    while let Some((before, after)) = rest.split_once('%') {
+        let letter = after.trim_start_matches(|c: char| c.is_ascii_digit());
+        let width = after[..after.len() - letter.len()].parse().unwrap_or(0).min(10);
+        let value = match letter.chars().next() {
+            Some('r' | 't') => Some(format!("{rank:0width$}")),
+            Some('h' | 'N') => Some(node.into()),
+            Some('j') => Some(job.into()),
+            Some('%') => Some("%".into()),
+            _ => None,
+        };
+        path.extend([before, value.as_deref().unwrap_or("%")]);
+        rest = if value.is_some() { &letter[1..] } else { after };
+    }
+    (path + rest).into()
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    File::create(path)
+}
+
+impl Merger {
+    pub fn new(launch: &Launch, plan: &Plan) -> Merger {
+        let job =
+            launch.allocation.as_ref().map_or(plan.job.to_string(), |allocation| allocation.job.clone());
+        let (mut sinks, mut routes, mut by_path) =
+            (vec![Sink::default(), Sink::default()], Vec::new(), HashMap::new());
+        for (rank, (_, node)) in (0..).zip(launch.placement()) {
+            for (stream, pattern) in launch.output_files.iter().enumerate() {
+                let sink = pattern.as_ref().filter(|_| !plan.dry_run).map_or(stream, |pattern| {
+                    *by_path.entry(expand(pattern, rank, node, &job)).or_insert_with_key(|path| {
+                        sinks.push(Sink { path: Some(path.clone()), ..Sink::default() });
+                        sinks.len() - 1
+                    })
+                });
+                sinks[sink].sources += u32::from(stream == 0 || !plan.merged);
+                if launch.label {
+                    sinks[sink].lines.prefix(routes.len() as u32, format!("[{rank}] ").as_bytes());
+                }
+                routes.push(sink);
+            }
+        }
+        Merger {
+            outputs: Outputs::here(),
+            sinks,
+            routes,
+            label: launch.label,
+            files: HashMap::new(),
+            blocked: HashMap::new(),
+        }
+    }
+
+    /// Creates or empties the output files.
+    pub fn create_files(&self) -> Result<(), FileError> {
+        let mut paths = self.sinks.iter().filter_map(|sink| sink.path.clone());
+        paths.try_for_each(|path| create(&path).map(drop).map_err(|source| FileError { path, source }))
+    }
+
+    pub fn push(&mut self, chunk: Chunk) -> Result<(), FileError> {
+        let source = chunk.rank * 2 + u32::from(chunk.stderr);
+        let index = self.routes[source as usize];
+        let sink = &mut self.sinks[index];
+        let blocker = sink.lines.blocker();
+        let ready = match chunk {
+            _ if sink.sources == 1 && !self.label => chunk.data,
+            Chunk { end: true, .. } => sink.lines.finish(source).into(),
+            _ if chunk.data.is_empty() => sink.lines.flush(source).into(),
+            _ => sink.lines.push(source, &chunk.data).into(),
+        };
+        match sink.lines.blocker() {
+            None => drop(self.blocked.remove(&index)),
+            now if now != blocker => drop(self.blocked.insert(index, Instant::now() + PARTIAL_LINE_TIMEOUT)),
+            _ => {}
+        }
+        self.write(index, ready)
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.blocked.values().min().copied().filter(|_| !self.outputs.is_waiting())
+    }
+
+    pub fn tick(&mut self, now: Instant) -> Result<(), FileError> {
+        if self.outputs.is_waiting() {
+            // The rest of the line may only be held up by our reader.
+            self.blocked.values_mut().for_each(|at| *at = now + PARTIAL_LINE_TIMEOUT);
+        }
+        for (index, _) in self.blocked.extract_if(|_, at| *at <= now).collect::<Vec<_>>() {
+            let ready = self.sinks[index].lines.break_line();
+            self.write(index, ready.into())?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, index: usize, data: bytes::Bytes) -> Result<(), FileError> {
+        if data.is_empty() {
+            return Ok(());
+        }
+        let Some(path) = &self.sinks[index].path else {
+            self.outputs.push([STDOUT, STDERR][index], data, None);
+            return Ok(());
+        };
+        let failed = |source| FileError { path: path.clone(), source };
+        let mut file = self
+            .files
+            .remove(&index)
+            .map_or_else(|| File::options().append(true).open(path), Ok)
+            .map_err(failed)?;
+        file.write_all(&data).map_err(failed)?;
+        if self.files.len() < OPEN_FILES_MAX {
+            self.files.insert(index, file);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_of_hydra_and_srun_expand() {
+        assert_eq!(expand("%j/%h-%r.%3t.%N%%r%é%", 7, "a", "12"), Path::new("12/a-7.007.a%r%é%"));
+    }
+}

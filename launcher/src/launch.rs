@@ -1,0 +1,204 @@
+//! A job as the user describes it, and the plan that the agents get from that.
+
+use crate::allocation::Allocation;
+use crate::controller::Controller;
+use crate::protocol::{Plan, PlanApp, PlanNode};
+use crate::{Binding, Error, Mpi, RANKS_MAX, registry};
+use base::{JobId, NodeId};
+use bytes::Bytes;
+use pm::wire::{Allowance, Stdio, TaskSpec};
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+/// One program of a job.
+#[derive(Clone, Debug, Default)]
+pub struct App {
+    /// The program and its arguments.
+    pub command: Vec<OsString>,
+    /// Its whole environment.
+    pub env: BTreeMap<OsString, OsString>,
+    /// Its working directory, relative to ours.
+    pub wdir: Option<PathBuf>,
+    /// The node of each of its ranks, with that node's name.
+    pub placement: Vec<(NodeId, String)>,
+}
+
+/// Who reads the launcher's standard input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stdin {
+    /// This rank.
+    Rank(u32),
+    /// Every rank gets a copy.
+    All,
+    /// Nobody.
+    None,
+}
+
+impl Default for Stdin {
+    fn default() -> Stdin {
+        Stdin::Rank(0)
+    }
+}
+
+/// A job. Start from [`Launch::default`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Launch {
+    /// The programs, in the order of their ranks.
+    pub apps: Vec<App>,
+    /// Which PMI the ranks are offered.
+    pub mpi: Mpi,
+    /// `None` leaves the ranks unbound.
+    pub binding: Option<Binding>,
+    /// Print each rank's node and processors to stderr.
+    pub report_bindings: bool,
+    /// Print them to stdout, and start no rank.
+    pub dry_run: bool,
+    /// Who gets the input.
+    pub stdin: Stdin,
+    /// Put `[rank] ` in front of each line of output.
+    pub label: bool,
+    /// File name patterns for stdout and stderr: `%r` or `%t` is the rank, `%h` or `%N` the node, `%j` the job.
+    pub output_files: [Option<String>; 2],
+    /// Abort the job after this time.
+    pub timeout: Option<Duration>,
+    /// Give the ranks the node's own /proc.
+    pub local_view: bool,
+    /// Print message counts at the end.
+    pub verbose: bool,
+    /// What the job may use on each node.
+    pub allowance: Option<Allowance>,
+    /// The batch job that this one is a part of.
+    pub allocation: Option<Allocation>,
+}
+
+impl Launch {
+    /// Runs the job through the `ssid` at `socket`: writes its output and our messages, forwards input and signals, and
+    /// returns the exit code of docs/jobs.md. `reservation` is the connection that placed the ranks, if one did.
+    pub fn run(&self, socket: &Path, reservation: Option<registry::Client>) -> u8 {
+        Controller::start(self, socket, reservation).and_then(Controller::run).unwrap_or_else(|error| {
+            eprintln!("ssirun: {error}");
+            255
+        })
+    }
+
+    pub(crate) fn placement(&self) -> impl Iterator<Item = &(NodeId, String)> {
+        self.apps.iter().flat_map(|app| &app.placement)
+    }
+
+    /// The command line, for listings.
+    pub(crate) fn command(&self) -> String {
+        let commands = self.apps.iter().map(|app| app.command.join(OsStr::new(" ")));
+        let line = commands.collect::<Vec<_>>().join(OsStr::new(" : "));
+        line.to_string_lossy().chars().take(512).collect()
+    }
+
+    /// The plan, and the id of each of its nodes. `here` is what a child of this process would inherit.
+    pub(crate) fn plan(&self, here: &TaskSpec) -> Result<(Plan, Vec<NodeId>), Error> {
+        let (asked, max) = (self.placement().count(), RANKS_MAX as usize);
+        match asked {
+            0 => return Err(Error::NoRanks),
+            _ if asked > max => return Err(Error::TooManyRanks { asked, max }),
+            _ => {}
+        }
+        let mut plan = Plan {
+            job: job_id().0,
+            mpi: self.mpi.into(),
+            binding: self.binding,
+            report_bindings: self.report_bindings || self.dry_run,
+            dry_run: self.dry_run,
+            merged: match &self.output_files {
+                [None, None] => here.stdio() != Stdio::Pipes,
+                [out, err] => out == err,
+            },
+            ignored_signals: here.ignored_signals,
+            blocked_signals: here.blocked_signals,
+            ..Plan::default()
+        };
+        match self.stdin {
+            Stdin::Rank(rank) if (rank as usize) < asked => plan.stdin_rank = Some(rank),
+            stdin => plan.stdin_to_all = stdin == Stdin::All && !self.dry_run,
+        }
+        let (mut ids, mut indices) = (Vec::new(), BTreeMap::new());
+        for app in &self.apps {
+            plan.apps.push(app.plan(plan.placement.len() as u32, &here.cwd)?);
+            for (node, name) in &app.placement {
+                plan.placement.push(*indices.entry(*node).or_insert_with(|| {
+                    ids.push(*node);
+                    plan.nodes.push(PlanNode { name: name.clone(), cpus: Vec::new() });
+                    ids.len() as u32 - 1
+                }));
+            }
+        }
+        Ok((plan, ids))
+    }
+}
+
+impl App {
+    fn plan(&self, first_rank: u32, here: &[u8]) -> Result<PlanApp, Error> {
+        let has_zero = |text: &OsString| text.as_bytes().contains(&0);
+        if self.command.first().is_none_or(|program| program.is_empty()) || self.command.iter().any(has_zero)
+        {
+            return Err(Error::NoProgram);
+        }
+        let (mut env, mut cwd) = (self.env.clone(), OsStr::from_bytes(here).to_owned());
+        if let Some(wdir) = &self.wdir {
+            cwd = Path::new(&cwd).join(wdir).into();
+            env.insert("PWD".into(), cwd.clone());
+        }
+        let pair = |(name, value): (&OsString, &OsString)| {
+            if name.is_empty() || name.as_bytes().contains(&b'=') || has_zero(name) || has_zero(value) {
+                return Err(Error::Variable(name.to_string_lossy().into_owned()));
+            }
+            Ok([name.as_bytes(), b"=", value.as_bytes()].concat().into())
+        };
+        Ok(PlanApp {
+            first_rank,
+            ranks: self.placement.len() as u32,
+            argv: self.command.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect(),
+            env: env.iter().map(pair).collect::<Result<_, _>>()?,
+            cwd: cwd.into_vec(),
+        })
+    }
+}
+
+/// Our pid and the time of the start.
+fn job_id() -> JobId {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    JobId((now.as_secs() & 0xffff_ffff) << 22 | u64::from(std::process::id() & 0x3f_ffff))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(app: App) -> Result<Plan, Error> {
+        let here = TaskSpec { cwd: "/home".into(), ..TaskSpec::default() };
+        Ok(Launch { apps: vec![app], ..Launch::default() }.plan(&here)?.0)
+    }
+
+    fn app(ranks: usize) -> App {
+        App { command: vec!["true".into()], placement: vec![Default::default(); ranks], ..App::default() }
+    }
+
+    #[test]
+    fn a_working_directory_is_relative_to_ours() {
+        let cwd = |wdir: &str| plan(App { wdir: Some(wdir.into()), ..app(1) }).unwrap().apps.remove(0).cwd;
+        assert_eq!((cwd("sub"), cwd("/abs")), ("/home/sub".into(), "/abs".into()));
+    }
+
+    #[test]
+    fn impossible_jobs_are_refused() {
+        assert!(matches!(plan(App { command: Vec::new(), ..app(1) }), Err(Error::NoProgram)));
+        assert!(matches!(plan(app(0)), Err(Error::NoRanks)));
+        assert_eq!(plan(app(65_536)).unwrap().placement.len(), 65_536);
+        assert!(matches!(plan(app(65_537)), Err(Error::TooManyRanks { .. })));
+        assert!(matches!(
+            plan(App { env: [("A=B".into(), "c".into())].into(), ..app(1) }),
+            Err(Error::Variable(_))
+        ));
+    }
+}

@@ -1,0 +1,257 @@
+//! Messages between `ssirun` and its job agents.
+//!
+//! [`Order`]s and [`Report`]s use the agent's channel. [`Chunk`]s use its stdout, so that a flood of output never delays
+//! them. A frame is a 32-bit little-endian length and a protobuf message; a fence can exceed the 4 MiB of `base`'s frames.
+
+use crate::binding::Binding;
+use bytes::{Buf, Bytes, BytesMut};
+use prost::{Enumeration, Message, Oneof};
+
+/// Bytes that all nodes together may contribute to one fence.
+pub const FENCE_BYTES_MAX: usize = 1 << 30;
+
+/// Which process management interfaces the ranks are offered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Mpi {
+    /// Both; the PMIx server starts when a rank connects to it.
+    Auto = 0,
+    /// PMI-1 only.
+    Pmi1 = 1,
+    /// PMIx only.
+    Pmix = 2,
+    /// Neither.
+    None = 3,
+}
+
+/// The whole job. Every agent gets the same.
+#[derive(Clone, PartialEq, Message)]
+pub struct Plan {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: Vec<PlanNode>,
+    /// For each rank, its index into `nodes`.
+    #[prost(uint32, repeated, tag = "3")]
+    pub placement: Vec<u32>,
+    #[prost(message, repeated, tag = "4")]
+    pub apps: Vec<PlanApp>,
+    #[prost(enumeration = "Mpi", tag = "5")]
+    pub mpi: i32,
+    #[prost(message, optional, tag = "6")]
+    pub binding: Option<Binding>,
+    #[prost(bool, tag = "7")]
+    pub report_bindings: bool,
+    #[prost(bool, tag = "8")]
+    pub dry_run: bool,
+    #[prost(uint32, optional, tag = "9")]
+    pub stdin_rank: Option<u32>,
+    #[prost(bool, tag = "10")]
+    pub stdin_to_all: bool,
+    /// A rank's stdout and stderr are one pipe.
+    #[prost(bool, tag = "11")]
+    pub merged: bool,
+    #[prost(fixed64, tag = "12")]
+    pub ignored_signals: u64,
+    #[prost(fixed64, tag = "13")]
+    pub blocked_signals: u64,
+    /// A command that adds the agent to the batch job, given the agent's host pid as its last argument.
+    #[prost(string, repeated, tag = "14")]
+    pub attach: Vec<String>,
+    #[prost(bool, tag = "15")]
+    pub report_host_pid: bool,
+}
+
+impl Plan {
+    /// The ranks of a node, ascending.
+    pub fn ranks_of(&self, node: u32) -> Vec<u32> {
+        (0..).zip(&self.placement).filter(|(_, at)| **at == node).map(|(rank, _)| rank).collect()
+    }
+
+    /// The index of the program that `rank` runs.
+    pub fn app_of(&self, rank: u32) -> usize {
+        self.apps.partition_point(|app| app.first_rank <= rank) - 1
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PlanNode {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Logical indices of the hardware threads that the batch system allocated; empty: all.
+    #[prost(uint32, repeated, tag = "2")]
+    pub cpus: Vec<u32>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PlanApp {
+    #[prost(uint32, tag = "1")]
+    pub first_rank: u32,
+    #[prost(uint32, tag = "2")]
+    pub ranks: u32,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub argv: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub env: Vec<Bytes>,
+    /// Empty: the agent's.
+    #[prost(bytes = "vec", tag = "5")]
+    pub cwd: Vec<u8>,
+}
+
+/// From `ssirun` to an agent, after the [`Plan`].
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Order {
+    /// Forward this signal to the ranks.
+    #[prost(int32, tag = "1")]
+    Signal(i32),
+    /// Send this signal to every descendant, and SIGKILL after the grace period.
+    #[prost(int32, tag = "2")]
+    Abort(i32),
+    /// All ranks of the job have ended: deliver the remaining output and exit.
+    #[prost(message, tag = "3")]
+    Finish(()),
+    /// A fence is complete, with the data of all its nodes.
+    #[prost(message, tag = "4")]
+    Fence(Fence),
+    #[prost(message, tag = "5")]
+    ModexRequest(Modex),
+    #[prost(message, tag = "6")]
+    ModexReply(Modex),
+    /// The reply to [`Report::NameRequest`].
+    #[prost(message, tag = "7")]
+    NameReply(RankEvent),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct OrderFrame {
+    #[prost(oneof = "Order", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub order: Option<Order>,
+}
+
+/// From an agent to `ssirun`.
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Report {
+    /// `code` is the wait status.
+    #[prost(message, tag = "1")]
+    Exited(RankEvent),
+    /// The rank could not be started; `code` is the job's exit code.
+    #[prost(message, tag = "2")]
+    NotStarted(RankEvent),
+    /// The first rank of this node has initialised PMI.
+    #[prost(uint32, tag = "3")]
+    Joined(u32),
+    /// The rank called MPI_Abort.
+    #[prost(message, tag = "4")]
+    Aborted(RankEvent),
+    /// The rank violated PMI-1.
+    #[prost(message, tag = "5")]
+    Broken(RankEvent),
+    /// All local participants have entered a fence.
+    #[prost(message, tag = "6")]
+    Fence(Fence),
+    #[prost(message, tag = "7")]
+    ModexRequest(Modex),
+    #[prost(message, tag = "8")]
+    ModexReply(Modex),
+    /// A PMI-1 line for the job's name service.
+    #[prost(message, tag = "9")]
+    NameRequest(RankEvent),
+    /// `text` describes the rank's binding.
+    #[prost(message, tag = "10")]
+    Bound(RankEvent),
+    #[prost(string, tag = "11")]
+    Warning(String),
+    /// The job cannot go on; `code` is its exit code.
+    #[prost(message, tag = "12")]
+    Failed(RankEvent),
+    #[prost(uint32, tag = "13")]
+    HostPid(u32),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ReportFrame {
+    #[prost(oneof = "Report", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    pub report: Option<Report>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RankEvent {
+    #[prost(uint32, tag = "1")]
+    pub rank: u32,
+    #[prost(uint32, tag = "2")]
+    pub pid: u32,
+    #[prost(uint32, tag = "3")]
+    pub code: u32,
+    #[prost(string, tag = "4")]
+    pub text: String,
+    #[prost(enumeration = "crate::pmi::Phase", tag = "5")]
+    pub phase: i32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Fence {
+    #[prost(bool, tag = "1")]
+    pub pmix: bool,
+    /// The participants, ascending; empty: all ranks.
+    #[prost(uint32, repeated, tag = "2")]
+    pub ranks: Vec<u32>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: Bytes,
+}
+
+/// PMIx's direct modex: one node fetches what a rank of another has put.
+#[derive(Clone, PartialEq, Message)]
+pub struct Modex {
+    #[prost(uint32, tag = "1")]
+    pub rank: u32,
+    /// The node that asks.
+    #[prost(uint32, tag = "2")]
+    pub node: u32,
+    #[prost(sint32, tag = "3")]
+    pub status: i32,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: Bytes,
+}
+
+/// Output of a rank. Without data and `end` it means: the rank has paused within a line.
+#[derive(Clone, PartialEq, Message)]
+pub struct Chunk {
+    #[prost(uint32, tag = "1")]
+    pub rank: u32,
+    #[prost(bool, tag = "2")]
+    pub stderr: bool,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: Bytes,
+    #[prost(bool, tag = "4")]
+    pub end: bool,
+}
+
+/// The frame of a message.
+pub fn frame(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut bytes = Vec::with_capacity(4 + length);
+    bytes.extend((length as u32).to_le_bytes());
+    message.encode(&mut bytes).expect("a vector grows");
+    bytes.into()
+}
+
+/// Splits a byte stream into frames.
+#[derive(Debug, Default)]
+pub struct Decoder(BytesMut);
+
+impl Decoder {
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    /// The next message, once it has arrived whole.
+    pub fn pop<M: Message + Default>(&mut self) -> Result<Option<M>, prost::DecodeError> {
+        match self.0.first_chunk().map(|length| u32::from_le_bytes(*length) as usize) {
+            Some(length) if self.0.len() - 4 >= length => {
+                self.0.advance(4);
+                M::decode(self.0.split_to(length).freeze()).map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+}

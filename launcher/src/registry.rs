@@ -1,0 +1,19 @@
+//! The running jobs of the cluster, and the cores that they occupy.
+//!
+//! A launcher registers its job with its own node's `ssid` for as long as a connection lives, and again after that daemon
+//! restarts. Nothing is stored. Listing and signalling go to all nodes.
+//!
+//! Placement goes through one coordinator, the lowest node that is UP, so that jobs started at the same moment on different
+//! nodes see each other. If it does not reply, a node places by its own knowledge: the worst outcome is a shared core.
+
+mod client;
+mod server;
+mod wire;
+
+pub use client::Client;
+pub(crate) use client::Registration;
+pub use server::Registry;
+pub use wire::{Control, JobInfo, Listing, Query, Share};
+
+/// The service's name on the admin socket.
+pub const SERVICE: &str = "jobs";

@@ -1,0 +1,98 @@
+//! A command's end of the job registry.
+
+use super::SERVICE;
+use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request};
+use crate::rpc::{Connection, Error};
+use base::NodeId;
+use loadlevel::Demand;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A connection to the registry.
+#[derive(Debug)]
+pub struct Client(Connection);
+
+impl Client {
+    /// Connects to the `ssid` at `socket`.
+    pub fn connect(socket: &Path) -> Result<Client, Error> {
+        Ok(Client(Connection::open(socket, SERVICE)?))
+    }
+
+    fn call(&mut self, operation: Operation) -> Result<Reply, Error> {
+        self.0.send(&Request { operation: Some(operation) })?;
+        let reply: Reply = self.0.receive()?;
+        if reply.error.is_empty() { Ok(reply) } else { Err(Error::Refused(reply.error)) }
+    }
+
+    /// The node of each rank. Their cores stay reserved while this connection lives.
+    pub fn place(&mut self, demand: Demand) -> Result<Vec<NodeId>, Error> {
+        Ok(self.call(Operation::Place(demand))?.nodes.into_iter().map(NodeId).collect())
+    }
+
+    /// Finds jobs on all nodes.
+    pub fn query(&mut self, query: Query) -> Result<Listing, Error> {
+        Ok(self.call(Operation::Query(query))?.listing.unwrap_or_default())
+    }
+
+    pub(crate) fn host_pid(&mut self) -> Result<u32, Error> {
+        Ok(self.call(Operation::HostPid(()))?.pid)
+    }
+}
+
+/// Keeps a job registered, also across a restart of the daemon.
+pub(crate) struct Registration {
+    socket: PathBuf,
+    info: JobInfo,
+    client: Option<Client>,
+    last_attempt: Instant,
+}
+
+impl Registration {
+    pub fn new(socket: &Path, client: Option<Client>, info: JobInfo) -> Registration {
+        let mut registration =
+            Registration { socket: socket.into(), info, client, last_attempt: Instant::now() };
+        registration.register();
+        registration
+    }
+
+    fn register(&mut self) {
+        let request = Request { operation: Some(Operation::Register(self.info.clone())) };
+        self.last_attempt = Instant::now();
+        self.client = self.client.take().or_else(|| Client::connect(&self.socket).ok());
+        self.client.take_if(|client| client.0.send(&request).is_err());
+    }
+
+    pub fn set_stopped(&mut self, stopped: bool) {
+        self.info.stopped = stopped;
+        self.register();
+    }
+
+    pub fn fd(&self) -> Option<BorrowedFd<'_>> {
+        self.client.as_ref().map(|client| client.0.stream.as_fd())
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.client.is_none().then(|| self.last_attempt + RECONNECT_INTERVAL)
+    }
+
+    /// Reconnects if that is due, and reads if our descriptor is in `ready`.
+    pub fn poll(&mut self, ready: &[i32]) -> Vec<Control> {
+        let mut controls = Vec::new();
+        if self.deadline().is_some_and(|at| at <= Instant::now()) {
+            self.register();
+        } else if let Some(Client(connection)) = &mut self.client
+            && ready.contains(&connection.stream.as_raw_fd())
+        {
+            let mut next = connection.receive::<Reply>().map(Some);
+            while let Ok(Some(reply)) = next {
+                controls.extend(reply.control);
+                next = connection.buffered();
+            }
+            self.client.take_if(|_| next.is_err());
+        }
+        controls
+    }
+}

@@ -1,0 +1,285 @@
+//! The job registry in `ssid`.
+
+use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, Reserve};
+use crate::rpc::{self, is_administrator, next_request};
+use base::limits::NODES_MAX;
+use base::{FrameReader, NodeId, encode_frame};
+use fabric::{Endpoint, Peer, Service, ServiceId};
+use futures_util::future::join_all;
+use loadlevel::Demand;
+use membership::{NodeState, View};
+use parking_lot::Mutex;
+use prost::Message;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use slab::Slab;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::AsyncWriteExt;
+use tokio::net::UnixStream;
+use tokio::net::unix::UCred;
+use tokio::sync::{Notify, mpsc, watch};
+
+const FABRIC_SERVICE: ServiceId = ServiceId(20);
+const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Reservations are repeated this often, and expire after three times as long.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+const REQUEST_BYTES_MAX: usize = 512 << 10;
+const LISTING_BYTES_MAX: usize = 3 << 20;
+const CONNECTIONS_PER_USER_MAX: usize = 1_024;
+
+/// Cores by node.
+type Cores = BTreeMap<u32, u64>;
+
+fn add(sum: &mut Cores, cores: impl IntoIterator<Item = (u32, u64)>) {
+    cores.into_iter().for_each(|(node, count)| *sum.entry(node).or_default() += count);
+}
+
+fn placed<'a>(demand: &Demand, reply: &'a Reply) -> impl Iterator<Item = (u32, u64)> + use<'a> {
+    let width = u64::from(demand.cores_per_rank.clamp(1, crate::RANKS_MAX));
+    reply.nodes.iter().map(move |node| (*node, width))
+}
+
+/// One connected command.
+struct Entry {
+    uid: u32,
+    job: Option<JobInfo>,
+    cores: Cores,
+    controls: mpsc::Sender<Control>,
+}
+
+/// One node's part of the registry.
+pub struct Registry {
+    node: NodeId,
+    endpoint: Endpoint,
+    views: watch::Receiver<Arc<View>>,
+    load: loadlevel::Handle,
+    entries: Mutex<Slab<Entry>>,
+    changed: Notify,
+    /// Held during a call to the coordinator, so that our reports reach it in order. Holds the time of the last failure.
+    reporting: tokio::sync::Mutex<Option<Instant>>,
+    /// As coordinator: what the jobs of each node occupy, and when it said so.
+    reservations: Mutex<BTreeMap<NodeId, (Cores, Instant)>>,
+}
+
+impl Registry {
+    /// Starts it for the life of the daemon. Needs a tokio runtime.
+    pub fn start(
+        node: NodeId,
+        endpoint: Endpoint,
+        views: watch::Receiver<Arc<View>>,
+        load: loadlevel::Handle,
+    ) -> Arc<Registry> {
+        let (entries, changed, reporting, reservations) = Default::default();
+        let registry =
+            Arc::new(Registry { node, endpoint, views, load, entries, changed, reporting, reservations });
+        registry.endpoint.serve(FABRIC_SERVICE, registry.clone());
+        tokio::spawn(registry.clone().refresh());
+        registry
+    }
+
+    async fn refresh(self: Arc<Self>) {
+        loop {
+            let has_changed = tokio::time::timeout(REFRESH_INTERVAL, self.changed.notified()).await.is_ok();
+            if has_changed || !self.entries.lock().is_empty() {
+                self.report(None).await;
+            }
+        }
+    }
+
+    /// Serves one connection of the admin socket.
+    pub async fn serve(self: Arc<Self>, mut stream: UnixStream, mut reader: FrameReader, peer: UCred) {
+        let uid = peer.uid();
+        if self.entries.lock().iter().filter(|(_, entry)| entry.uid == uid).count()
+            >= CONNECTIONS_PER_USER_MAX
+        {
+            let error =
+                format!("a user may launch at most {CONNECTIONS_PER_USER_MAX} jobs at once from one node");
+            let _ = stream.write_all(&encode_frame(&Reply { error, ..Reply::default() })).await;
+            return;
+        }
+        let launcher =
+            peer.pid().and_then(Pid::from_raw).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
+        let (controls, mut pending) = mpsc::channel(64);
+        let key = self.entries.lock().insert(Entry { uid, job: None, cores: Cores::new(), controls });
+        loop {
+            let reply = tokio::select! {
+                request = next_request::<Request>(&mut stream, &mut reader) => {
+                    let request = request.filter(|request| request.encoded_len() <= REQUEST_BYTES_MAX);
+                    let Some(Request { operation: Some(operation) }) = request else { break };
+                    self.execute(key, peer, operation).await
+                }
+                control = pending.recv() => {
+                    // After ^Z the launcher itself is stopped.
+                    if let (Some(Control::Kill(()) | Control::Signal(libc::SIGCONT | libc::SIGKILL)), Some(pidfd)) = (control, &launcher) {
+                        let _ = pidfd_send_signal(pidfd, Signal::CONT);
+                    }
+                    Some(Reply { control, ..Reply::default() })
+                }
+            };
+            if let Some(reply) = reply
+                && stream.write_all(&encode_frame(&reply)).await.is_err()
+            {
+                break;
+            }
+        }
+        if !self.entries.lock().remove(key).cores.is_empty() {
+            self.changed.notify_one();
+        }
+    }
+
+    async fn execute(&self, key: usize, peer: UCred, operation: Operation) -> Option<Reply> {
+        match operation {
+            Operation::Place(demand) => Some(self.report(Some((key, demand))).await),
+            Operation::Register(job) => {
+                let cores: Cores =
+                    job.shares.iter().take(NODES_MAX).map(|share| (share.node, share.cores.into())).collect();
+                let entry = &mut self.entries.lock()[key];
+                if entry.cores != cores {
+                    entry.cores = cores;
+                    self.changed.notify_one();
+                }
+                entry.job = Some(JobInfo { uid: peer.uid(), home: self.node.0, ..job });
+                None
+            }
+            Operation::Query(query) => {
+                let uid = if is_administrator(peer.uid()) { query.uid } else { Some(peer.uid()) };
+                Some(Reply { listing: Some(self.query(Query { uid, ..query }).await), ..Reply::default() })
+            }
+            Operation::HostPid(()) => {
+                Some(Reply { pid: peer.pid().unwrap_or(0).cast_unsigned(), ..Reply::default() })
+            }
+            Operation::Reserve(_) => None,
+        }
+    }
+
+    async fn call(&self, node: NodeId, operation: Operation, timeout: Duration) -> Option<Reply> {
+        if node == self.node {
+            return Some(self.serve_peer(node, Some(operation)));
+        }
+        rpc::call(&self.endpoint, node, FABRIC_SERVICE, &Request { operation: Some(operation) }, timeout)
+            .await
+    }
+
+    /// Tells the coordinator what our jobs occupy, and has it place the ranks of a connection, if given.
+    async fn report(&self, wanted: Option<(usize, Demand)>) -> Reply {
+        let mut last_failure = self.reporting.lock().await;
+        let view = self.views.borrow().clone();
+        let mut cores = Cores::new();
+        self.entries.lock().iter().for_each(|(_, entry)| add(&mut cores, entry.cores.clone()));
+        cores.retain(|node, _| view.node(NodeId(*node)).is_some());
+        let request = Reserve { cores, demand: wanted.as_ref().map(|(_, demand)| demand.clone()) };
+        let coordinator =
+            view.nodes.iter().filter(|node| node.state() == NodeState::Up).map(|node| node.node_id()).min();
+        let coordinator =
+            coordinator.filter(|_| last_failure.is_none_or(|at| at.elapsed() > REFRESH_INTERVAL));
+        let reply = self
+            .call(coordinator.unwrap_or(self.node), Operation::Reserve(request.clone()), PLACE_TIMEOUT)
+            .await;
+        let reply = reply.unwrap_or_else(|| {
+            *last_failure = Some(Instant::now());
+            self.coordinate(self.node, request)
+        });
+        if let Some((key, demand)) = wanted {
+            add(&mut self.entries.lock()[key].cores, placed(&demand, &reply));
+        }
+        reply
+    }
+
+    fn coordinate(&self, from: NodeId, Reserve { mut cores, demand }: Reserve) -> Reply {
+        let mut reservations = self.reservations.lock();
+        reservations.retain(|node, (_, at)| *node != from && at.elapsed() < 3 * REFRESH_INTERVAL);
+        let mut reply = Reply::default();
+        if let Some(demand) = demand {
+            let mut all = cores.clone();
+            reservations.values().for_each(|(cores, _)| add(&mut all, cores.clone()));
+            let all = all.into_iter().map(|(node, count)| (NodeId(node), count)).collect();
+            let view = self.views.borrow().clone();
+            match loadlevel::place(&demand, &view, &self.load.table(), &all) {
+                Ok(nodes) => reply.nodes = nodes.iter().map(|node| node.0).collect(),
+                Err(error) => reply.error = error.to_string(),
+            }
+            add(&mut cores, placed(&demand, &reply));
+        }
+        reservations.insert(from, (cores, Instant::now()));
+        reply
+    }
+
+    /// Runs a query on all live nodes.
+    pub async fn query(&self, query: Query) -> Listing {
+        let nodes: Vec<NodeId> = self
+            .views
+            .borrow()
+            .nodes
+            .iter()
+            .filter(|node| node.is_alive())
+            .map(|node| node.node_id())
+            .collect();
+        let replies = join_all(
+            nodes.iter().map(|node| self.call(*node, Operation::Query(query.clone()), QUERY_TIMEOUT)),
+        )
+        .await;
+        let mut all = Listing::default();
+        for (node, reply) in nodes.iter().zip(replies) {
+            let part = reply
+                .and_then(|reply| reply.listing)
+                .unwrap_or(Listing { jobs: Vec::new(), incomplete: vec![node.0] });
+            all.jobs.extend(part.jobs);
+            all.incomplete.extend(part.incomplete);
+        }
+        fit(all)
+    }
+
+    fn query_here(&self, query: &Query) -> Listing {
+        let is_wanted = |job: &&JobInfo| {
+            query.uid.is_none_or(|uid| uid == job.uid)
+                && query
+                    .id
+                    .as_ref()
+                    .is_none_or(|id| *id == job.id.to_string() || job.batch_job.as_ref() == Some(id))
+        };
+        let mut listing = Listing::default();
+        for (_, entry) in self.entries.lock().iter() {
+            if let Some(job) = entry.job.as_ref().filter(is_wanted) {
+                listing.jobs.push(job.clone());
+                if query.control.is_some_and(|control| entry.controls.try_send(control).is_err()) {
+                    listing.incomplete.push(self.node.0);
+                }
+            }
+        }
+        fit(listing)
+    }
+
+    fn serve_peer(&self, from: NodeId, operation: Option<Operation>) -> Reply {
+        match operation {
+            Some(Operation::Reserve(request)) => self.coordinate(from, request),
+            Some(Operation::Query(query)) => {
+                Reply { listing: Some(self.query_here(&query)), ..Reply::default() }
+            }
+            _ => Reply { error: "unknown request".into(), ..Reply::default() },
+        }
+    }
+}
+
+/// Sorts a listing and cuts it to the size of a message.
+fn fit(mut listing: Listing) -> Listing {
+    listing.jobs.sort_by_key(|job| job.id);
+    let mut bytes = 0;
+    let excess = listing.jobs.extract_if(.., |job| {
+        bytes += job.encoded_len() + 4;
+        bytes > LISTING_BYTES_MAX
+    });
+    listing.incomplete.extend(excess.map(|job| job.home));
+    listing.incomplete.sort_unstable();
+    listing.incomplete.dedup();
+    listing
+}
+
+impl Service for Registry {
+    fn handle(self: Arc<Self>, from: Peer, request: fabric::Message) -> fabric::Reply {
+        let is_member = self.views.borrow().node(from.node).is_some();
+        let request = Request::decode(request.head).ok().filter(|_| is_member).unwrap_or_default();
+        fabric::Reply::Now(rpc::pack(&self.serve_peer(from.node, request.operation)))
+    }
+}

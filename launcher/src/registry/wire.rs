@@ -1,0 +1,133 @@
+//! Messages of the job registry.
+
+use loadlevel::Demand;
+use prost::{Message, Oneof};
+
+/// A running job.
+#[derive(Clone, PartialEq, Message)]
+pub struct JobInfo {
+    /// Its `SSI_JOB_ID`.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Its owner. Filled in by `ssid`.
+    #[prost(uint32, tag = "2")]
+    pub uid: u32,
+    /// The node of its launcher. Filled in by `ssid`.
+    #[prost(uint32, tag = "3")]
+    pub home: u32,
+    /// How many ranks it has.
+    #[prost(uint32, tag = "4")]
+    pub ranks: u32,
+    /// Where they run.
+    #[prost(message, repeated, tag = "5")]
+    pub shares: Vec<Share>,
+    /// The start of its command line.
+    #[prost(string, tag = "6")]
+    pub command: String,
+    /// The batch job that it is a part of.
+    #[prost(string, optional, tag = "7")]
+    pub batch_job: Option<String>,
+    /// Seconds since 1970.
+    #[prost(uint64, tag = "8")]
+    pub started: u64,
+    /// Its ranks have been sent SIGSTOP.
+    #[prost(bool, tag = "9")]
+    pub stopped: bool,
+}
+
+/// What a job has on one node.
+#[derive(Clone, PartialEq, Message)]
+pub struct Share {
+    /// The node.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// Cores that it occupies.
+    #[prost(uint32, tag = "2")]
+    pub cores: u32,
+    /// Its ranks there: `0-3,8`.
+    #[prost(string, tag = "3")]
+    pub ranks: String,
+}
+
+/// What can be done to a job.
+#[derive(Clone, Copy, PartialEq, Oneof)]
+pub enum Control {
+    /// Abort it.
+    #[prost(message, tag = "110")]
+    Kill(()),
+    /// Send its ranks this signal.
+    #[prost(int32, tag = "111")]
+    Signal(i32),
+}
+
+/// Selects jobs, and optionally acts on them.
+#[derive(Clone, PartialEq, Message)]
+pub struct Query {
+    /// Only the jobs of this user. `ssid` sets it for all but administrators.
+    #[prost(uint32, optional, tag = "1")]
+    pub uid: Option<u32>,
+    /// Only the job with this id, or the jobs of the batch job with this id.
+    #[prost(string, optional, tag = "2")]
+    pub id: Option<String>,
+    /// What to do to them.
+    #[prost(oneof = "Control", tags = "110, 111")]
+    pub control: Option<Control>,
+}
+
+/// The result of a [`Query`].
+#[derive(Clone, PartialEq, Message)]
+pub struct Listing {
+    /// The jobs, oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub jobs: Vec<JobInfo>,
+    /// Nodes whose jobs may be missing: they did not reply, or have too many for one message.
+    #[prost(uint32, repeated, tag = "2")]
+    pub incomplete: Vec<u32>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Operation {
+    /// Place ranks, and reserve their cores for this connection.
+    #[prost(message, tag = "1")]
+    Place(Demand),
+    /// Has no reply. From now on the daemon sends a [`Reply`] for each [`Control`].
+    #[prost(message, tag = "2")]
+    Register(JobInfo),
+    #[prost(message, tag = "3")]
+    Query(Query),
+    /// The caller's pid outside the node view.
+    #[prost(message, tag = "4")]
+    HostPid(()),
+    /// Between daemons only.
+    #[prost(message, tag = "5")]
+    Reserve(Reserve),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Request {
+    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5")]
+    pub operation: Option<Operation>,
+}
+
+/// To the coordinator: all that the sender's jobs occupy, and perhaps more ranks to place.
+#[derive(Clone, PartialEq, Message)]
+pub struct Reserve {
+    #[prost(btree_map = "uint32, uint64", tag = "1")]
+    pub cores: std::collections::BTreeMap<u32, u64>,
+    #[prost(message, optional, tag = "2")]
+    pub demand: Option<Demand>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Reply {
+    #[prost(string, tag = "1")]
+    pub error: String,
+    #[prost(oneof = "Control", tags = "110, 111")]
+    pub control: Option<Control>,
+    #[prost(uint32, repeated, tag = "112")]
+    pub nodes: Vec<u32>,
+    #[prost(message, optional, tag = "113")]
+    pub listing: Option<Listing>,
+    #[prost(uint32, tag = "114")]
+    pub pid: u32,
+}

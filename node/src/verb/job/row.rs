@@ -1,0 +1,94 @@
+//! A job as the commands print it.
+
+use crate::verb::print_table;
+use crate::{Error, say};
+use admin::wire::View;
+use launcher::registry::JobInfo;
+use serde::Serialize;
+use std::time::SystemTime;
+
+#[derive(Serialize)]
+pub struct Row {
+    id: String,
+    batch_job: Option<String>,
+    uid: u32,
+    user: String,
+    state: &'static str,
+    ranks: u32,
+    /// The node of the launcher.
+    home: Option<String>,
+    nodes: Vec<NodeRow>,
+    /// Seconds since 1970.
+    started: Option<u64>,
+    elapsed_s: u64,
+    command: String,
+}
+
+#[derive(Serialize)]
+struct NodeRow {
+    node: u32,
+    name: String,
+    cores: u32,
+    ranks: String,
+}
+
+fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Another user's text must not steer the reader's terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+impl Row {
+    pub const HEAD: [&str; 8] = ["JOB", "BATCH", "USER", "STATE", "RANKS", "NODES", "TIME", "COMMAND"];
+
+    pub fn of_launch(job: JobInfo, table: &View) -> Row {
+        let nodes = job.shares.into_iter().map(|share| NodeRow {
+            node: share.node,
+            name: table.name_of(share.node),
+            cores: share.cores,
+            ranks: share.ranks,
+        });
+        Row {
+            id: job.id.to_string(),
+            batch_job: job.batch_job,
+            uid: job.uid,
+            user: crate::sys::user_name(job.uid).unwrap_or_else(|| job.uid.to_string()),
+            state: if job.stopped { "suspended" } else { "running" },
+            ranks: job.ranks,
+            home: Some(table.name_of(job.home)),
+            nodes: nodes.collect(),
+            started: Some(job.started),
+            elapsed_s: now().saturating_sub(job.started),
+            command: job.command,
+        }
+    }
+
+    pub fn cells(&self) -> Vec<String> {
+        vec![
+            self.id.clone(),
+            printable(self.batch_job.as_deref().unwrap_or("-")),
+            self.user.clone(),
+            self.state.into(),
+            self.ranks.to_string(),
+            self.nodes.len().to_string(),
+            format!("{}:{:02}:{:02}", self.elapsed_s / 3_600, self.elapsed_s / 60 % 60, self.elapsed_s % 60),
+            printable(&self.command),
+        ]
+    }
+
+    pub fn print(&self) -> Result<(), Error> {
+        let more = [("HOME", self.home.clone())];
+        let more = more.into_iter().filter_map(|(name, value)| Some((name, printable(&value?))));
+        for (name, value) in Row::HEAD.into_iter().zip(self.cells()).chain(more) {
+            say!("{:<9}{value}", name.to_lowercase() + ":")?;
+        }
+        let cells = |node: &NodeRow| vec![node.name.clone(), node.cores.to_string(), printable(&node.ranks)];
+        if self.nodes.is_empty() {
+            return Ok(());
+        }
+        print_table(&["NODE", "CORES", "RANKS"], &self.nodes.iter().map(cells).collect::<Vec<_>>())
+    }
+}
