@@ -6,6 +6,7 @@
 pub mod faults;
 pub mod program;
 pub mod running;
+pub mod slurm;
 pub mod terminal;
 pub mod views;
 

@@ -13,6 +13,9 @@ const AREAS: [&str; 6] = ["launch", "pm", "fs", "membership", "dlm", "fabric"];
 pub fn verb(given: &Given) -> Result<(), Error> {
     let areas = chosen(&given.operands)?;
     setup::ready_for(Purpose::Bench)?;
+    if areas.contains(&"launch") {
+        setup::slurm()?;
+    }
     let took = place::build("build --release --package node --package ssi-benches")?;
     println!("build {:.1} s", took.as_secs_f32());
     for area in areas {

@@ -36,6 +36,8 @@ pub enum Purpose {
     Demo,
     /// Running the tests.
     Run,
+    /// Running the tests of `--long` too.
+    Long,
     /// Measuring beside peers.
     Bench,
     /// Soft-RoCE in a virtual machine.
@@ -81,6 +83,13 @@ const NEEDS: &[Need] = &[
     Need { what: "/usr/include/libdlm.h", package: "libdlm-dev", purpose: Purpose::Run },
     Need { what: "mpicc.mpich", package: "libmpich-dev", purpose: Purpose::Demo },
     Need { what: "mpiexec.hydra", package: "mpich", purpose: Purpose::Demo },
+    Need { what: "/usr/lib/python3/dist-packages/mpi4py", package: "python3-mpi4py", purpose: Purpose::Run },
+    Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Run },
+    Need { what: "hpcc", package: "hpcc", purpose: Purpose::Long },
+    Need { what: "/usr/share/doc/python3-h5py-mpi", package: "python3-h5py-mpi", purpose: Purpose::Long },
+    Need { what: "clang", package: "clang", purpose: Purpose::Long },
+    Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Bench },
+    Need { what: "/usr/share/doc/libopenmpi-dev", package: "libopenmpi-dev", purpose: Purpose::Bench },
     Need { what: "ssh", package: "openssh-client", purpose: Purpose::Bench },
     Need { what: "sshd", package: "openssh-server", purpose: Purpose::Bench },
     Need { what: "iperf3", package: "iperf3", purpose: Purpose::Bench },
@@ -134,6 +143,15 @@ pub fn stock_programs() -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Unpacks Slurm below cargo's target. Installing it would start its services.
+pub fn slurm() -> Result<(), Error> {
+    const PACKAGES: [&str; 5] = ["slurmctld", "slurmd", "slurm-client", "slurm-wlm-basic-plugins", "munge"];
+    if program("apt-get").is_none() {
+        return Ok(());
+    }
+    package::unpacked_with_dependencies(&PACKAGES, &place::target()?.join("slurm"))
 }
 
 /// Makes the machine ready, or says what it lacks.

@@ -37,6 +37,10 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     }
     setup::ready_for(Purpose::Run)?;
     setup::stock_programs()?;
+    if given.has("long") {
+        setup::packages_for(Purpose::Long)?;
+        setup::slurm()?;
+    }
     if !given.has("no-lint") {
         lint::verb(given)?;
     }

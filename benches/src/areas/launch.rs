@@ -1,6 +1,8 @@
 //! Starting things elsewhere: `onnode` beside ssh, `ssirun` beside Hydra.
 
-use super::cluster::{cluster, in_view, number, on_host};
+mod jobs;
+
+use super::cluster::{cluster, in_view, number};
 use super::{own_path, print};
 use crate::Error;
 use ssi_benches::{Target, Unit, alternate};
@@ -14,14 +16,9 @@ const BLOCKS: usize = 7;
 /// Measures and prints.
 pub fn run() -> Result<(), Error> {
     let cluster = cluster(3, &[])?;
-    let hydra = ["time", "5", "mpiexec.hydra", "-n", "16", "true"];
-    let blocks = alternate(
-        BLOCKS,
-        || in_view(&cluster, 1, &["time", "5", "ssirun", "-n", "16", "true"]),
-        || on_host(&hydra),
-    )?;
-    println!("# peer: {}", hydra[2..].join(" "));
-    print("launch.ssirun.true16", &blocks, "hydra", Unit::Micros, Target::AtMost(1.5));
+    jobs::starts(&cluster)?;
+    jobs::mpi_init(&cluster)?;
+    jobs::under_slurm(&cluster)?;
     let ssh = Ssh::start(&cluster)?;
     let blocks =
         alternate(BLOCKS, || in_view(&cluster, 1, &["time", "20", "onnode", "2", "true"]), || ssh.time())?;

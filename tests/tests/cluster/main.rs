@@ -1,5 +1,6 @@
 //! End-to-end tests on real local clusters, one module per area. They form one binary to save link time.
 
+mod batch;
 mod cleanliness;
 mod cluster_api;
 mod commands;
@@ -11,6 +12,7 @@ mod files;
 mod groups;
 mod jobs;
 mod join;
+mod launch;
 mod limits;
 mod locks;
 mod machines;

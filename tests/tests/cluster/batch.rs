@@ -1,0 +1,3 @@
+//! Jobs under PBS and Slurm.
+
+mod allocations;

@@ -1,0 +1,99 @@
+//! `ssirun` inside the jobs of a site's batch system. PBS is not packaged, so its commands are stand-ins.
+
+use crate::launch::{NODES, TIMEOUT, fails, file, finish, jobs, start};
+use ssi_tests::running::wait_count;
+use ssi_tests::slurm::Slurm;
+use ssi_tests::{cluster, wait_until};
+
+#[test]
+fn commands_keep_to_the_allocation() {
+    let cluster = cluster!(3);
+    let pbs = format!(
+        "export PBS_JOBID=7.server PBS_NODEFILE={};",
+        file(&cluster, "nodes", "node2.site\nnode2.site\nnode3.site\n")
+    );
+    let slurm =
+        "export SLURM_JOB_NODELIST=node[2-3] SLURM_TASKS_PER_NODE=2,1 SLURM_JOB_CPUS_PER_NODE='1(x2)';";
+    for batch in [&pbs, slurm] {
+        for (options, nodes) in
+            [("", "223"), ("-n 2", "22"), ("-ppn 1", "23"), ("-n 4 --oversubscribe", "2232")]
+        {
+            assert_eq!(
+                cluster.ok(1, &format!("{batch} ssirun {options} {NODES}")),
+                nodes,
+                "{batch} {options}"
+            );
+        }
+        assert_eq!(cluster.ok(1, &format!("{batch} onall hostname | sort")), "node2\nnode3");
+        assert!(!cluster.ok(1, &format!("{batch} fastnode; fast hostname")).contains('1'));
+        fails(&cluster, &format!("{batch} ssirun -n 4 true"), 1, &["node2", "allocation"]);
+        fails(&cluster, &format!("{batch} ssirun -H node1 true"), 1, &["node1 is not in the allocation"]);
+    }
+    fails(&cluster, "PBS_NODEFILE=<(echo node1; echo far) ssirun true", 1, &["line 2", "far"]);
+    fails(
+        &cluster,
+        &format!("{pbs} PBS_JOBCOOKIE=1 PBS_CONF_FILE=/dev/null ssirun true"),
+        0,
+        &["warning", "pbs_attach"],
+    );
+    assert!(
+        cluster
+            .ok(1, "ssi pbs nodes")
+            .starts_with("create node node1\nset node node1 resources_available.ncpus = ")
+    );
+
+    // A MoM adopts the session of a host pid, and qdel kills that session.
+    let dir = cluster.dir.display();
+    let pbs = format!("{pbs} export PBS_CONF_FILE=/dev/null PATH={dir}:$PATH;");
+    file(&cluster, "pbsdsh", "#!/bin/sh\ncase $1$2 in -hnode?.site) shift 2; exec \"$@\";; esac; exit 255");
+    for (command, flag) in [("pbs_track", "-a"), ("pbs_attach", "-p")] {
+        let adopt = format!(
+            "#!/bin/sh\n[ \"$1 $2 $3\" = '-j 7.server {flag}' ] || {{ echo unknown job >&2; exit 1; }}; echo $4 >> $0.pids"
+        );
+        let pids = file(&cluster, command, &adopt) + ".pids";
+        let job = start(&cluster, 1, &format!("{pbs} ssirun sleep 1210"));
+        wait_count(&cluster, "sleep 1210", 3);
+        assert_eq!(jobs(&cluster, 2)[0]["batch_job"], "7.server");
+        wait_until("both nodes are attached", TIMEOUT, || {
+            std::fs::read_to_string(&pids).is_ok_and(|text| text.lines().count() == 2)
+        });
+        let sessions = format!("-s $(paste -sd, {pids})");
+        assert_eq!(cluster.inside_ok(None, &format!("pgrep -cx {sessions} sleep")).trim(), "3");
+        cluster.inside_sh(None, &format!("kill $(pgrep {sessions})"));
+        assert_eq!(finish(job).code, 143);
+    }
+    fails(&cluster, &format!("{pbs} PBS_JOBID=8 ssirun true"), 255, &["pbs_attach failed: unknown job"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn slurm_runs_and_cancels_jobs() {
+    let cluster = cluster!(3);
+    let slurm = match Slurm::start(&cluster) {
+        Ok(slurm) => slurm,
+        Err(missing) => return println!("{missing}"),
+    };
+    let program = "from mpi4py import MPI; names = MPI.COMM_WORLD.gather(MPI.Get_processor_name()); names and print(*names)";
+    let script = file(
+        &cluster,
+        "job",
+        &format!(
+            "#!/bin/sh\n#SBATCH -w node[2-3] -N 2 -n 4 -o out\nssirun /usr/bin/python3 -c '{program}'\n"
+        ),
+    );
+    assert_eq!(slurm.ok(&format!("sbatch --quiet --wait {script}; cat out")), "node2 node2 node3 node3");
+
+    // Two jobs share both nodes, with one CPU each.
+    slurm.ok("sbatch -w node[2-3] -N 2 --wrap 'ssirun sleep 1211'");
+    let mut interactive =
+        slurm.command("salloc --quiet -w node[2-3] -N 2 ssirun sleep 1211").spawn().unwrap();
+    wait_count(&cluster, "sleep 1211", 4);
+    let masks = cluster.ok(2, "localview sh -c 'for p in $(pgrep -x sleep); do grep Cpus_allowed_list /proc/$p/status; done' | sort -u");
+    assert!(!masks.contains(['-', ',']), "{masks}");
+    assert_eq!(masks.lines().count(), std::thread::available_parallelism().unwrap().get().min(2));
+    for (job, left) in jobs(&cluster, 1).iter().zip([2, 0]) {
+        slurm.ok(&format!("scancel {}", job["batch_job"]));
+        wait_count(&cluster, "sleep 1211", left);
+    }
+    assert!(!interactive.wait().unwrap().success());
+}

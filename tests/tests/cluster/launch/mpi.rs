@@ -1,0 +1,128 @@
+//! PMI, and unmodified programs on MPICH and Open MPI.
+
+use super::{fails, file};
+use ssi_tests::cluster;
+
+const PMI_CLIENT: &str = r#"#!/bin/bash
+ask() { echo "cmd=$*" >&$PMI_FD; read -r reply <&$PMI_FD; }
+ask init; ask get_my_kvsname; kvs=${reply##*=}
+ask put kvsname=$kvs key=-allgather-shm-1-$PMI_RANK value=x
+ask barrier_in
+[ $PMI_RANK = 0 ] && { sleep 0.6; ask put kvsname=$kvs key=late value=found; ask publish_name service=s port=p; }
+ask barrier_in
+ask get kvsname=$kvs key=late; echo ${reply##*=}
+[ $PMI_RANK = $((PMI_SIZE - 1)) ] && { ask lookup_name service=s; port=${reply##*=}; ask get_appnum; echo $port${reply##*=}; }
+ask finalize
+"#;
+
+const MPI4PY: &str = "#!/usr/bin/python3
+import sys
+from mpi4py import MPI
+world = MPI.COMM_WORLD
+if sys.argv[1:] and world.rank == 1:
+    world.Abort(7)
+local = world.Split_type(MPI.COMM_TYPE_SHARED).size
+seen = world.gather(f'{MPI.Get_processor_name()}/{local}/{world.Get_attr(MPI.APPNUM)}')
+if seen:
+    print(*seen)
+";
+
+#[test]
+fn barriers_are_strict_and_cost_messages_per_node() {
+    let cluster = cluster!(3);
+    let client = file(&cluster, "client", PMI_CLIENT);
+    for each in [1, 16] {
+        let ran = cluster
+            .sh(1, &format!("ssirun -v -ppn {each} -n 1 {client} : {client} | sort | uniq -c | xargs"));
+        assert_eq!(ran.out, format!("{} found 1 p1\n", 3 * each));
+        // From each node one for joining and one for each fence; two for the name service.
+        assert_eq!(ran.err, "ssirun: 3 nodes, 2 fences, 11 wire-up messages received\n");
+    }
+}
+
+#[test]
+fn mpi4py_on_open_mpi_forms_one_world() {
+    let cluster = cluster!(3);
+    let program = file(&cluster, "world.py", MPI4PY);
+    let mpmd = format!("ssirun -H 1:2,2,3 -n 1 {program} : sh -c '{program}; :'");
+    assert_eq!(cluster.ok(2, &mpmd), "node1/2/0 node1/2/1 node2/1/1 node3/1/1");
+    for launcher in [
+        "ssirun --mpi=pmix --mca pmix_base_async_modex 1 --mca pmix_base_collect_data 0",
+        "ssirun --localview",
+        "mpirun.openmpi --allow-run-as-root",
+    ] {
+        assert_eq!(
+            cluster.ok(1, &format!("{launcher} -H node2,node3 {program}")),
+            "node2/1/0 node3/1/0",
+            "{launcher}"
+        );
+    }
+    assert_eq!(cluster.ok(1, "ssirun --localview stat -fc %T /proc"), "proc");
+    assert_eq!(cluster.ok(1, "mpiexec.hydra -hosts node2,node3 -n 2 hostname | sort"), "node2\nnode3");
+    fails(&cluster, &format!("ssirun -ppn 1 {program} abort"), 7, &["rank 1 on node2", "aborted"]);
+    fails(
+        &cluster,
+        &format!("SSI_PMIX_LIBRARY=absent.so ssirun -H node3 {program}"),
+        255,
+        &["node3", "install libpmix2"],
+    );
+    assert_eq!(cluster.ok(1, "onall ls /dev/shm"), "");
+}
+
+#[test]
+#[ignore = "long"]
+fn hpcc_verifies_its_results() {
+    let cluster = cluster!(3);
+    // After four unused lines: one problem of order 200 in blocks of 20 on a 1 x 3 grid, then one variant of each algorithm.
+    let input = "- - - 8 1 200 1 20 0 1 1 3 16.0 1 2 1 4 1 2 1 1 1 1 1 1 2 64 0 0 1 8 - 0 0 0 0";
+    let report = cluster.ok(1, &format!("cd /ssi; printf '%s\\n' {input} > hpccinf.txt; ssirun -ppn 1 --mca mpi_yield_when_idle 1 hpcc && cat hpccoutf.txt"));
+    for line in ["Success=1", "CommWorldProcs=3", "HPL_N=200", "MPIRandomAccess_Errors=0"] {
+        assert!(report.lines().any(|found| found == line), "no {line} in {report}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn the_rust_example_computes_pi() {
+    let target = ssi_tests::ssi_binary().with_file_name("mpi-pi");
+    let mut build = std::process::Command::new(env!("CARGO"));
+    build.args(["build", "--quiet", "--locked", "--target-dir"]).arg(&target).env("MPICC", "mpicc.mpich");
+    assert!(
+        build
+            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/mpi-pi"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    let cluster = cluster!(3);
+    assert_eq!(
+        cluster.ok(1, &format!("ssirun -ppn 2 {}/debug/mpi-pi", target.display())),
+        "pi = 3.1415926536 from 6 ranks"
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn parallel_hdf5_writes_one_file_from_three_nodes() {
+    let cluster = cluster!(3);
+    let program = "#!/usr/bin/python3
+from mpi4py import MPI
+import h5py, numpy
+rank = MPI.COMM_WORLD.rank
+with h5py.File('/ssi/data.h5', 'w', driver='mpio', comm=MPI.COMM_WORLD) as file:
+    alone, together = (file.create_dataset(name, (3000, 3), dtype='i8') for name in ('alone', 'together'))
+    alone[:, rank] = numpy.arange(rank, 9000, 3)
+    with together.collective:
+        together[:, rank] = numpy.arange(rank, 9000, 3)
+";
+    let program = file(&cluster, "write.py", program);
+    let check = "import h5py; print([list(data[:].flat) == list(range(9000)) for data in h5py.File('/ssi/data.h5').values()])";
+    // ROMIO rewrites whole blocks for strided data, under byte-range locks.
+    for io in ["ompio", "^ompio"] {
+        cluster.ok(
+            1,
+            &format!("rm -f /ssi/data.h5; ssirun -ppn 1 --mca io {io} --mca mpi_yield_when_idle 1 {program}"),
+        );
+        assert_eq!(cluster.ok(2, &format!("/usr/bin/python3 -c \"{check}\"")), "[True, True]", "{io}");
+    }
+}
