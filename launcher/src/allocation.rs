@@ -18,6 +18,8 @@ pub enum System {
     Pbs,
     /// Slurm.
     Slurm,
+    /// The cluster's own queue, which sets PBS's variables.
+    Ssi,
 }
 
 /// What a batch job may use.
@@ -53,7 +55,8 @@ impl Allocation {
         // Without `mpiprocs`, OpenPBS writes one line for a chunk of NCPUS processors.
         let chunk = variable("NCPUS").and_then(|count| count.parse().ok()).unwrap_or(1);
         hosts.iter_mut().for_each(|host| host.max_slots = Some(lines[&host.node].max(chunk)));
-        Ok(Some(Allocation { system: System::Pbs, job: variable("PBS_JOBID").unwrap_or_default(), hosts }))
+        let system = if file.starts_with("/run/ssi/") { System::Ssi } else { System::Pbs };
+        Ok(Some(Allocation { system, job: variable("PBS_JOBID").unwrap_or_default(), hosts }))
     }
 
     /// True if the job has slots on this node.

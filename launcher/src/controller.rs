@@ -87,6 +87,7 @@ impl<'a> Controller<'a> {
             ranks: plan.placement.len() as u32,
             shares: shares.collect(),
             command: launch.command(),
+            is_batch_script: launch.batch_script.is_some(),
             batch_job: launch.allocation.as_ref().map(|allocation| allocation.job.clone()),
             started: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
             ..JobInfo::default()
@@ -249,6 +250,9 @@ impl<'a> Controller<'a> {
                 Effect::Wake(at) => self.wake = Some(self.start + at.since(Time(0))),
                 Effect::Done(code) => {
                     self.code = Some(code);
+                    if self.launch.batch_script.is_some() {
+                        self.abort(Severity::Terminate);
+                    }
                     self.agents.broadcast(Order::Finish(()));
                 }
             }
@@ -276,8 +280,6 @@ impl<'a> Controller<'a> {
             SIGCONT | SIGUSR1 | SIGUSR2 => self.forward(number),
             SIGTSTP => {
                 self.forward(SIGSTOP);
-                self.agents.flush(false);
-                self.agents.tasks.flush(FLUSH_TIMEOUT);
                 // Should this fail, SIGCONT still wakes the job.
                 let _ =
                     rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::STOP);
@@ -297,6 +299,9 @@ impl<'a> Controller<'a> {
     fn forward(&mut self, number: i32) {
         self.agents.broadcast(Order::Signal(number));
         if matches!(number, SIGSTOP | SIGCONT) {
+            // We may be stopped ourselves next.
+            self.agents.flush(false);
+            self.agents.tasks.flush(FLUSH_TIMEOUT);
             self.registration.set_stopped(number == SIGSTOP);
         }
     }

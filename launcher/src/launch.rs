@@ -73,6 +73,8 @@ pub struct Launch {
     pub allowance: Option<Allowance>,
     /// The batch job that this one is a part of.
     pub allocation: Option<Allocation>,
+    /// The batch job's name, if this is its script. What a script leaves running is killed.
+    pub batch_script: Option<String>,
 }
 
 impl Launch {
@@ -93,7 +95,7 @@ impl Launch {
     pub(crate) fn command(&self) -> String {
         let commands = self.apps.iter().map(|app| app.command.join(OsStr::new(" ")));
         let line = commands.collect::<Vec<_>>().join(OsStr::new(" : "));
-        line.to_string_lossy().chars().take(512).collect()
+        self.batch_script.clone().unwrap_or_else(|| line.to_string_lossy().chars().take(512).collect())
     }
 
     /// The plan, and the id of each of its nodes. `here` is what a child of this process would inherit.

@@ -68,9 +68,11 @@ pub enum Verb {
     Ssirun(Box<verb::ssirun::Ssirun>),
     /// List your jobs on all nodes; root sees everyone's.
     Jobs(verb::job::Jobs),
-    /// Show, end or signal a job.
+    /// Submit, show, end or signal a job.
     #[command(subcommand)]
     Job(verb::job::Job),
+    /// Serve Maui's WIKI protocol, so that Maui schedules the batch queue.
+    Wikid(verb::wikid::Wikid),
     /// Set up PBS for this cluster.
     #[command(subcommand)]
     Pbs(verb::pbs::Pbs),
@@ -218,6 +220,7 @@ impl Cli {
             Verb::Jobs(verb) => verb.run(dir),
             Verb::Job(verb) => verb.run(dir),
             Verb::Pbs(verb) => verb.run(dir),
+            Verb::Wikid(verb) => verb.run(dir),
             Verb::Rsh(verb) => verb.run(dir),
             Verb::Shell(verb) => verb.run(dir),
             Verb::Cluster(verb) => verb.run(dir),

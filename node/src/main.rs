@@ -14,6 +14,9 @@ fn main() -> ExitCode {
     if arguments.first().is_some_and(|name| name == launcher::agent::NAME) {
         return launcher::agent::main(&arguments).into();
     }
+    if arguments.first().is_some_and(|name| name == batch::runner::NAME) {
+        return batch::runner::main().into();
+    }
     if let Some(tool) = Tool::called(&arguments) {
         return quick::ended(tool.name, tool.run(arguments)).into();
     }

@@ -211,6 +211,20 @@ pub fn user_name(uid: u32) -> Option<String> {
     }
 }
 
+/// The name of a group, if the machine knows one.
+pub fn group_name(gid: u32) -> Option<String> {
+    // The entry lists all members.
+    let mut buffer = vec![0; 1 << 20];
+    let mut found = std::ptr::null_mut();
+    // SAFETY: as in `user_name`.
+    unsafe {
+        let mut entry: libc::group = std::mem::zeroed();
+        let failed = libc::getgrgid_r(gid, &mut entry, buffer.as_mut_ptr(), buffer.len(), &mut found);
+        (failed == 0 && !found.is_null())
+            .then(|| std::ffi::CStr::from_ptr(entry.gr_name).to_string_lossy().into_owned())
+    }
+}
+
 /// The number of a user who is named by a name or a number.
 pub fn user_id(name: &str) -> Option<u32> {
     if let Ok(uid) = name.parse() {

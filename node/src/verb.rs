@@ -35,6 +35,7 @@ pub mod transitions;
 pub mod usage;
 pub mod view;
 pub mod where_pid;
+pub mod wikid;
 
 use crate::{Error, say};
 use admin::Place;

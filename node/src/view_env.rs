@@ -17,7 +17,7 @@ use tokio::sync::watch;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Defaults for the launchers of MPICH, Open MPI 4 and Open MPI 5.
-const MPIRUN: [(&str, &str); 4] = [
+pub const MPIRUN: [(&str, &str); 4] = [
     ("HYDRA_LAUNCHER", "rsh"),
     ("HYDRA_LAUNCHER_EXEC", RSH),
     ("OMPI_MCA_plm_rsh_agent", RSH),

@@ -9,6 +9,7 @@ pub mod running;
 pub mod slurm;
 pub mod terminal;
 pub mod views;
+pub mod wiki;
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};

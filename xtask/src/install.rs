@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! PREFIX/bin/ssi, ssi-quick                    the daemons and the commands
-//! PREFIX/bin/ssirun, onnode, ...               links to ssi
+//! PREFIX/bin/ssirun, onnode, ...               links to ssi, as is PREFIX/sbin/mount.ssi
 //! PREFIX/lib/libssi.so.1, libssi.so            C programs: -lssi
 //! PREFIX/include/{ssi,sys}/cluster.h, ssi/process.h
 //! PREFIX/lib/ssi/libdlm{,_lt}.so.3             beside the distribution's, not over it: LD_LIBRARY_PATH=PREFIX/lib/ssi
@@ -55,6 +55,10 @@ pub fn verb(given: &Given) -> Result<(), Error> {
         }
     };
     install(&built, &prefix)?;
+    // mount(8) looks for its helpers only there.
+    if prefix == Path::new("/usr/local") && crate::sys::is_root() {
+        link("/usr/local/bin/ssi", Path::new("/sbin/mount.ssi"))?;
+    }
     println!("installed in {}", prefix.display());
     if prefix != Path::new("/usr/local") && prefix != Path::new("/usr") {
         println!("    export PATH={0}/bin:$PATH MANPATH={0}/share/man:", prefix.display());
@@ -77,6 +81,7 @@ fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     let ssi = prefix.join("bin/ssi");
     manual(&ssi, prefix)?;
     let completion = Run::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;
+    link("../bin/ssi", &prefix.join("sbin/mount.ssi"))?;
     for command in COMMANDS {
         let path = prefix.join("bin").join(command);
         if path.exists() && !fs::read_link(&path).is_ok_and(|target| target.ends_with("ssi")) {

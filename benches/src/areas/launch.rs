@@ -1,6 +1,7 @@
 //! Starting things elsewhere: `onnode` beside ssh, `ssirun` beside Hydra.
 
 mod jobs;
+mod queue;
 
 use super::cluster::{cluster, in_view, number};
 use super::{own_path, print};
@@ -24,7 +25,8 @@ pub fn run() -> Result<(), Error> {
         alternate(BLOCKS, || in_view(&cluster, 1, &["time", "20", "onnode", "2", "true"]), || ssh.time())?;
     println!("# peer: ssh 10.77.0.2 true, between the same network namespaces");
     print("launch.onnode.true", &blocks, "ssh", Unit::Micros, Target::AtMost(0.1));
-    Ok(())
+    drop((ssh, cluster));
+    queue::run()
 }
 
 /// An sshd in the network namespace of node 2 and what a client of node 1 needs to reach it.

@@ -62,6 +62,7 @@ impl<'a> Attachment<'a> {
         let (job, mut torque, mut needs_step) = (&allocation.job, None, false);
         match allocation.system {
             _ if job.is_empty() => {}
+            System::Ssi => {}
             System::Pbs => match find_pbs_command("pbs_attach") {
                 Some(attach) => {
                     plan.attach = vec![attach.display().to_string(), "-j".into(), job.clone(), "-p".into()]

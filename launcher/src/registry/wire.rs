@@ -33,6 +33,9 @@ pub struct JobInfo {
     /// Its ranks have been sent SIGSTOP.
     #[prost(bool, tag = "9")]
     pub stopped: bool,
+    /// It is the script of a job in the cluster's own queue.
+    #[prost(bool, tag = "10")]
+    pub is_batch_script: bool,
 }
 
 /// What a job has on one node.

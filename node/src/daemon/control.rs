@@ -109,12 +109,22 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         membership.watch(),
         load.clone(),
     );
+    let queue = batch::Server::start(batch::Config {
+        node: config.node_id(),
+        incarnation: life.0,
+        store: state.0.join("queue"),
+        run_dir: state.run_dir(),
+        endpoint: endpoint.clone(),
+        views: membership.watch(),
+        registry: jobs.clone(),
+    });
     tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
     let desk = ControlDesk {
         membership,
         pm: pm.clone(),
         load,
         jobs,
+        queue,
         endpoint,
         node: config.node_id(),
         began,

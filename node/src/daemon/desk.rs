@@ -27,6 +27,8 @@ pub struct ControlDesk {
     pub load: loadlevel::Handle,
     /// Running jobs.
     pub jobs: Arc<launcher::registry::Registry>,
+    /// The batch queue.
+    pub queue: Arc<batch::Server>,
     /// The fabric.
     pub endpoint: Endpoint,
     /// This node.
@@ -93,6 +95,10 @@ impl Desk for ControlDesk {
             "tasks" => self.pm.attach_client(connection.stream, connection.reader),
             launcher::registry::SERVICE if has_right(connection.peer, Right::Cluster) => {
                 tokio::spawn(self.jobs.clone().serve(connection.stream, connection.reader, connection.peer));
+            }
+            batch::SERVICE if has_right(connection.peer, Right::Cluster) => {
+                let may_submit = has_right(connection.peer, Right::Migrate);
+                tokio::spawn(self.queue.clone().serve(connection.stream, connection.reader, may_submit));
             }
             "views" => {
                 tokio::spawn(super::views::tell(connection.stream, self.membership.watch(), self.node.0));

@@ -1,26 +1,34 @@
 //! `ssi jobs` and `ssi job`: the jobs of the whole cluster.
 
 mod row;
+mod submit;
 
 use super::{Outcome, print_json, print_table, view};
 use crate::{Error, note};
 use admin::Place;
+use admin::wire::View;
 use clap::{Args, Subcommand};
-use launcher::registry::{self, Control, Query};
+use launcher::registry::{self, Control, JobInfo, Query};
+use launcher::rpc;
 use row::Row;
 use std::path::Path;
 
 /// List your jobs on all nodes; root sees everyone's.
 #[derive(Debug, Args)]
 pub struct Jobs {
+    /// Include batch jobs that have ended.
+    #[arg(short, long)]
+    all: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Show, end or signal a job.
+/// Submit, show, end or signal a job.
 #[derive(Debug, Subcommand)]
 pub enum Job {
+    /// Queue a batch script with #PBS directives; the options override them.
+    Submit(submit::Submit),
     /// Show a job and where its ranks run.
     Show(Target),
     /// End a job: SIGTERM, and SIGKILL after 2 seconds.
@@ -55,27 +63,89 @@ fn signal(text: &str) -> Result<i32, &'static str> {
     (1..32).find(is_meant).ok_or("expected a name such as USR1, or a number from 1 to 31")
 }
 
-/// The jobs with this id, or all; `control` is applied to them.
-fn find(dir: Option<&Path>, id: Option<String>, control: Option<Control>) -> Result<Vec<Row>, Error> {
-    let place = Place::find(dir)?;
-    let (table, _) = view(&place)?;
-    let mut client = registry::Client::connect(&place.admin_socket()).map_err(Error::said)?;
-    let listing = client.query(Query { uid: None, id, control }).map_err(Error::said)?;
-    for node in listing.incomplete {
-        note!("ssi: jobs launched from {} may be missing: no complete reply", table.name_of(node));
+/// The two places that know of jobs: the registry of `ssirun`'s launches, and the batch queue.
+struct Sources {
+    table: View,
+    registry: registry::Client,
+    queue: batch::Client,
+}
+
+impl Sources {
+    fn open(dir: Option<&Path>) -> Result<Sources, Error> {
+        let place = Place::find(dir)?;
+        Ok(Sources {
+            table: view(&place)?.0,
+            registry: registry::Client::connect(&place.admin_socket()).map_err(Error::said)?,
+            queue: batch::Client::connect(&place.admin_socket()).map_err(Error::said)?,
+        })
     }
-    Ok(listing.jobs.into_iter().map(|job| Row::of_launch(job, &table)).collect())
+
+    fn launches(&mut self, id: Option<String>, control: Option<Control>) -> Result<Vec<JobInfo>, rpc::Error> {
+        let listing = self.registry.query(Query { uid: None, id, control })?;
+        for node in listing.incomplete {
+            note!("ssi: jobs launched from {} may be missing: no complete reply", self.table.name_of(node));
+        }
+        Ok(listing.jobs)
+    }
+
+    /// Finds the jobs that `id` means and applies `control`. A bare number may be a Slurm job's as well as the queue's.
+    fn act(&mut self, id: &str, control: Option<Control>) -> Result<Vec<Row>, rpc::Error> {
+        let number = id.parse::<batch::Number>().ok();
+        if number.is_none_or(|number| number.to_string() != id) {
+            let launches = self.launches(Some(id.into()), control)?;
+            if !launches.is_empty() {
+                return Ok(launches.into_iter().map(|job| Row::of_launch(job, &self.table)).collect());
+            }
+        }
+        let Some(mut job) = number.map(|number| self.queue.job(number)).transpose()?.flatten() else {
+            return Ok(Vec::new());
+        };
+        match control {
+            Some(Control::Kill(())) => {
+                self.queue.cancel(job.id(), "cancelled by ssi job kill")?;
+                job = self.queue.job(job.id())?.unwrap_or(job);
+            }
+            Some(Control::Signal(_)) => self.signal_batch_job(&job, control)?,
+            None => {}
+        }
+        Ok(vec![Row::of_batch_job(job, &self.table)])
+    }
+
+    /// The signal goes to the job's ranks; to its script only while it has none.
+    fn signal_batch_job(&mut self, job: &batch::Job, signal: Option<Control>) -> Result<(), rpc::Error> {
+        let launches = self.launches(Some(job.id().to_string()), None)?;
+        if launches.is_empty() {
+            return Err(rpc::Error::Refused(format!(
+                "job {} is {} and has no process",
+                job.id(),
+                job.state().name()
+            )));
+        }
+        let has_ranks = launches.iter().any(|launch| !launch.is_batch_script);
+        let mut targets = launches.iter().filter(|launch| launch.is_batch_script != has_ranks);
+        targets.try_for_each(|launch| self.launches(Some(launch.id.to_string()), signal).map(drop))
+    }
 }
 
 impl Jobs {
     /// Prints the list.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let rows = find(dir, None, None)?;
+        let mut sources = Sources::open(dir)?;
+        let launches = sources.launches(None, None).map_err(Error::said)?;
+        let launches = launches
+            .into_iter()
+            .filter(|job| !job.is_batch_script)
+            .map(|job| Row::of_launch(job, &sources.table));
+        let queue = sources.queue.jobs();
+        let queued = queue.iter().flatten().filter(|job| self.all || !job.state().is_final());
+        let rows: Vec<Row> =
+            queued.map(|job| Row::of_batch_job(job.clone(), &sources.table)).chain(launches).collect();
         if self.json {
-            return print_json(&serde_json::json!(rows));
+            print_json(&serde_json::json!(rows))?;
+        } else {
+            print_table(&Row::HEAD, &rows.iter().map(Row::cells).collect::<Vec<_>>())?;
         }
-        print_table(&Row::HEAD, &rows.iter().map(Row::cells).collect::<Vec<_>>())?;
-        Ok(0)
+        queue.map(|_| 0).map_err(Error::said)
     }
 }
 
@@ -83,15 +153,22 @@ impl Job {
     /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let (Target { job, json }, control) = match self {
+            Job::Submit(submit) => return submit.run(dir),
             Job::Show(target) => (target, None),
             Job::Kill(target) => (target, Some(Control::Kill(()))),
             Job::Signal { target, signal } => (target, Some(Control::Signal(signal))),
         };
-        let rows = find(dir, Some(job.clone()), control)?;
-        match rows.first() {
-            None => Err(Error::Said(format!("you have no job {job:?} (ssi jobs lists yours)"))),
-            Some(row) if json => print_json(&serde_json::json!(row)),
-            Some(_) => rows.iter().filter(|_| control.is_none()).try_for_each(Row::print).map(|()| 0),
+        let rows = Sources::open(dir)?.act(&job, control).map_err(Error::said)?;
+        if rows.is_empty() {
+            return Err(Error::Said(format!("you have no job {job:?} (ssi jobs lists yours)")));
         }
+        for row in rows {
+            if json {
+                print_json(&serde_json::json!(row))?;
+            } else if control.is_none() {
+                row.print()?;
+            }
+        }
+        Ok(0)
     }
 }

@@ -1,3 +1,4 @@
-//! Jobs under PBS and Slurm.
+//! Jobs under PBS and Slurm, and in the cluster's own queue.
 
 mod allocations;
+mod queue;

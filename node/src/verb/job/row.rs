@@ -21,7 +21,10 @@ pub struct Row {
     /// Seconds since 1970.
     started: Option<u64>,
     elapsed_s: u64,
+    /// The name of a batch job.
     command: String,
+    exit_code: Option<u32>,
+    message: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -30,6 +33,10 @@ struct NodeRow {
     name: String,
     cores: u32,
     ranks: String,
+}
+
+fn user(uid: u32) -> String {
+    crate::sys::user_name(uid).unwrap_or_else(|| uid.to_string())
 }
 
 fn now() -> u64 {
@@ -55,7 +62,7 @@ impl Row {
             id: job.id.to_string(),
             batch_job: job.batch_job,
             uid: job.uid,
-            user: crate::sys::user_name(job.uid).unwrap_or_else(|| job.uid.to_string()),
+            user: user(job.uid),
             state: if job.stopped { "suspended" } else { "running" },
             ranks: job.ranks,
             home: Some(table.name_of(job.home)),
@@ -63,6 +70,37 @@ impl Row {
             started: Some(job.started),
             elapsed_s: now().saturating_sub(job.started),
             command: job.command,
+            exit_code: None,
+            message: None,
+        }
+    }
+
+    pub fn of_batch_job(job: batch::Job, table: &View) -> Row {
+        let mut next = 0;
+        let node = |slot: &batch::Slot| {
+            let ranks = match slot.ranks {
+                0 => String::new(),
+                1 => next.to_string(),
+                count => format!("{next}-{}", next + count - 1),
+            };
+            next += slot.ranks;
+            NodeRow { node: slot.node, name: table.name_of(slot.node), cores: slot.cores, ranks }
+        };
+        let end = if job.state().is_final() { job.updated } else { now() };
+        Row {
+            id: job.id().to_string(),
+            batch_job: Some(job.id().to_string()),
+            uid: job.uid,
+            user: user(job.uid),
+            state: job.state().name(),
+            ranks: job.ranks(),
+            home: job.slots.first().map(|slot| table.name_of(slot.node)),
+            nodes: job.slots.iter().map(node).collect(),
+            started: job.started,
+            elapsed_s: job.started.map_or(0, |started| end.saturating_sub(started)),
+            command: job.name,
+            exit_code: job.exit_code,
+            message: Some(job.message).filter(|message| !message.is_empty()),
         }
     }
 
@@ -80,7 +118,11 @@ impl Row {
     }
 
     pub fn print(&self) -> Result<(), Error> {
-        let more = [("HOME", self.home.clone())];
+        let more = [
+            ("HOME", self.home.clone()),
+            ("EXIT", self.exit_code.map(|code| code.to_string())),
+            ("MESSAGE", self.message.clone()),
+        ];
         let more = more.into_iter().filter_map(|(name, value)| Some((name, printable(&value?))));
         for (name, value) in Row::HEAD.into_iter().zip(self.cells()).chain(more) {
             say!("{:<9}{value}", name.to_lowercase() + ":")?;

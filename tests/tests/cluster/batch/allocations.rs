@@ -78,15 +78,15 @@ fn slurm_runs_and_cancels_jobs() {
         &cluster,
         "job",
         &format!(
-            "#!/bin/sh\n#SBATCH -w node[2-3] -N 2 -n 4 -o out\nssirun /usr/bin/python3 -c '{program}'\n"
+            "#!/bin/sh\n#SBATCH -w node2,node3 -N 2 -n 4 -o out\nssirun /usr/bin/python3 -c '{program}'\n"
         ),
     );
     assert_eq!(slurm.ok(&format!("sbatch --quiet --wait {script}; cat out")), "node2 node2 node3 node3");
 
     // Two jobs share both nodes, with one CPU each.
-    slurm.ok("sbatch -w node[2-3] -N 2 --wrap 'ssirun sleep 1211'");
+    slurm.ok("sbatch -w node2,node3 -N 2 --wrap 'ssirun sleep 1211'");
     let mut interactive =
-        slurm.command("salloc --quiet -w node[2-3] -N 2 ssirun sleep 1211").spawn().unwrap();
+        slurm.command("salloc --quiet -w node2,node3 -N 2 ssirun sleep 1211").spawn().unwrap();
     wait_count(&cluster, "sleep 1211", 4);
     let masks = cluster.ok(2, "localview sh -c 'for p in $(pgrep -x sleep); do grep Cpus_allowed_list /proc/$p/status; done' | sort -u");
     assert!(!masks.contains(['-', ',']), "{masks}");

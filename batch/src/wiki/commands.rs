@@ -1,0 +1,148 @@
+//! Carries out WIKI commands on the queue.
+
+use super::{Server, frame, records};
+use crate::job::{Job, Number, Slot, State};
+use crate::wire::{Operation, Start};
+use crate::{Client, now};
+use admin::wire::{Ask, NodeState, View};
+use std::collections::HashMap;
+
+/// A finished job is reported for this many seconds, so that Maui sees how it ended.
+const FINISHED_SECONDS: u64 = 600;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("permission denied: only root and the scheduler's user (--user) may connect")]
+    NotPermitted,
+    #[error(transparent)]
+    Frame(#[from] frame::Error),
+    #[error(transparent)]
+    Admin(#[from] admin::Error),
+    #[error(transparent)]
+    Queue(#[from] launcher::rpc::Error),
+    #[error("{0} is missing or invalid")]
+    Field(&'static str),
+    #[error("there is no job {0}")]
+    NoSuchJob(Number),
+    #[error("{0} is not a node that is UP and takes work")]
+    Node(String),
+    #[error("the job needs {needed} tasks, but TASKLIST has {given}")]
+    TaskCount { needed: u32, given: usize },
+}
+
+pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
+    let field = |name: &'static str| {
+        request
+            .split_whitespace()
+            .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
+            .ok_or(Error::Field(name))
+    };
+    let (command, argument) = (field("CMD")?, field("ARG")?);
+    let mut queue = Client::connect(&server.place.admin_socket())?;
+    let view = server.place.ask(Ask::Nodes(()))?.view.unwrap_or_default();
+    let id = || argument.parse::<Number>().map_err(|_| Error::Field("ARG"));
+    let (operation, done) = match command {
+        "GETNODES" => return Ok(listing(nodes(&Selection::parse(argument)?, &queue.jobs()?, &view))),
+        "GETJOBS" => return Ok(listing(jobs(server, &Selection::parse(argument)?, &queue.jobs()?, &view))),
+        "STARTJOB" => {
+            let job = queue.job(id()?)?.ok_or(Error::NoSuchJob(id()?))?;
+            (Operation::Start(start(&job, field("TASKLIST")?, &view)?), "started")
+        }
+        "CANCELJOB" => {
+            let is_late = matches!(field("TYPE"), Ok("WALLCLOCK"));
+            (
+                Operation::Cancel(
+                    if is_late { "the job exceeded its time limit" } else { "cancelled by the scheduler" }
+                        .into(),
+                ),
+                "cancelled",
+            )
+        }
+        "SUSPENDJOB" => (Operation::SetSuspended(true), "suspended"),
+        "RESUMEJOB" => (Operation::SetSuspended(false), "resumed"),
+        _ => return Err(Error::Field("CMD")),
+    };
+    Ok(format!("SC=0 RESPONSE=job {} {done}", queue.call(id()?.0, operation)?.job))
+}
+
+/// `TIME:ALL` or `TIME:id:id`.
+struct Selection<'a> {
+    since: u64,
+    ids: &'a str,
+}
+
+impl Selection<'_> {
+    fn parse(argument: &str) -> Result<Selection<'_>, Error> {
+        argument
+            .split_once(':')
+            .and_then(|(since, ids)| Some(Selection { since: since.parse().ok()?, ids }))
+            .ok_or(Error::Field("ARG"))
+    }
+
+    fn includes(&self, id: &impl ToString) -> bool {
+        self.ids == "ALL" || self.ids.split(':').any(|wanted| wanted == id.to_string())
+    }
+}
+
+fn listing(records: Vec<String>) -> String {
+    format!("SC=0 ARG={}{}", records.len(), if records.is_empty() { "#".into() } else { records.concat() })
+}
+
+fn nodes(selection: &Selection<'_>, jobs: &[Job], view: &View) -> Vec<String> {
+    let mut used: HashMap<u32, u32> = HashMap::new();
+    for slot in jobs
+        .iter()
+        .filter(|job| matches!(job.state(), State::Running | State::Cancelling))
+        .flat_map(|job| &job.slots)
+    {
+        *used.entry(slot.node).or_default() += slot.cores;
+    }
+    let nodes = view.nodes.iter().filter(|node| selection.includes(&node.name));
+    nodes.map(|node| records::node(node, used.get(&node.id).copied().unwrap_or(0), now())).collect()
+}
+
+fn jobs(server: &Server, selection: &Selection<'_>, jobs: &[Job], view: &View) -> Vec<String> {
+    let since = selection.since.max(now().saturating_sub(FINISHED_SECONDS));
+    let (mut users, mut groups) = (HashMap::new(), HashMap::new());
+    let name = |id: u32, look_up: fn(u32) -> Option<String>| {
+        records::escape(&look_up(id).unwrap_or_else(|| id.to_string()))
+    };
+    let record = |job: &Job| {
+        let user = users.entry(job.uid).or_insert_with(|| name(job.uid, server.user_name));
+        let group = groups.entry(job.gid).or_insert_with(|| name(job.gid, server.group_name));
+        records::job(job, user, group, view)
+    };
+    jobs.iter()
+        .filter(|job| selection.includes(&job.number) && (!job.state().is_final() || job.updated >= since))
+        .map(record)
+        .collect()
+}
+
+fn start(job: &Job, tasks: &str, view: &View) -> Result<Start, Error> {
+    let (needed, given) = (job.cores(), tasks.split(':').count());
+    if needed as usize != given {
+        return Err(Error::TaskCount { needed, given });
+    }
+    let mut start = Start { external: true, ..Start::default() };
+    for name in tasks.split(':') {
+        let node = view
+            .nodes
+            .iter()
+            .find(|node| node.name == name && node.state() == NodeState::Up && !node.draining);
+        let node = node.ok_or_else(|| Error::Node(records::escape(name).chars().take(64).collect()))?;
+        if start.slots.is_empty() {
+            start.incarnation = node.incarnation;
+        }
+        match start.slots.iter_mut().rfind(|slot| slot.node == node.id) {
+            Some(slot) => slot.cores += 1,
+            None => start.slots.push(Slot { node: node.id, cores: 1, ranks: 0 }),
+        }
+    }
+    // The ranks are shared out in proportion to the cores.
+    let (mut ranks, mut cores) = (u64::from(job.ranks()), u64::from(needed));
+    for slot in &mut start.slots {
+        let share = (ranks * u64::from(slot.cores)).div_ceil(cores);
+        (slot.ranks, ranks, cores) = (share as u32, ranks - share, cores - u64::from(slot.cores));
+    }
+    Ok(start)
+}

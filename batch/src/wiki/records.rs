@@ -1,0 +1,71 @@
+//! Nodes and jobs as WIKI records: `#id:KEY=value;KEY=value;`. STATE comes first, because Maui searches the record for that word.
+
+use crate::job::{Job, State};
+use admin::wire::{Node, NodeState, View};
+
+/// The limit reported for a job without one: Maui needs a number to plan with.
+const NO_LIMIT_SECONDS: u64 = 99 * 86_400;
+
+/// Percent-encodes all that could be syntax. Maui splits at `;` even behind a backslash.
+pub fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"._-@".contains(&byte) {
+            escaped.push(byte.into());
+        } else {
+            escaped += &format!("%{byte:02X}");
+        }
+    }
+    escaped
+}
+
+pub fn node(node: &Node, used: u32, now: u64) -> String {
+    let state = match used {
+        _ if node.state() == NodeState::Down => "Down",
+        // A stalled node keeps its jobs, but must get no new one.
+        0 if node.draining || node.state() != NodeState::Up => "Drained",
+        _ if node.draining || node.state() != NodeState::Up => "Draining",
+        0 => "Idle",
+        _ if used < node.cpus => "Running",
+        _ => "Busy",
+    };
+    let (name, arch, cpus, mib) =
+        (escape(&node.name), escape(&node.arch), node.cpus, node.memory_bytes >> 20);
+    format!(
+        "#{name}:STATE={state};UPDATETIME={now};CPROC={cpus};APROC={};CMEMORY={mib};ARCH={arch};",
+        cpus.saturating_sub(used)
+    )
+}
+
+/// A task is one core. The name travels as EXEC, because Maui takes NAME for the job id.
+pub fn job(job: &Job, user: &str, group: &str, view: &View) -> String {
+    let state = match job.state() {
+        State::Queued => "Idle",
+        State::Running | State::Cancelling => "Running",
+        State::Suspended => "Suspended",
+        State::Completed => "Completed",
+        State::Cancelled | State::Failed => "Removed",
+    };
+    let Job { number, updated, submitted, .. } = job;
+    let (limit, tasks, name) = (job.walltime.unwrap_or(NO_LIMIT_SECONDS), job.cores(), escape(&job.name));
+    let mut record = format!(
+        "#{number}:STATE={state};UPDATETIME={updated};WCLIMIT={limit};TASKS={tasks};QUEUETIME={submitted};UNAME={user};GNAME={group};EXEC={name};"
+    );
+    if let [chunk] = &job.chunks[..] {
+        record.extend(job.scatter.then(|| format!("NODES={};", chunk.count)));
+        record.extend((job.scatter || chunk.cores > 1).then(|| format!("TASKPERNODE={};", chunk.cores)));
+    }
+    let tasks_on = |node: u32, cores: u32| vec![escape(&view.name_of(node)); cores as usize].join(":");
+    let named: Vec<String> = job
+        .chunks
+        .iter()
+        .filter_map(|chunk| Some(tasks_on(chunk.node?, chunk.count * chunk.cores)))
+        .collect();
+    record.extend((!named.is_empty()).then(|| format!("HOSTLIST={};", named.join(":"))));
+    if let Some(started) = job.started {
+        let tasks: Vec<String> = job.slots.iter().map(|slot| tasks_on(slot.node, slot.cores)).collect();
+        record += &format!("STARTTIME={started};TASKLIST={};", tasks.join(":"));
+    }
+    record.extend(job.state().is_final().then(|| format!("COMPLETETIME={updated};")));
+    record
+}

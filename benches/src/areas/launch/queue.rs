@@ -1,0 +1,61 @@
+//! How Maui's GETJOBS scales with the length of the queue.
+
+use super::BLOCKS;
+use crate::Error;
+use crate::areas::cluster::cluster;
+use crate::areas::print;
+use batch::{Chunk, Client, Job, Submission};
+use ssi_benches::{Target, Unit, alternate};
+use ssi_tests::Cluster;
+use ssi_tests::wiki::Wikid;
+use std::time::Instant;
+
+const SUBMITTERS: usize = 20;
+
+struct Queue {
+    wikid: Wikid,
+    jobs: usize,
+    _cluster: Cluster,
+}
+
+impl Queue {
+    fn with(jobs: usize) -> Result<Queue, Error> {
+        let cluster = cluster(3, &[])?;
+        let wikid = Wikid::start(&cluster, &[]);
+        let chunks = vec![Chunk { count: 1, cores: 1, ranks: 1, node: None }];
+        let submission = Submission {
+            job: Job { name: "waiting".into(), chunks, ..Job::default() },
+            ..Submission::default()
+        };
+        let socket = cluster.node_dir(1).join("run/admin.sock");
+        let submit = || {
+            let mut client = Client::connect(&socket)?;
+            (0..jobs / SUBMITTERS).try_for_each(|_| client.submit(submission.clone()).map(drop))
+        };
+        std::thread::scope(|scope| {
+            [(); SUBMITTERS]
+                .map(|()| scope.spawn(submit))
+                .into_iter()
+                .try_for_each(|thread| thread.join().expect("no panic"))
+        })?;
+        Ok(Queue { wikid, jobs, _cluster: cluster })
+    }
+
+    fn time(&self) -> Result<f64, Error> {
+        let start = Instant::now();
+        let reply = self.wikid.call("CMD=GETJOBS ARG=0:ALL");
+        let micros = start.elapsed().as_secs_f64() * 1e6;
+        if reply.matches("STATE=Idle").count() == self.jobs {
+            Ok(micros)
+        } else {
+            Err("GETJOBS left jobs out".into())
+        }
+    }
+}
+
+pub fn run() -> Result<(), Error> {
+    let (long, short) = (Queue::with(10_000)?, Queue::with(1_000)?);
+    let blocks = alternate(3 * BLOCKS, || long.time(), || short.time())?;
+    print("launch.getjobs10000", &blocks, "getjobs1000", Unit::Micros, Target::AtMost(12.0));
+    Ok(())
+}
