@@ -27,7 +27,7 @@ pub struct Error {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Problem {
-    #[error(transparent)]
+    #[error("cannot read this host file: {0}")]
     Io(#[from] std::io::Error),
     #[error("larger than {} MiB", FILE_BYTES_MAX >> 20)]
     TooLarge,

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Prefixes of the job's variables that the agent's libraries and commands need too.
-const SHARED_VARIABLES: [&str; 6] =
-    ["PATH=", "LD_LIBRARY_PATH=", "HWLOC_", "PMIX_MCA_", "SSI_PMIX_LIBRARY=", "PBS_CONF_FILE="];
+const SHARED_VARIABLES: [&str; 7] =
+    ["HOME=", "PATH=", "LD_LIBRARY_PATH=", "HWLOC_", "PMIX_MCA_", "SSI_PMIX_LIBRARY=", "PBS_CONF_FILE="];
 /// The ranks are told to expect this store; hwloc's plugins would only load GPU and X11 libraries.
 const OWN_VARIABLES: [&str; 2] = ["PMIX_MCA_gds=hash", "HWLOC_PLUGINS_PATH="];
 
@@ -59,6 +59,8 @@ impl Agents {
                 .map(Bytes::from)
                 .into_iter()
                 .chain(plan.apps[0].env.iter().filter(is_shared).cloned())
+                // libpmix crashes if neither HOME nor the user database gives it a directory. The first entry counts.
+                .chain(["HOME=/".into()])
                 .collect(),
             cwd: if here.cwd.is_empty() { Vec::new() } else { "/".into() },
             stdio: Stdio::Pipes.into(),

@@ -22,6 +22,7 @@ const PROGRAM: &str = "For each program";
     override_usage = "ssirun [OPTIONS] PROGRAM [ARGS]... [: [OPTIONS] PROGRAM [ARGS]...]...",
     after_help = "Long options also work with one dash, as in mpiexec. After `--`, a colon is an ordinary argument. \
 Inside a PBS or Slurm job, the allocation gives the nodes and the rank count.\n\n\
+Examples:\n  ssirun -n 6 ./solver\n  ssirun -hostfile hosts --bind-to core python3 model.py\n  ssirun -n 1 ./ocean : -n 8 ./air\n\n\
 Exit code: that of the first rank that failed; 128 + n after signal n; 124 time limit; 126, 127 the program cannot be run; \
 255 a node was lost or could not start its ranks; 1 the job was refused; 2 usage."
 )]

@@ -1,6 +1,6 @@
 //! PMI, and unmodified programs on MPICH and Open MPI.
 
-use super::{fails, file};
+use super::{OTHER_USER, fails, file};
 use ssi_tests::cluster;
 
 const PMI_CLIENT: &str = r#"#!/bin/bash
@@ -56,6 +56,10 @@ fn mpi4py_on_open_mpi_forms_one_world() {
             "node2/1/0 node3/1/0",
             "{launcher}"
         );
+    }
+    if rustix::process::geteuid().is_root() {
+        let nameless = format!("cd /; HOME=/ {OTHER_USER} ssirun -H node2 {program}");
+        assert_eq!(cluster.ok(1, &nameless), "node2/1/0");
     }
     assert_eq!(cluster.ok(1, "ssirun --localview stat -fc %T /proc"), "proc");
     assert_eq!(cluster.ok(1, "mpiexec.hydra -hosts node2,node3 -n 2 hostname | sort"), "node2\nnode3");
