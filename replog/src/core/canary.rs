@@ -26,6 +26,9 @@ pub enum Canary {
     /// A leader that was elected early has a lease at once: a closed connection proves nothing.
     #[cfg(test)]
     TrustsTheClose,
+    /// A leader with a lease answers reads without a quorum round.
+    #[cfg(test)]
+    ReadsByLease,
 }
 
 impl Canary {
@@ -60,6 +63,13 @@ impl Canary {
     pub(super) fn trusts_the_close(self) -> bool {
         #[cfg(test)]
         return self == Canary::TrustsTheClose;
+        #[cfg(not(test))]
+        false
+    }
+
+    pub(super) fn reads_by_lease(self) -> bool {
+        #[cfg(test)]
+        return self == Canary::ReadsByLease;
         #[cfg(not(test))]
         false
     }

@@ -150,7 +150,8 @@ impl Core {
         })
     }
 
-    /// Until when this member is sure of being the only leader; `None`: it is not.
+    /// Until when no other member can hold a lease; `None`: this one holds none. A successor that was elected early may
+    /// commit entries before then, so the lease does not make local reads linearizable.
     pub fn lease_until(&self) -> Option<Time> {
         self.followed_until().filter(|_| !self.reigns_early() || self.canary.trusts_the_close())
     }
@@ -202,6 +203,11 @@ impl Core {
 
     /// A follower's log does not go on from `prev`.
     pub(super) fn mismatch(&mut self, from: Member, term: Term, prev: Index, hint: Stamp, mark: Mark) {
+        // Every log matches at index 0, so this rejects a message of an earlier term. Its mark is from that term too,
+        // and must confirm neither reads nor the lease.
+        if prev == Index(0) {
+            return;
+        }
         let agreement = self.log.agreement_before(hint.index, hint.term).index;
         if let Some(progress) = self.peer(from, term, mark) {
             progress.mismatched(prev, agreement);

@@ -1,7 +1,8 @@
 //! Reads that see everything that was acknowledged before they were asked, without an entry in the log.
 //!
-//! Invariant: a read is answered after its question reached a leader that was the only one at a later time: its lease
-//! holds, or a quorum has answered a message that was sent after the question.
+//! This is Raft's ReadIndex: a read is answered once a quorum has acknowledged a message sent after the read arrived. The
+//! leader's lease is no substitute. Followers whose connections to the leader were closed elect a successor at once, and
+//! that one commits entries while the old lease still runs.
 
 use super::{Core, Part};
 use crate::event::{Effect, Refusal};
@@ -36,7 +37,8 @@ impl Core {
 
     /// Answers what can be answered.
     pub(super) fn answer_reads(&mut self, now: Time) {
-        let sure = self.canary.trusts_itself() || self.lease_until().is_some_and(|until| now < until);
+        let sure = self.canary.trusts_itself()
+            || self.canary.reads_by_lease() && self.lease_until().is_some_and(|until| now < until);
         let Part::Leader(reign) = &mut self.part else { return };
         if reign.reads.is_empty() || self.commit < reign.first {
             return;

@@ -8,6 +8,7 @@ pub mod disk;
 mod machine;
 mod network;
 mod oracle;
+mod reads;
 mod scenes;
 mod seeds;
 mod state;

@@ -65,7 +65,7 @@ fn an_entry_of_an_old_term_is_not_agreed_because_many_have_it() {
     );
 }
 
-fn led(seed: u64, voters: u32) -> (World, u32) {
+pub fn led(seed: u64, voters: u32) -> (World, u32) {
     let mut world = World::started(seed, voters);
     assert!(
         world.run_until(millis(2_000), |world| world.oracle.acknowledgements > 5),
@@ -76,7 +76,7 @@ fn led(seed: u64, voters: u32) -> (World, u32) {
     (world, leader)
 }
 
-fn all(world: &World) -> Vec<u32> {
+pub fn all(world: &World) -> Vec<u32> {
     (1..=world.nodes()).collect()
 }
 

@@ -88,7 +88,7 @@ impl World {
         self.give(node, Event::Propose(vec![Proposal { request, origin, bytes }]));
     }
 
-    fn ask_read(&mut self, client: usize, node: u32) {
+    pub fn ask_read(&mut self, client: usize, node: u32) {
         let floor = self.oracle.acknowledged;
         let one = &mut self.clients[client];
         let request = one.request();

@@ -1,0 +1,52 @@
+//! A deposed leader must not answer reads.
+
+use super::scenes::{all, led};
+use super::storm::{Weather, judge, storm};
+use super::world::{World, millis};
+use crate::core::Canary;
+use crate::message::{Mark, Message};
+use crate::{Envelope, Event, Index, Stamp};
+
+fn has_stale_read(world: &World) -> bool {
+    world.oracle.faults.iter().any(|fault| fault.contains("what was acknowledged"))
+}
+
+/// Isolates the leader, lets a successor commit a write, and reads from the old leader.
+fn read_from_deposed(mut world: World, leader: u32) -> World {
+    let nodes = all(&world);
+    world.network.isolate(leader, &nodes);
+    world.close_links(leader, 0);
+    assert!(world.run_until(millis(1_000), |world| !world.has_all(leader)), "{}", world.describe());
+    world.ask_read(0, leader);
+    world
+}
+
+#[test]
+fn a_lease_does_not_answer_reads_after_an_early_election() {
+    let is_stale = |seed, canary| {
+        let (mut world, leader) = led(seed, 3);
+        world.machines.get_mut(&leader).unwrap().core.as_mut().unwrap().infect(canary);
+        has_stale_read(&read_from_deposed(world, leader))
+    };
+    assert!((0..20).any(|seed| is_stale(seed, Canary::ReadsByLease)));
+    assert_eq!((0..20).find(|seed| is_stale(*seed, Canary::None)), None);
+}
+
+#[test]
+fn seed_4539_reads_stale_data_only_with_lease_reads() {
+    assert!(has_stale_read(&storm(4539, 5, Weather::Changes, Canary::ReadsByLease, false)));
+    judge(4539, 5, Weather::Changes);
+}
+
+#[test]
+fn the_rejection_of_a_message_from_an_earlier_term_confirms_no_read() {
+    for seed in 0..20 {
+        let (mut world, leader) = led(seed, 3);
+        let (to, from) = (world.machines[&leader].me, world.machines[&(1 + leader % 3)].me);
+        let term = world.machines[&leader].core.as_ref().unwrap().term();
+        let mark = Mark { round: 1_000_000, ..Mark::default() };
+        let body = Message::Mismatch { prev: Index(0), hint: Stamp::default(), mark };
+        world.give(leader, Event::Message(Envelope { from, to, term, body }));
+        assert!(!has_stale_read(&read_from_deposed(world, leader)), "seed {seed}");
+    }
+}
