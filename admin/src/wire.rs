@@ -15,7 +15,7 @@ pub use cluster::{
     Cause, Change, FenceResult, IdRange, Node, NodeState, Property, State, Transition, UserLimit, UserShare,
     View,
 };
-pub use fabric::{Fabric, FabricChannel, FabricPeer, FabricRail, Refused, Rekey};
+pub use fabric::{Fabric, FabricChannel, FabricPeer, FabricRail, Rdma, Refused, Rekey};
 pub use files::{Layout, SetStripe, Space};
 pub use processes::{COMMAND_BYTES_MAX, PROCESSES_MAX, Process, Processes, ProcessesWanted};
 pub use tokens::{JoinToken, TokenWanted};

@@ -22,7 +22,7 @@ pub struct Config {
     pub shm: Option<PathBuf>,
     /// The providers that it uses and takes.
     pub providers: Vec<Provider>,
-    /// How TCP connections are protected. The stricter of both ends holds.
+    /// How links are protected. The stricter of both ends holds. RDMA carries plaintext, so it needs [`Security::Authenticated`].
     pub security: Security,
     /// The cluster key.
     pub key: ClusterKey,

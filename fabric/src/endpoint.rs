@@ -10,7 +10,7 @@ mod tree;
 mod waiting;
 
 use crate::setup::Keys;
-use crate::{Config, Error, LinkEvent, Message, Peer, Priority, Service, ServiceId, Status};
+use crate::{Config, Error, LinkEvent, Message, Peer, Priority, RdmaSettings, RdmaStatus, Service, ServiceId, Status};
 pub use bulk::Region;
 use calling::Calling;
 use shared::{Driven, Shared};
@@ -53,8 +53,16 @@ impl Endpoint {
     /// # Errors
     /// [`Error::Listen`].
     pub async fn bind(config: Config) -> Result<Endpoint, Error> {
+        Endpoint::bind_with_rdma(config, &RdmaSettings::default()).await
+    }
+
+    /// As [`Endpoint::bind`], with RDMA settings.
+    ///
+    /// # Errors
+    /// [`Error::Listen`]. A port that cannot be used is no error: see [`Endpoint::rdma_status`].
+    pub async fn bind_with_rdma(config: Config, rdma: &RdmaSettings) -> Result<Endpoint, Error> {
         let runtime = tokio::runtime::Handle::current();
-        let shared = Shared::new(config, Driven::ByTask(runtime.clone()))?;
+        let shared = Shared::new(config, rdma, Driven::ByTask(runtime.clone()))?;
         runtime.spawn(driving::drive(shared.clone()));
         Ok(Endpoint { parts: Arc::new(Parts { shared }) })
     }
@@ -65,7 +73,15 @@ impl Endpoint {
     /// # Errors
     /// [`Error::Listen`].
     pub fn driven(config: Config) -> Result<Endpoint, Error> {
-        let shared = Shared::new(config, Driven::ByCaller)?;
+        Endpoint::driven_with_rdma(config, &RdmaSettings::default())
+    }
+
+    /// As [`Endpoint::driven`], with RDMA settings.
+    ///
+    /// # Errors
+    /// [`Error::Listen`].
+    pub fn driven_with_rdma(config: Config, rdma: &RdmaSettings) -> Result<Endpoint, Error> {
+        let shared = Shared::new(config, rdma, Driven::ByCaller)?;
         Ok(Endpoint { parts: Arc::new(Parts { shared }) })
     }
 
@@ -218,6 +234,11 @@ impl Endpoint {
     /// [`Endpoint::status`].
     pub fn links(&self) -> broadcast::Receiver<LinkEvent> {
         self.parts.shared.events.subscribe()
+    }
+
+    /// The RDMA ports in use, the reasons for any fallback to TCP, and the one-sided byte counters.
+    pub fn rdma_status(&self) -> RdmaStatus {
+        self.parts.shared.with(|engine, _| engine.rdma_status())
     }
 
     /// A snapshot for operators.

@@ -14,6 +14,7 @@
 mod calls;
 mod devices;
 mod dialling;
+mod fallback;
 mod filling;
 mod gate;
 mod guest;
@@ -40,7 +41,7 @@ use crate::region::{Regions, Registrations};
 use crate::serving::Outcome;
 use crate::session::{Completed, Grants, Start, Turn};
 use crate::setup::{Identity, Security};
-use crate::{Config, Error, Limits, LinkEvent, Message, Peer, ServiceId};
+use crate::{Config, Error, Limits, LinkEvent, Message, Peer, RdmaSettings, ServiceId};
 use base::time::Time;
 use calls::Calls;
 use devices::Devices;
@@ -148,7 +149,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`Error::Listen`], or the system gives no descriptors.
-    pub fn new(config: Config) -> Result<Engine, Error> {
+    pub fn new(config: Config, rdma: &RdmaSettings) -> Result<Engine, Error> {
         let (listen, rails, shm) = (config.listen, config.rails.clone(), config.shm.clone());
         let mut engine = Engine::unheard(config)?;
         engine.listen(listen)?;
@@ -156,7 +157,7 @@ impl Engine {
             engine.listen(rail)?;
         }
         engine.listen_locally(shm)?;
-        engine.open_devices();
+        engine.open_devices(rdma);
         Ok(engine)
     }
 

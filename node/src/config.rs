@@ -3,10 +3,12 @@
 mod fences;
 mod keys;
 mod links;
+mod rdma;
 
 pub use fences::{Fence, FenceAction, WatchdogConfig, plan as fence_plan};
 pub use keys::{KeyRing, Step};
 pub use links::{Provider, RAILS_MAX, Security, all_providers};
+pub use rdma::RdmaConfig;
 
 use crate::error::Error;
 use base::{NodeId, PidRegions};
@@ -65,7 +67,7 @@ pub struct NodeConfig {
     /// same ports, bulk goes over all of them, and one that fails loses nothing. At most 7. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rails: Vec<IpAddr>,
-    /// How TCP connections between the nodes are protected: `"encrypted"`, or `"authenticated"` (both ends prove the cluster key, and
+    /// How links between the nodes are protected: `"encrypted"` (TCP only, no RDMA), or `"authenticated"` (both ends prove the cluster key, and
     /// what they say is in clear) for networks that nobody else can touch. The stricter of two nodes holds. Default `"encrypted"`.
     #[serde(default)]
     pub security: Security,
@@ -76,6 +78,9 @@ pub struct NodeConfig {
     /// the state directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shm_dir: Option<PathBuf>,
+    /// RDMA ports, partition and quality of service. Default: ports are found from the addresses.
+    #[serde(default, skip_serializing_if = "RdmaConfig::is_default")]
+    pub rdma: RdmaConfig,
     /// A device that resets this machine when its node has lost its lease for longer than a gap and does not end what it served. The keeper
     /// feeds it. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -277,8 +282,7 @@ impl StateDir {
     /// [`Error::File`].
     pub fn store(&self, config: &NodeConfig) -> Result<(), Error> {
         let text = toml::to_string(config).map_err(|e| Error::Config(e.to_string()))?;
-        let path = self.config_file();
-        std::fs::write(&path, text).map_err(|source| Error::File { path, source })
+        crate::durable::write(&self.config_file(), text.as_bytes(), 0o644)
     }
 
     /// Reads the cluster key that this node proves.

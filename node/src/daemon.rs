@@ -55,11 +55,13 @@ where
     runtime.map_err(Error::step("start a runtime"))?.block_on(serve(state, config))
 }
 
-/// A daemon may open as many files as it can be allowed: programs, nodes and tasks each cost it some.
+/// Raises the soft limits on open files and on locked memory (for RDMA buffers) to their hard limits.
 fn raise_limit() {
-    let most = getrlimit(Resource::Nofile).maximum;
-    // To raise it up to its maximum needs no right.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
+    for resource in [Resource::Nofile, Resource::Memlock] {
+        let most = getrlimit(resource).maximum;
+        // This needs no privilege.
+        let _ = setrlimit(resource, Rlimit { current: most, maximum: most });
+    }
 }
 
 /// Logs to standard error, which the keeper has turned into the daemon's log file; `RUST_LOG` chooses how much.

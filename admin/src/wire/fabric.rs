@@ -1,5 +1,7 @@
 //! What a daemon says about its place on the fabric, and how it is told of another cluster key.
 
+use std::collections::BTreeMap;
+
 /// One daemon's endpoint. Counters grow from its start on; two answers make a rate.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Fabric {
@@ -27,6 +29,30 @@ pub struct Fabric {
     /// Connections refused since the start, by cause.
     #[prost(message, repeated, tag = "8")]
     pub refused: Vec<Refused>,
+    /// Its use of RDMA; an older daemon sends none.
+    #[prost(message, optional, tag = "130")]
+    pub rdma: Option<Rdma>,
+}
+
+/// Where a daemon uses RDMA, and why not elsewhere.
+#[derive(Clone, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct Rdma {
+    /// The port (`mlx5_0:1`) of each listening address that has one.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub ports: BTreeMap<String, String>,
+    /// Local reasons why RDMA is off, or limited.
+    #[prost(string, repeated, tag = "2")]
+    pub problems: Vec<String>,
+    /// For each peer that RDMA does not reach, the reason.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub fallbacks: BTreeMap<String, String>,
+    /// Bytes of completed RDMA READs that this daemon posted.
+    #[prost(uint64, tag = "4")]
+    pub read_bytes: u64,
+    /// The same for RDMA WRITEs.
+    #[prost(uint64, tag = "5")]
+    pub write_bytes: u64,
 }
 
 /// One peer of the fabric.

@@ -9,7 +9,7 @@ use crate::engine::{Arrived, Engine, Errands};
 use crate::serving::{Outcome, Services, Started};
 use crate::session::{Ticket, Turn};
 use crate::sim::Wire;
-use crate::{Config, Error, LinkEvent, Message, Peer};
+use crate::{Config, Error, LinkEvent, Message, Peer, RdmaSettings};
 use base::time::Time;
 use parking_lot::{Mutex, MutexGuard};
 use std::future::Future;
@@ -70,8 +70,8 @@ pub fn now() -> Time {
 
 impl Shared {
     /// An engine and all that belongs to it.
-    pub fn new(config: Config, driven: Driven) -> Result<Arc<Shared>, Error> {
-        Shared::around(Engine::new(config)?, driven, Clock::Real)
+    pub fn new(config: Config, rdma: &RdmaSettings, driven: Driven) -> Result<Arc<Shared>, Error> {
+        Shared::around(Engine::new(config, rdma)?, driven, Clock::Real)
     }
 
     /// What belongs to an engine.

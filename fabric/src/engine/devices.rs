@@ -1,7 +1,6 @@
 //! The RDMA devices of an endpoint: one for each rail whose address a device has, and the connections that are being set up through them.
 //!
-//! They are opened when the endpoint starts, if it may use verbs. A machine without library or device has none, which one line of the log
-//! (debug) says; nothing else is different then.
+//! They are opened when the endpoint starts, if it may use verbs. `fallback.rs` deals with peers that they do not reach.
 //!
 //! Invariant: a connection that is being set up belongs to a setup, and ends with it.
 
@@ -13,8 +12,9 @@ use crate::provider::Provider;
 use crate::reactor::Reactor;
 use crate::region::{DeviceKey, Memory, RemoteKey};
 use crate::session::{Lane, LinkId};
-use crate::setup::{Open, QueuePair};
-use crate::verbs::{Adapter, Pending, VerbsLink};
+use crate::setup::{Open, QueuePair, Security};
+use crate::verbs::{Adapter, Pending, VerbsLink, discover};
+use crate::{RdmaSettings, RdmaStatus, rdma_devices};
 use base::time::Time;
 use std::collections::BTreeMap;
 use std::io;
@@ -34,9 +34,23 @@ pub struct Devices {
     pending: BTreeMap<u64, Pending>,
     /// Operations are looked after.
     watched: bool,
+    /// Why listening addresses have no port.
+    problems: Vec<String>,
 }
 
 impl Devices {
+    fn warn(&mut self, problem: String) {
+        tracing::warn!("using TCP: {problem}");
+        self.problems.push(problem);
+    }
+
+    /// The local part of the status.
+    pub fn status(&self) -> RdmaStatus {
+        let mut status = RdmaStatus { problems: self.problems.clone(), ..RdmaStatus::default() };
+        self.rails.iter().for_each(|rail| rail.report(&mut status));
+        status
+    }
+
     /// The rail with this address.
     fn at(&self, ip: IpAddr) -> Option<(u8, &Arc<Adapter>)> {
         let at = self.rails.iter().position(|rail| rail.ip() == ip.to_canonical())?;
@@ -99,30 +113,41 @@ fn common_bits(ours: IpAddr, theirs: IpAddr) -> u32 {
 }
 
 impl Engine {
-    /// Opens the devices of the addresses at which it listens.
-    pub(super) fn open_devices(&mut self) {
+    /// Opens an RDMA port for each listening address that has one, and records why the others have none.
+    pub(super) fn open_devices(&mut self, settings: &RdmaSettings) {
+        let present = rdma_devices();
         if !self.providers_allow(Provider::Verbs) {
-            return;
+            return self.devices.problems.push("\"verbs\" is not among the providers".into());
         }
-        for address in self.gate.inet_addresses() {
-            let opened = match Adapter::open(address.ip().to_canonical()) {
-                Ok(Some(adapter)) => adapter,
-                Ok(None) => continue,
-                Err(error) => {
-                    tracing::debug!(%error, "no RDMA");
-                    return;
-                }
-            };
-            let token = self.token(Entry::Device(self.devices.rails.len()));
-            match self.reactor.watch_level(&opened, token) {
-                Ok(()) => {
-                    tracing::info!(device = opened.device().name(), address = %opened.ip(), "RDMA carries a rail");
-                    self.devices.rails.push(opened);
-                }
-                Err(error) => {
-                    self.release(token);
-                    tracing::warn!(%error, "an RDMA device cannot be watched, and is not used");
-                }
+        if present.is_empty() && settings.devices.is_empty() {
+            return self.devices.problems.push("this machine has no RDMA device".into());
+        }
+        if self.security == Security::Encrypted {
+            return self.devices.warn(format!(
+                "RDMA ({}) is not used because it cannot be encrypted; on a trusted network, set security = \
+                 \"authenticated\" on every node (--security authenticated)",
+                present.join(", ")
+            ));
+        }
+        let ips: Vec<IpAddr> = self.gate.inet_addresses().iter().map(|at| at.ip().to_canonical()).collect();
+        for found in discover(&ips, settings).unwrap_or_else(|error| vec![Err(error)]) {
+            match found {
+                Ok(adapter) => self.add_rail(adapter),
+                Err(error) => self.devices.warn(error.to_string()),
+            }
+        }
+    }
+
+    fn add_rail(&mut self, adapter: Arc<Adapter>) {
+        let token = self.token(Entry::Device(self.devices.rails.len()));
+        match self.reactor.watch_level(&adapter, token) {
+            Ok(()) => {
+                tracing::info!(port = %adapter.port(), address = %adapter.ip(), "RDMA port selected");
+                self.devices.rails.push(adapter);
+            }
+            Err(error) => {
+                self.release(token);
+                self.devices.warn(format!("cannot poll RDMA port {}: {error}", adapter.port()));
             }
         }
     }
@@ -139,6 +164,9 @@ impl Engine {
                 return;
             }
         };
+        if news.up {
+            self.retry_rdma(now);
+        }
         if news.failed {
             // Each link looks whether it is meant.
             for id in self.links.carried_by(Provider::Verbs) {
@@ -184,6 +212,9 @@ impl Engine {
 
     /// This end's half of a connection that the other end has dialled, connected to the other half.
     pub(super) fn taken(&mut self, setup: &Setup, open: &Open) -> Result<QueuePair, io::Error> {
+        if open.encrypted {
+            return Err(io::Error::other("RDMA cannot be encrypted"));
+        }
         let theirs =
             open.queue_pair.as_ref().ok_or(io::Error::other("there is no queue pair to connect to"))?;
         let mut pending = self.half(setup, open)?;

@@ -131,10 +131,12 @@ impl Engine {
             return;
         }
         let Some((at_way, lane)) = remote.way_of_setup(number) else { return };
+        let is_fallback = remote.note_fallback(at_way, &error);
         let way = &mut remote.ways[at_way];
-        let rest = way.rest;
+        let longest = if is_fallback { super::fallback::RETRY_MAX } else { self.limits.reconnect_max };
+let rest = way.rest.min(longest);
         way.lanes[lane as usize] = LaneState::Rest(now + rest);
-        way.rest = (rest * 2).min(self.limits.reconnect_max);
+        way.rest = (rest * 2).min(longest);
         // A device that carries nothing now may do so later: its end would not offer it if it could not.
         way.useless |= matches!(error, SetupError::Useless(_)) && way.provider != Provider::Verbs;
         tracing::debug!(peer = ?remote.peer, place = %way.place, ?error, "path is unreachable");

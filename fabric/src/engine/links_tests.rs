@@ -48,7 +48,7 @@ fn a_link_that_has_room_again_when_the_engine_goes_to_sleep_is_filled_first() {
     let local = Peer { node: base::NodeId(1), role: Role::Control };
     let listen = "127.0.0.1:0".parse().unwrap();
     let config = Config::new(local, listen, ClusterKey::from_bytes([7; 32]), "links");
-    let mut engine = Engine::new(config).unwrap();
+    let mut engine = Engine::new(config, &crate::RdmaSettings::default()).unwrap();
     let id = engine.links.insert(Box::new(Late { waits: true }), Side::In(0), Lane::Bulk, Token(9));
     engine.links.next_dirty(Lane::Bulk);
     engine.links.next_again(Lane::Bulk);

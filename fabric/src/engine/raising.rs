@@ -132,8 +132,8 @@ impl Engine {
                 remote.links.push(id);
                 let mut former = None;
                 let served = remote.way_of_setup(setup.number);
-                if let Some((way, lane)) = served {
-                    let way = &mut remote.ways[way];
+                if let Some((path, lane)) = served {
+                    let way = &mut remote.ways[path];
                     if let LaneState::Up(link) =
                         std::mem::replace(&mut way.lanes[lane as usize], LaneState::Up(id))
                     {
@@ -141,6 +141,7 @@ impl Engine {
                     }
                     way.renewals[lane as usize] = None;
                     (way.rest, way.deserted) = (self.limits.reconnect_min, false);
+remote.clear_fallback(path);
                 }
                 self.welcomed(at, id, &dialled, now);
                 if let Some(former) = former {
@@ -176,7 +177,7 @@ impl Engine {
         }
         for rail in rails {
             let Ok(address) = rail.address.parse::<SocketAddr>() else { continue };
-            if rail.verbs && self.devices.toward(address.ip()).is_some() {
+            if rail.verbs && !dialled.welcome.encrypted && self.devices.toward(address.ip()).is_some() {
                 ways.push(Way::new(Provider::Verbs, Place::Inet(address), &self.limits));
             }
             ways.push(Way::new(Provider::Tcp, Place::Inet(address), &self.limits));

@@ -11,15 +11,17 @@ use super::attached::Attached;
 use super::memory::{Access, ProtectionDomain};
 use super::pool::{Pools, Promise};
 use super::port::PortAddress;
-use super::{Device, DeviceEvent, Error};
+use super::selection::pkey_index;
+use super::{Device, DeviceEvent, Error, QueuePairConfig};
+use crate::{DevicePort, RdmaSettings, RdmaStatus};
 use crate::provider::DeviceAddress;
 use crate::region::{Attachment, DeviceUse, Memory, Rights};
 use parking_lot::Mutex;
 use std::any::Any;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// The next adapter's number in this process.
 static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -29,12 +31,23 @@ pub struct Adapter {
     device: Arc<Device>,
     domain: Arc<ProtectionDomain>,
     ip: IpAddr,
-    port: u8,
+    gid: PortAddress,
+    settings: RdmaSettings,
     number: u32,
     pools: Pools,
     /// Its connections, by the number of their queue pair, and whether they have failed.
     connections: Mutex<Vec<(u32, Weak<AtomicBool>)>>,
     dead: AtomicBool,
+    pub(super) counters: Arc<Counters>,
+    /// The first failure to register a region.
+    registration_failure: OnceLock<String>,
+}
+
+/// Bytes of the completed one-sided operations of an adapter's links.
+#[derive(Default)]
+pub(super) struct Counters {
+    pub read: AtomicU64,
+    pub written: AtomicU64,
 }
 
 /// What a device's events come to.
@@ -47,31 +60,48 @@ pub struct News {
 }
 
 impl Adapter {
-    /// The device of this machine that has this address, if there is one.
-    ///
-    /// # Errors
-    /// `Unavailable` if there is no library or kernel support; `Device` if a device does not open.
-    pub fn open(ip: IpAddr) -> Result<Option<Arc<Adapter>>, Error> {
-        for name in Device::names()? {
-            let device = Device::open(&name)?;
-            let address = match device.address_of(ip) {
-                Ok(address) => address,
-                Err(Error::NoAddress { .. }) => continue,
-                Err(error) => return Err(error),
-            };
-            let domain = ProtectionDomain::create(&device)?;
-            return Ok(Some(Arc::new(Adapter {
-                device,
-                domain,
-                ip,
-                port: address.port,
-                number: NEXT.fetch_add(1, Relaxed),
-                pools: Pools::default(),
-                connections: Mutex::default(),
-                dead: AtomicBool::new(false),
-            })));
-        }
-        Ok(None)
+    /// An adapter that serves the listening address `ip` from this GID.
+    pub(super) fn new(device: Arc<Device>, gid: PortAddress, ip: IpAddr, settings: RdmaSettings) -> Result<Arc<Adapter>, Error> {
+        Ok(Arc::new(Adapter {
+            domain: ProtectionDomain::create(&device)?,
+            device,
+            ip,
+            gid,
+            settings,
+            number: NEXT.fetch_add(1, Relaxed),
+            pools: Pools::default(),
+            connections: Mutex::default(),
+            dead: AtomicBool::new(false),
+            counters: Arc::default(),
+            registration_failure: OnceLock::new(),
+        }))
+    }
+
+    /// Its device and port.
+    pub(crate) fn port(&self) -> DevicePort {
+        DevicePort { device: self.device.name().to_owned(), port: Some(self.gid.port) }
+    }
+
+    /// Adds its port, counters and problems to a status.
+    pub(crate) fn report(&self, status: &mut RdmaStatus) {
+        status.ports.push((self.ip, self.port()));
+        status.problems.extend(self.registration_failure.get().cloned());
+        status.read_bytes += self.counters.read.load(Relaxed);
+        status.write_bytes += self.counters.written.load(Relaxed);
+    }
+
+    /// Partition and quality of service for a new connection. The pkey table is read each time, because the subnet
+    /// manager may change it.
+    pub(super) fn queue_pair_defaults(&self) -> Result<QueuePairConfig, Error> {
+        let RdmaSettings { pkey, service_level, traffic_class, .. } = self.settings;
+        let pkey_index = match (pkey_index(self.device.pkeys(self.gid.port), pkey), pkey) {
+            (None, Some(pkey)) => {
+                let why = format!("port {} is not a member of partition {pkey:#06x}", self.port());
+                return Err(Error::Unavailable { why });
+            }
+            (index, _) => index.unwrap_or(0),
+        };
+        Ok(QueuePairConfig { pkey_index, service_level, traffic_class, ..QueuePairConfig::default() })
     }
 
     /// The address.
@@ -93,9 +123,14 @@ impl Adapter {
     /// # Errors
     /// `NoAddress` if it has it no more, `Unavailable` if its port is down.
     pub(super) fn address(&self) -> Result<PortAddress, Error> {
-        let address = self.device.address_of(self.ip)?;
+        // A RoCE GID may move in the table, and an InfiniBand GID may get another prefix.
+        let is_ours = |now: &PortAddress| {
+            (now.port, now.kind, now.ip()) == (self.gid.port, self.gid.kind, self.gid.ip()) && now.gid[8..] == self.gid.gid[8..]
+        };
+        let address = self.device.addresses()?.into_iter().find(is_ours);
+        let address = address.ok_or_else(|| Error::NoAddress { device: self.device.name().to_owned(), address: self.ip })?;
         if self.dead.load(Relaxed) || !self.device.port(address.port)?.active {
-            let why = format!("the port of {} with the address {} is down", self.device.name(), self.ip);
+            let why = format!("port {} is down", self.port());
             return Err(Error::Unavailable { why });
         }
         Ok(address)
@@ -123,8 +158,8 @@ impl Adapter {
         while let Some(event) = self.device.next_event()? {
             tracing::debug!(device = self.device.name(), ?event, "an RDMA device tells");
             match event {
-                DeviceEvent::PortUp { port } => news.up |= port == self.port,
-                DeviceEvent::PortDown { port } if port == self.port => {
+                DeviceEvent::PortUp { port } => news.up |= port == self.gid.port,
+                DeviceEvent::PortDown { port } if port == self.gid.port => {
                     tracing::warn!(device = self.device.name(), address = %self.ip, "an RDMA port is down");
                     news.failed |= self.fail(|_| true);
                 }
@@ -191,7 +226,13 @@ impl Adapter {
                 .filter(|known| known.is_known())
                 .ok_or(Error::Revoked);
         }
-        let attached = Attached::register(&self.domain, memory, length, access)?;
+        let attached = Attached::register(&self.domain, memory, length, access).inspect_err(|error| {
+            self.registration_failure.get_or_init(|| {
+                let problem = format!("some transfers were copied instead of one-sided: {error}");
+                tracing::warn!("{problem}");
+                problem
+            });
+        })?;
         if !memory.attach(which, attached.clone()) {
             if !attached.end() {
                 // The device may still know it: it must never be unmapped.

@@ -56,7 +56,7 @@ impl Attached {
         // SAFETY: the mapping is valid for its length, and stays so until this registration has ended (see the module's invariant;
         // the callers, both in `adapter.rs`, attach it to the memory or end it at once).
         let raw = unsafe { (device.library().reg_mr)(domain.raw(), start.cast(), length, flags) };
-        let raw = NonNull::new(raw).ok_or_else(|| device.failed("register memory (see `ulimit -l`)"))?;
+        let raw = NonNull::new(raw).ok_or_else(|| device.registration_failed())?;
         // SAFETY: the library filled it in and does not change it.
         let (local_key, remote_key) = unsafe { ((*raw.as_ptr()).lkey, (*raw.as_ptr()).rkey) };
         Ok(Arc::new(Self {

@@ -110,6 +110,7 @@ impl QueuePair {
             qp_state: ffi::QPS_INIT,
             qp_access_flags: Access { atomic, ..Access::READ_WRITE }.flags(),
             port_num: self.own.port,
+pkey_index: self.config.pkey_index,
             ..empty_attr()
         };
         let mask = ffi::QP_STATE | ffi::QP_PKEY_INDEX | ffi::QP_PORT | ffi::QP_ACCESS_FLAGS;
@@ -130,7 +131,11 @@ impl QueuePair {
                 sgid_index: self.own.index,
                 hop_limit: HOPS_MAX,
                 dlid: peer.lid,
-                is_global: u8::from(self.ethernet),
+                sl: self.config.service_level,
+                traffic_class: self.config.traffic_class,
+                // RoCE needs the global route header, and so does InfiniBand if either end is a virtual function
+                // (IBV_QPF_GRH_REQUIRED). It is valid everywhere and costs 40 bytes a packet.
+                is_global: 1,
                 port_num: self.own.port,
                 ..empty_attr().ah_attr
             },

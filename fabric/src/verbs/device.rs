@@ -141,6 +141,17 @@ impl Device {
         device_error(&self.name, action, io::Error::last_os_error())
     }
 
+    /// The error for an `ibv_reg_mr` that has just failed.
+    pub(super) fn registration_failed(&self) -> Error {
+        let source = io::Error::last_os_error();
+        match (source.raw_os_error(), rustix::process::getrlimit(rustix::process::Resource::Memlock).current) {
+            (Some(libc::ENOMEM | libc::EPERM), Some(limit)) => {
+                Error::Memlock { device: self.name.clone(), limit_kib: limit >> 10 }
+            }
+            _ => device_error(&self.name, "register memory", source),
+        }
+    }
+
     /// The outcome of a function that returns 0 or the error's number.
     pub(super) fn outcome(&self, status: c_int, action: &'static str) -> Result<(), Error> {
         match status {

@@ -26,13 +26,40 @@ pub enum Error {
     },
     /// No port of the device carries the address.
     #[error(
-        "RDMA device {device} has no RoCEv2 port with the address {address}: give the address to its network interface"
+        "RDMA device {device} has no port with the address {address}: give the address to its network interface"
     )]
     NoAddress {
         /// Its kernel name.
         device: String,
         /// The address that was asked for.
         address: IpAddr,
+    },
+    /// No port was found for a listening address.
+    #[error("no RDMA port for {address}: {why}")]
+    NoPort {
+        /// The listening address.
+        address: IpAddr,
+        /// The reason and the remedy.
+        why: String,
+    },
+    /// The device lacks something that links need.
+    #[error("RDMA device {device} has no {what}")]
+    Unsupported {
+        /// Its kernel name.
+        device: String,
+        /// What it lacks.
+        what: &'static str,
+    },
+    /// Memory could not be pinned under a finite `RLIMIT_MEMLOCK`.
+    #[error(
+        "RDMA device {device}: cannot register memory: the memlock limit is {limit_kib} KiB; start the node with \
+         `ulimit -l unlimited` (systemd: LimitMEMLOCK=infinity)"
+    )]
+    Memlock {
+        /// Its kernel name.
+        device: String,
+        /// The soft limit.
+        limit_kib: u64,
     },
     /// A part of a region that reaches beyond its end, or that is not aligned as it must be.
     #[error("bytes {offset}..{offset}+{length} are no usable part of a region of {size} bytes")]

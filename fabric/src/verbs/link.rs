@@ -6,7 +6,7 @@
 //!
 //! Invariant: whatever the device was given is kept until it is done with it, or until the queue pair is destroyed.
 
-use super::adapter::Adapter;
+use super::adapter::{Adapter, Counters};
 use super::completion::{Completion, CompletionQueue, Completions, Work};
 use super::incoming::Incoming;
 use super::memory::RemotePlace;
@@ -49,6 +49,7 @@ struct Ends {
     incoming: Incoming,
     promise: Promise,
     works: Works,
+    counters: Arc<Counters>,
     /// The other end is ready to hear: the dialling end has seen so, the accepting end has been spoken to.
     heard: bool,
 }
@@ -95,7 +96,7 @@ impl VerbsLink {
             outgoing: Outgoing::new(pair, slots, allowed),
             incoming: Incoming::new(promised),
             promise,
-            works: Works::default(),
+            works: Works::default(), counters: adapter.counters.clone(),
             heard: through,
         };
         Ok(VerbsLink {
@@ -191,6 +192,8 @@ impl Ends {
         self.outgoing.completed(sequence, |done| {
             works.done += 1;
             works.read += done.read as u64;
+self.counters.read.fetch_add(done.read as u64, Relaxed);
+self.counters.written.fetch_add(done.written as u64, Relaxed);
             sink.posted(done.work, Ok(()));
         });
         Ok(())

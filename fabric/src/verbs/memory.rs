@@ -266,7 +266,7 @@ impl Registration {
         let device = domain.device();
         // SAFETY: `Memory` is mapped as long as it lives, and it is held until the registration has ended.
         let raw = unsafe { (device.library().reg_mr)(domain.raw(), start, length, access.flags() as c_int) };
-        let raw = NonNull::new(raw).ok_or_else(|| device.failed("register memory (see `ulimit -l`)"))?;
+        let raw = NonNull::new(raw).ok_or_else(|| device.registration_failed())?;
         Ok(Self { raw, domain: Arc::clone(domain), memory: Arc::clone(memory), ended: false })
     }
 

@@ -42,6 +42,8 @@ pub struct Done {
     pub work: u64,
     /// Bytes that came into memory of this end.
     pub read: usize,
+    /// Bytes that went into memory of the peer.
+    pub written: usize,
 }
 
 /// The sending half of a link.
@@ -285,7 +287,8 @@ impl Outgoing {
                 Some((_, Kept::Work { work, write, span })) => {
                     self.works -= 1;
                     self.work_bytes -= span.length();
-                    tell(Done { work, read: if write { 0 } else { span.length() } });
+                    let (read, written) = if write { (0, span.length()) } else { (span.length(), 0) };
+tell(Done { work, read, written });
                 }
                 None => return,
             }

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The TCP connection over which both ends have proved themselves stays open as the link's life line: who closes it, or dies, ends
-//! the link. What the device carries has neither encryption nor a MAC, whatever `Security` says: RDMA is for networks that are trusted.
+//! the link. What the device carries has neither encryption nor a MAC, so both ends must be `Security::Authenticated`.
 //!
 //! Invariant: the numbers of the other end are checked before the device sees them.
 
@@ -83,6 +83,7 @@ impl Pending {
     pub fn new(adapter: &Arc<Adapter>, rail: u8, lane: Lane) -> Result<Pending, Error> {
         let Sizes { promised, slots } = sizes(lane);
         let own = adapter.address()?;
+let path = adapter.queue_pair_defaults()?;
         let promise = adapter.promise(promised + WORDS_MAX)?;
         let completions = CompletionQueue::create(adapter.device(), DEPTH + promise.slots(), 0)?;
         let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, Access::LOCAL)?;
@@ -95,7 +96,7 @@ impl Pending {
                 inline,
                 timeout_power: 15,
                 first_packet: u32::from_le_bytes(number),
-                ..QueuePairConfig::default()
+                ..path
             };
             QueuePair::create(adapter.domain(), &completions, promise.queue(), own, config)
         };

@@ -46,6 +46,12 @@ pub struct QueuePairConfig {
     pub not_ready_retries: u8,
     /// The number of the first packet (24 bits), best a random one: it tells this connection's packets from an older one's.
     pub first_packet: u32,
+    /// Index of its partition in the port's pkey table.
+    pub pkey_index: u16,
+    /// Service level of its packets.
+    pub service_level: u8,
+    /// Traffic class of its packets.
+    pub traffic_class: u8,
 }
 
 impl Default for QueuePairConfig {
@@ -59,7 +65,7 @@ impl Default for QueuePairConfig {
             timeout_power: 14,
             retries: 7,
             not_ready_retries: 7,
-            first_packet: 0,
+            first_packet: 0, pkey_index: 0, service_level: 0, traffic_class: 0,
         }
     }
 }
@@ -70,7 +76,6 @@ pub struct QueuePair {
     pub(super) config: QueuePairConfig,
     pub(super) own: PortAddress,
     pub(super) coordinates: Coordinates,
-    pub(super) ethernet: bool,
     inline_max: usize,
     /// Requests ever posted.
     posted: u64,
@@ -114,7 +119,6 @@ impl QueuePair {
             config,
             own,
             coordinates: Coordinates::of(number, &own, &port, &config, device),
-            ethernet: port.ethernet,
             inline_max: attr.cap.max_inline_data.min(config.inline) as usize,
             posted: 0,
             done: 0,

@@ -129,7 +129,7 @@ impl World {
         if self.ground.is_verbs() {
             config.providers = vec![Provider::Verbs, Provider::Tcp];
         }
-        if self.ground == Ground::TcpAuthenticated {
+        if self.ground == Ground::TcpAuthenticated || self.ground.is_verbs() {
             config.security = Security::Authenticated;
         }
         if self.ground == Ground::TcpUring {

@@ -21,7 +21,7 @@ pub fn peer(node: u32) -> Peer {
 }
 
 /// Answers with what it is asked.
-struct Echo;
+pub struct Echo;
 
 impl Service for Echo {
     fn handle(self: Arc<Self>, _: Peer, request: Message) -> Reply {
@@ -94,6 +94,7 @@ pub async fn endpoint(node: u32, rails: &[[IpAddr; 2]], column: usize) -> Endpoi
     let mut addresses = rails.iter().map(|rail| SocketAddr::new(rail[column], 0));
     let first = addresses.next().expect("there is a rail");
     let mut config = Config::new(peer(node), first, ClusterKey::from_bytes([7; 32]), "blue");
+    config.security = fabric::Security::Authenticated;
     config.rails = addresses.collect();
     let endpoint = Endpoint::bind(config).await.expect("there is a free port");
     endpoint.serve(ECHO, Arc::new(Echo));

@@ -9,4 +9,5 @@ mod messages;
 mod one_sided;
 mod ports;
 mod provider;
+mod settings;
 mod world;

@@ -70,6 +70,7 @@ fn writes_and_reads_of_regions_are_the_devices_own() {
         let tcp = frames(&near, Provider::Tcp);
         for length in [1, 8, 4096, 8192, 1 << 20, whole] {
             let before = frames(&near, Provider::Verbs);
+            let counted = near.rdma_status();
             let parts =
                 [here.part(0, length / 3).unwrap(), here.part(length / 3, length - length / 3).unwrap()];
             let begun = Instant::now();
@@ -82,6 +83,9 @@ fn writes_and_reads_of_regions_are_the_devices_own() {
             near.read(&key, 0, std::slice::from_ref(&back), SOON).await.unwrap();
             println!("{length} bytes: written in {written:?}, read in {:?}", begun.elapsed());
             assert!(bytes(&back) == pattern(1, length));
+            let status = near.rdma_status();
+            assert_eq!(status.write_bytes - counted.write_bytes, length as u64);
+            assert_eq!(status.read_bytes - counted.read_bytes, length as u64);
             // Two parts of at most 1 MiB each to write, one to read: each an operation that was posted and is done.
             let operations =
                 [length / 3, length - length / 3, length].map(|part| part.div_ceil(1 << 20) as u64);

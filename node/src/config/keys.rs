@@ -11,8 +11,6 @@
 use super::StateDir;
 use crate::error::Error;
 use fabric::{ClusterKey, Keys};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// What a key file says.
@@ -117,19 +115,7 @@ impl KeyRing {
     /// # Errors
     /// [`Error::File`]; the file is as it was.
     pub fn store(&self, state: &StateDir) -> Result<(), Error> {
-        let path = state.key_file();
-        let beside = path.with_extension("new");
-        let write = || {
-            // One that a killed daemon has left may have another mode.
-            let _ = std::fs::remove_file(&beside);
-            let mut file =
-                std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-            file.write_all(self.text().as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(&beside, &path)?;
-            std::fs::File::open(&state.0)?.sync_all()
-        };
-        write().map_err(|source| Error::File { path: path.clone(), source })
+        crate::durable::write(&state.key_file(), self.text().as_bytes(), 0o600)
     }
 }
 

@@ -18,14 +18,14 @@ const SOCKET_PATH_MAX: usize = 107;
 /// What the fabric's socket is called: as long as every name of it.
 const SOCKET_NAME: &str = "fabric-0123456789abcdef.sock";
 
-/// How TCP connections are protected.
+/// How links between nodes are protected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Security {
-    /// The ends prove the cluster key; what they say is encrypted and cannot be changed on the way.
+    /// Nodes prove the cluster key and encrypt their traffic. Uses TCP, never RDMA.
     #[default]
     Encrypted,
-    /// The ends prove the cluster key; what they say is neither. For networks that nobody else can touch.
+    /// Nodes prove the cluster key and send plaintext. For trusted networks; required for RDMA.
     Authenticated,
 }
 
@@ -69,6 +69,7 @@ impl NodeConfig {
                 ));
             }
         }
+        self.rdma.check(all.len())?;
         match &self.shm_dir {
             Some(dir) if !dir.is_absolute() => {
                 wrong(format!("shm_dir = {dir:?}: an absolute path is needed"))
@@ -117,7 +118,8 @@ impl NodeConfig {
 
     fn outside_endpoint(&self, node: NodeId, key: &fabric::ClusterKey) -> Config {
         let local = Peer { node, role: Role::Control };
-        self.endpoint(local, SocketAddr::new(self.address, 0), &Keys::one(key.clone()))
+        let config = self.endpoint(local, SocketAddr::new(self.address, 0), &Keys::one(key.clone()));
+        Config { providers: vec![fabric::Provider::Tcp], ..config }
     }
 
     /// What the endpoint of one of this node's daemons is told.
@@ -217,6 +219,14 @@ mod tests {
     }
 
     #[test]
+    fn rdma_settings_reach_the_endpoint() {
+        let table = "[rdma]\ndevices = ['mlx5_0:2']\npkey = 0x8001\nservice_level = 3\ntraffic_class = 106";
+        let rdma = sample(table).unwrap().rdma.settings();
+        assert_eq!(rdma.devices, [fabric::DevicePort { device: "mlx5_0".into(), port: Some(2) }]);
+        assert_eq!((rdma.pkey, rdma.service_level, rdma.traffic_class), (Some(0x8001), 3, 106));
+    }
+
+    #[test]
     fn a_wrong_key_is_named() {
         for (text, key) in [
             ("security = 'none'", "security"),
@@ -227,6 +237,11 @@ mod tests {
             ("rails = ['0.0.0.0']", "rails"),
             ("rails = ['10.0.0.2', '10.0.0.2']", "rails"),
             ("shm_dir = 'here'", "shm_dir"),
+            ("rdma.devices = ['mlx5_0:0']", "rdma.devices"),
+            ("rdma.devices = ['a', 'b']", "rails"),
+            ("rdma.pkey = 0x8000", "rdma.pkey"),
+            ("rdma.service_level = 16", "rdma.service_level"),
+            ("rdma.traffic_class = 256", "traffic_class"),
         ] {
             let message = sample(text).unwrap_err();
             assert!(message.contains(key), "{text}: {message}");

@@ -36,8 +36,8 @@ impl Keyholder {
     pub async fn start(state: &StateDir, config: &NodeConfig, role: Role) -> Result<Keyholder, Error> {
         let ring = state.key_ring()?;
         let keys = ring.keys();
-        let endpoint =
-            Endpoint::bind(config.daemon_endpoint(state, role, &keys)).await.map_err(Error::said)?;
+        let (links, rdma) = (config.daemon_endpoint(state, role, &keys), config.rdma.settings());
+        let endpoint = Endpoint::bind_with_rdma(links, &rdma).await.map_err(Error::said)?;
         endpoint.set_keys(keys.clone());
         let tickets = Mutex::default();
         Ok(Keyholder {

@@ -1,6 +1,6 @@
 //! What a daemon tells operators, in the words of the admin protocol: the fabric's snapshot, what finished commands have used.
 
-use admin::wire::{Answer, Fabric, FabricChannel, FabricPeer, FabricRail, FinishedCommand, Refused};
+use admin::wire::{Answer, Fabric, FabricChannel, FabricPeer, FabricRail, FinishedCommand, Rdma, Refused};
 use fabric::session::Lane;
 use fabric::{ChannelStatus, Endpoint, LinkStatus, PeerStatus, Priority, RailState, Refusals, Role};
 use pm::wire::usage::Finished;
@@ -41,7 +41,17 @@ pub fn fabric(endpoint: &Endpoint, began: Instant) -> Fabric {
         accepted: status.accepted as u64,
         half_open: status.half_open as u64,
         refused: refused(status.refused),
+        rdma: Some(rdma(endpoint.rdma_status())),
     }
+}
+
+fn rdma(status: fabric::RdmaStatus) -> Rdma {
+    let mut rdma = Rdma::default();
+    rdma.ports = status.ports.iter().map(|(ip, port)| (ip.to_string(), port.to_string())).collect();
+    rdma.problems = status.problems;
+    rdma.fallbacks = status.fallbacks.into_iter().map(|(peer, why)| (peer.to_string(), why)).collect();
+    (rdma.read_bytes, rdma.write_bytes) = (status.read_bytes, status.write_bytes);
+    rdma
 }
 
 fn peer(peer: &PeerStatus) -> FabricPeer {

@@ -43,6 +43,7 @@ pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
             .filter(|provider| plan.shm || *provider != Provider::Shm)
             .collect(),
         shm_dir: None,
+rdma: crate::config::RdmaConfig::default(),
         watchdog: None,
         fence: Vec::new(),
         startup_s: crate::config::default_startup(),

@@ -65,7 +65,10 @@ pub struct Machine {
     /// An additional address of this machine on another network; may be repeated.
     #[arg(long = "rail", value_name = "ADDRESS")]
     pub rails: Vec<IpAddr>,
-    /// How TCP connections to other nodes are protected; "authenticated" (not encrypted) is for networks that nobody else can touch.
+    /// RDMA port for --address; repeat it for each --rail [default: found from the addresses].
+    #[arg(long = "rdma-device", value_name = "DEVICE[:PORT]")]
+    pub rdma_devices: Vec<String>,
+    /// How links to other nodes are protected. RDMA needs "authenticated" on every node.
     #[arg(long, value_enum, default_value_t)]
     pub security: config::Security,
     /// Self-fence with this watchdog device, which resets the machine if it hangs after losing its lease. No other
@@ -136,6 +139,7 @@ impl Machine {
             security: self.security,
             providers: config::all_providers(),
             shm_dir: None,
+rdma: config::RdmaConfig { devices: self.rdma_devices.clone(), ..Default::default() },
             watchdog: self.watchdog.clone().map(config::WatchdogConfig::new),
             fence: Vec::new(),
             startup_s: crate::config::default_startup(),
@@ -155,6 +159,19 @@ pub fn tell_of_watchdog(machine: &Machine) -> Result<(), Error> {
         )?;
     }
     Ok(())
+}
+
+/// Points out RDMA devices that encryption leaves unused.
+pub(super) fn note_unused_rdma(machine: &Machine) -> Result<(), Error> {
+    let devices = fabric::rdma_devices();
+    if devices.is_empty() || machine.security == config::Security::Authenticated {
+        return Ok(());
+    }
+    say!(
+        "note: this node will use TCP, because RDMA ({}) cannot be encrypted. On a trusted network, pass \
+         `--security authenticated` or set security = \"authenticated\" in node.toml, on every node",
+        devices.join(", ")
+    )
 }
 
 /// Makes a new cluster in `state` with this machine as its only node: a key, the configuration, the first view.
@@ -183,6 +200,7 @@ impl Cluster {
                 make(&state, &init.machine.config(&init.cluster, 1, init.pid_region))?;
                 say!("cluster {} is made; its key is {}", init.cluster, state.key_file().display())?;
                 tell_of_watchdog(&init.machine)?;
+note_unused_rdma(&init.machine)?;
                 say!("start node 1:      ssi node start --dir {}", state.0.display())?;
                 say!(
                     "join a machine:    ssi addnode --dir {}   prints the command for it, once node 1 runs",

@@ -76,10 +76,9 @@ pub fn claim(state: &StateDir) -> Result<(), Error> {
             state.config_file().display()
         )));
     }
+    crate::durable::create_dir_all(&state.0)?;
     // Only a node with an empty list of stores may create them.
-    let made = std::fs::create_dir_all(&state.0)
-        .and_then(|()| std::fs::File::create(state.stores_file())?.sync_all());
-    made.map_err(|source| Error::File { path: state.0.clone(), source })
+    crate::durable::write(&state.stores_file(), b"", 0o644)
 }
 
 /// Joins the cluster that the node at `seed` is a member of, and writes the state directory. `config.id` is set
@@ -157,6 +156,7 @@ impl Node {
         match self {
             Node::Join(join) => {
                 super::cluster::tell_of_watchdog(&join.machine)?;
+super::cluster::note_unused_rdma(&join.machine)?;
                 let id = join.run(&state)?;
                 say!("this machine is node {id}; start it: ssi node start --dir {}", state.0.display())?;
             }

@@ -30,7 +30,7 @@ start() {
     grep -q '^providers = \["verbs", "tcp"\]' "/tmp/n$1/node.toml" || fail "node.toml has no providers"
     "$SSI" --dir "/tmp/n$1" node start > "/tmp/keeper$1" 2>&1 &
 }
-place() { echo "--address 10.77.0.$1 --rail 10.78.0.$1 --name node$1 --cpus 1"; }
+place() { echo "--address 10.77.0.$1 --rail 10.78.0.$1 --name node$1 --cpus 1 --security authenticated"; }
 # shellcheck disable=SC2046 # these are several words
 "$SSI" --dir /tmp/n1 cluster init $(place 1) > /dev/null
 start 1

@@ -2,10 +2,13 @@
 # $SSI is set.
 set -eux
 export SSI_DIR=/tmp/alone
-"$SSI" cluster init --address 127.0.0.1 --name alone
+"$SSI" cluster init --address 127.0.0.1 --name alone > /tmp/init
+grep -e '--security authenticated' /tmp/init
 "$SSI" node start &
 keeper=$!
 until "$SSI" nodes 2> /dev/null | grep ' UP '; do sleep 1; done
+grep 'using TCP: .*--security authenticated' /tmp/alone/ssid.log
+"$SSI" fabric status | grep 'RDMA off: .*--security authenticated'
 "$SSI" shell -- sh -ec 'ps -e > /ssi/processes; grep ssi-init /ssi/processes'
 
 # shellcheck disable=SC2016 # the view's shell expands it

@@ -82,7 +82,7 @@ impl Contest {
     fn run(&self, wait: &str, ends: &[Device; 2]) -> Result<(), Error> {
         let sleeps = wait == "sleep";
         let (read, [server, driver]) = (&self.reads[usize::from(sleeps)], ends);
-        let setting = |device: &Device, wait| format!("verbs@{} encrypted {wait}", device.address);
+        let setting = |device: &Device, wait| format!("verbs@{} authenticated {wait}", device.address);
         let serve = format!("ours.serve {}", setting(server, if self.one_sided { "sleep" } else { wait }));
         let drive = format!("{} {} {}", self.ours.0, setting(driver, wait), self.ours.1);
         println!("# ours: {serve}; {drive}");

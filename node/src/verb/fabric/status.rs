@@ -5,7 +5,7 @@
 use crate::verb::{Outcome, human, print_json, print_table};
 use crate::{Error, say};
 use admin::Place;
-use admin::wire::{Answer, Ask, Fabric, FabricPeer, FabricRail};
+use admin::wire::{Answer, Ask, Fabric, FabricPeer, FabricRail, Rdma};
 use clap::Args;
 use rustix::event::{Timespec, poll};
 use serde_json::{Map, Value, json};
@@ -119,6 +119,7 @@ impl Sample {
             "node {node} {daemon} at {address}: {accepted} links of others, {half_open} more not proved yet; rates over {:.1} s",
             self.us() as f64 / 1e6
         )?;
+        self.now.rdma.iter().try_for_each(print_rdma)?;
         let peers: Vec<Vec<String>> = self.now.peers.iter().map(|peer| self.peer_row(peer)).collect();
         let head = ["PEER", "ADDRESS", "STATE", "IN FLIGHT", "CALLS", "SENT", "RECEIVED", "OUT/S", "IN/S"];
         print_table(&[&head[..], &["CONTROL", "LOCK", "META", "DATA"]].concat(), &peers)?;
@@ -194,6 +195,7 @@ impl Sample {
         json!({
             "node": self.now.node, "daemon": self.now.daemon, "address": self.now.address, "age_us": self.now.age_us,
             "rates_over_us": self.us(), "accepted": self.now.accepted, "half_open": self.now.half_open, "refused": refused,
+            "rdma": self.now.rdma.as_ref().map(rdma_json),
             "peers": self.now.peers.iter().map(|peer| self.peer_json(peer)).collect::<Vec<_>>(),
         })
     }
@@ -215,6 +217,24 @@ impl Sample {
             "rails": rails.collect::<Vec<_>>(), "credits": credits.collect::<Map<_, _>>(),
         })
     }
+}
+
+fn print_rdma(rdma: &Rdma) -> Result<(), Error> {
+    let ports: Vec<String> = rdma.ports.iter().map(|(ip, port)| format!("{port} for {ip}")).collect();
+    if !ports.is_empty() {
+        let (read, written) = (human(rdma.read_bytes), human(rdma.write_bytes));
+        say!("RDMA: {}; one-sided: {read} read, {written} written", ports.join(", "))?;
+    }
+    let state = if ports.is_empty() { "off" } else { "limited" };
+    rdma.problems.iter().try_for_each(|problem| say!("RDMA {state}: {problem}"))?;
+    rdma.fallbacks.iter().try_for_each(|(peer, why)| say!("RDMA fallback for {peer}: {why}"))
+}
+
+fn rdma_json(rdma: &Rdma) -> Value {
+    json!({
+        "ports": rdma.ports, "problems": rdma.problems, "fallbacks": rdma.fallbacks,
+        "read_bytes": rdma.read_bytes, "write_bytes": rdma.write_bytes,
+    })
 }
 
 fn as_json(samples: &[Sample], silent: &[String]) -> Value {

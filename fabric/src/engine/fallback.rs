@@ -1,0 +1,82 @@
+//! Peers that TCP reaches and RDMA does not: the reason is logged once and kept for the status, and retries back off.
+
+use super::Engine;
+use super::remote::{LaneState, Remote};
+use super::setups::SetupError;
+use crate::RdmaStatus;
+use crate::provider::Provider;
+use base::time::Time;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+/// The longest pause between two attempts. Each one may register megabytes of receive buffers.
+pub const RETRY_MAX: Duration = Duration::from_secs(30);
+
+impl Remote {
+    /// Records a failed dial if it is a failure of RDMA alone, and returns whether it is.
+    pub(super) fn note_fallback(&mut self, path: usize, error: &SetupError) -> bool {
+        let path = &mut self.ways[path];
+        let Some(peer) = self.peer.filter(|_| path.provider == Provider::Verbs && !self.links.is_empty()) else {
+            return false;
+        };
+        let reason = match error {
+            // The peer is restarting, or is being rekeyed.
+            SetupError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => return false,
+            SetupError::Refused(_) => return false,
+            SetupError::Io(error) => error.to_string(),
+            SetupError::Useless(why) => format!("the peer reports: {why}"),
+        };
+        if path.fallback.is_none() {
+            tracing::warn!(%peer, address = %path.place, "RDMA failed, falling back to another rail or TCP: {reason}");
+        }
+        path.fallback = Some(reason);
+        true
+    }
+
+    /// Forgets the failure of a path once none of its lanes waits for a retry.
+    pub(super) fn clear_fallback(&mut self, path: usize) {
+        let path = &mut self.ways[path];
+        let recovered = path.lanes.iter().all(|lane| matches!(lane, LaneState::Up(_) | LaneState::Idle));
+        if let (Some(peer), Some(_)) = (self.peer, path.fallback.take_if(|_| recovered)) {
+            tracing::info!(%peer, address = %path.place, "RDMA works again");
+        }
+    }
+
+    fn fallback_reasons(&self) -> Vec<String> {
+        if self.links.is_empty() {
+            return Vec::new();
+        }
+        if self.ways.iter().all(|path| path.provider == Provider::Tcp) {
+            return vec!["the peer offers no RDMA; its own status says why".into()];
+        }
+        self.ways.iter().filter_map(|path| path.fallback.clone()).collect()
+    }
+}
+
+impl Engine {
+    /// A local port came up: ends the back-off of all RDMA paths.
+    pub(super) fn retry_rdma(&mut self, now: Time) {
+        let mut waiting = Vec::new();
+        for (at, remote) in &mut self.remotes {
+            for path in remote.ways.iter_mut().filter(|path| path.fallback.is_some()) {
+                path.rest = self.limits.reconnect_min;
+                for lane in path.lanes.iter_mut().filter(|lane| matches!(lane, LaneState::Rest(_))) {
+                    *lane = LaneState::Rest(now);
+                }
+                waiting.push(at);
+            }
+        }
+        waiting.into_iter().for_each(|at| self.dial_wanted(at, now));
+    }
+
+    /// Where RDMA is used, and why not elsewhere.
+    pub fn rdma_status(&self) -> RdmaStatus {
+        let mut status = self.devices.status();
+        for (_, remote) in self.remotes.iter().filter(|_| !status.ports.is_empty()) {
+            let Some(peer) = remote.peer else { continue };
+            status.fallbacks.extend(remote.fallback_reasons().into_iter().map(|reason| (peer, reason)));
+        }
+        status.fallbacks.sort_unstable();
+        status
+    }
+}

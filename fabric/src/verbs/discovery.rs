@@ -1,0 +1,122 @@
+//! Reads this machine's device and interface tables and opens an adapter for each listening address that has a port.
+
+use super::port::{AddressKind, PortStatus};
+use super::selection::{Candidate, Listener, select};
+use super::{Adapter, Device, Error};
+use crate::RdmaSettings;
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+/// For each address its adapter, or the reason why it has none. An unusable device does not hide the others.
+///
+/// # Errors
+/// `Unavailable` without libibverbs or kernel support.
+pub fn discover(ips: &[IpAddr], settings: &RdmaSettings) -> Result<Vec<Result<Arc<Adapter>, Error>>, Error> {
+    let (mut devices, mut table, mut skipped) = (HashMap::new(), Vec::new(), String::new());
+    let mut names = Device::names()?;
+    if names.is_empty() {
+        let why = "libibverbs finds no device; install the provider (Debian: ibverbs-providers) and load ib_uverbs";
+        return Err(Error::Unavailable { why: why.into() });
+    }
+    names.sort_unstable();
+    for name in names {
+        match Device::open(&name).and_then(|device| Ok((candidates(&device)?, device))) {
+            Ok((gids, device)) => {
+                table.extend(gids);
+                devices.insert(name, device);
+            }
+            Err(error) => skipped += &format!("; {error}"),
+        }
+    }
+    let interfaces: Vec<Option<Ipoib>> = ips.iter().map(|ip| Ipoib::with_address(*ip)).collect();
+    let listeners: Vec<Listener> = (0..ips.len())
+        .map(|rail| Listener {
+            ip: ips[rail],
+            guid: interfaces[rail].map(|interface| interface.guid),
+            configured: settings.devices.get(rail).cloned(),
+        })
+        .collect();
+    let open = |(rail, gid): (usize, Option<&Candidate>)| {
+        let Some(gid) = gid else {
+            let why = match &listeners[rail].configured {
+                Some(port) => format!("{port} is no InfiniBand or RoCEv2 port (see `rdma link`)"),
+                None => "it belongs to no IPoIB or RoCEv2 interface; name a port in `devices` under [rdma]".into(),
+            };
+            return Err(Error::NoPort { address: ips[rail], why: why + &skipped });
+        };
+        let pkey = settings.pkey.or(interfaces[rail].and_then(|interface| interface.pkey));
+        Adapter::new(devices[&gid.device].clone(), gid.address, ips[rail], RdmaSettings { pkey, ..settings.clone() })
+    };
+    Ok(select(&listeners, &table).into_iter().enumerate().map(open).collect())
+}
+
+fn candidates(device: &Device) -> Result<Vec<Candidate>, Error> {
+    let unsupported = |what| Error::Unsupported { device: device.name().to_owned(), what };
+    if device.limits().shared_queues == 0 {
+        return Err(unsupported("shared receive queues"));
+    }
+    let mut found = Vec::new();
+    for address in device.addresses()? {
+        let port = device.port(address.port)?;
+        if is_supported(address.kind, &port) {
+            found.push(Candidate { device: device.name().to_owned(), address, active: port.active });
+        }
+    }
+    if found.is_empty() { Err(unsupported("InfiniBand or RoCEv2 address")) } else { Ok(found) }
+}
+
+/// iWARP ports report GIDs of the InfiniBand kind on Ethernet; they can only be connected through rdma_cm.
+fn is_supported(kind: AddressKind, port: &PortStatus) -> bool {
+    kind == if port.ethernet { AddressKind::RoceV2 } else { AddressKind::InfiniBand }
+}
+
+/// An IP-over-InfiniBand interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ipoib {
+    guid: [u8; 8],
+    /// A bond has none.
+    pkey: Option<u16>,
+}
+
+impl Ipoib {
+    fn with_address(ip: IpAddr) -> Option<Ipoib> {
+        let interface = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == ip)?;
+        // An alias is called `ib0:1`.
+        let dir = Path::new("/sys/class/net").join(interface.name.split(':').next()?);
+        let read = |name| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
+        Ipoib::parse(&read("address"), &read("pkey"))
+    }
+
+    /// The 20-byte hardware address ends with the port's GID (RFC 4391).
+    fn parse(address: &str, pkey: &str) -> Option<Ipoib> {
+        let bytes = address.trim().split(':').map(|byte| u8::from_str_radix(byte, 16).ok());
+        let guid = bytes.collect::<Option<Vec<u8>>>()?.get(12..)?.try_into().ok()?;
+        Some(Ipoib { guid, pkey: u16::from_str_radix(pkey.trim().trim_start_matches("0x"), 16).ok() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::verbs::Mtu;
+
+    #[test]
+    fn only_an_ipoib_hardware_address_yields_a_guid() {
+        let address = "80:00:02:08:fe:80:00:00:00:00:00:00:00:02:c9:03:00:0a:0b:0c\n";
+        let guid = [0, 2, 0xc9, 3, 0, 0xa, 0xb, 0xc];
+        assert_eq!(Ipoib::parse(address, "0x8001\n"), Some(Ipoib { guid, pkey: Some(0x8001) }));
+        assert_eq!(Ipoib::parse(address, ""), Some(Ipoib { guid, pkey: None }));
+        assert_eq!(Ipoib::parse("02:42:ac:11:00:02\n", ""), None);
+        assert_eq!(Ipoib::with_address([127, 0, 0, 1].into()), None);
+    }
+
+    #[test]
+    fn iwarp_is_not_taken_for_infiniband() {
+        let port = |ethernet| PortStatus { active: true, ethernet, lid: 0, mtu: Mtu::LEAST, message_length_max: 1 };
+        assert!(is_supported(AddressKind::InfiniBand, &port(false)));
+        assert!(is_supported(AddressKind::RoceV2, &port(true)));
+        assert!(!is_supported(AddressKind::InfiniBand, &port(true)));
+    }
+}

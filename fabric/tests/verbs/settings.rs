@@ -1,0 +1,80 @@
+//! RDMA settings, and the fallback to TCP.
+
+use crate::ends::{ECHO, Echo, Ends, ask, carriers, eventually, frames, over_devices, peer, run};
+use fabric::{ClusterKey, Config, Endpoint, Message, Priority, Provider, RdmaSettings, Security};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+async fn bind(node: u32, ip: IpAddr, security: Security, rdma: &RdmaSettings) -> Endpoint {
+    let mut config = Config::new(peer(node), SocketAddr::new(ip, 0), ClusterKey::from_bytes([7; 32]), "blue");
+    config.security = security;
+    let endpoint = Endpoint::bind_with_rdma(config, rdma).await.unwrap();
+    endpoint.serve(ECHO, Arc::new(Echo));
+    endpoint
+}
+
+async fn assert_tcp(from: &Endpoint, to: &Endpoint, reason: &str) {
+    from.set_address(peer(2), to.address());
+    eventually(reason, async || {
+        ask(from, Priority::Data, Message::default()).await.unwrap();
+        format!("{:?}", from.rdma_status()).contains(reason)
+    })
+    .await;
+    assert_eq!((carriers(from), frames(from, Provider::Verbs)), (vec![Provider::Tcp], (0, 0)));
+}
+
+#[test]
+fn encryption_at_either_end_means_tcp() {
+    run(1, async |Ends { near, far, rails }: Ends| {
+        let encrypted = async |node| bind(node, rails[0][0], Security::Encrypted, &RdmaSettings::default()).await;
+        assert_tcp(&encrypted(3).await, &far, "--security authenticated").await;
+        assert_tcp(&near, &encrypted(2).await, "the peer offers no RDMA").await;
+    });
+}
+
+#[test]
+fn a_configured_port_serves_an_address_of_another_network() {
+    run(1, async |Ends { near, far, .. }: Ends| {
+        let on_loopback = async |node, like: &Endpoint| {
+            let mut rdma = RdmaSettings::default();
+            rdma.devices = vec![like.rdma_status().ports[0].1.clone()];
+            (rdma.pkey, rdma.service_level, rdma.traffic_class) = (Some(0x7fff), 3, 106);
+            bind(node, [127, 0, 0, 1].into(), Security::Authenticated, &rdma).await
+        };
+        let (client, server) = (on_loopback(1, &near).await, on_loopback(2, &far).await);
+        client.set_address(peer(2), server.address());
+        over_devices(&client).await;
+        assert_eq!(client.rdma_status().fallbacks, []);
+    });
+}
+
+#[test]
+fn wrong_settings_fall_back_to_tcp_with_the_reason() {
+    run(1, async |Ends { near, far, rails }: Ends| {
+        let with = async |node, rdma: &RdmaSettings| bind(node, rails[0][0], Security::Authenticated, rdma).await;
+        let mut rdma = RdmaSettings::default();
+        rdma.pkey = Some(0x1234);
+        assert_tcp(&with(3, &rdma).await, &far, "not a member of partition 0x1234").await;
+        assert_tcp(&near, &with(2, &rdma).await, "not a member of partition 0x1234").await;
+        rdma.devices = vec!["absent0:1".parse().unwrap()];
+        assert_tcp(&with(4, &rdma).await, &far, "absent0:1 is no InfiniBand or RoCEv2 port").await;
+    });
+}
+
+#[test]
+fn a_small_memlock_limit_is_named() {
+    use rustix::process::{Resource, getrlimit};
+    run(1, async |Ends { near, far, .. }: Ends| {
+        if getrlimit(Resource::Memlock).current == Some(1 << 20) {
+            return assert_tcp(&near, &far, "the memlock limit is 1024 KiB").await;
+        }
+        // The limit is the whole process's, and root is exempt unless it gives up CAP_IPC_LOCK.
+        let mut limited = std::process::Command::new("prlimit");
+        limited.arg("--memlock=1048576");
+        if rustix::process::geteuid().is_root() {
+            limited.args(["setpriv", "--bounding-set=-ipc_lock"]);
+        }
+        let ran = limited.arg(std::env::current_exe().unwrap()).arg("a_small_memlock").output().unwrap();
+        assert!(String::from_utf8_lossy(&ran.stdout).contains("ok. 1 passed"), "{ran:?}");
+    });
+}
