@@ -10,7 +10,9 @@ mod tree;
 mod waiting;
 
 use crate::setup::Keys;
-use crate::{Config, Error, LinkEvent, Message, Peer, Priority, RdmaSettings, RdmaStatus, Service, ServiceId, Status};
+use crate::{
+    Config, Error, LinkEvent, Message, Peer, Priority, RdmaSettings, RdmaStatus, Service, ServiceId, Status,
+};
 pub use bulk::Region;
 use calling::Calling;
 use shared::{Driven, Shared};

@@ -14,7 +14,7 @@ pub struct Command {
     /// What shall be.
     #[prost(
         oneof = "Act",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 25, 28, 30, 31"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 25, 28, 30, 31, 130"
     )]
     pub act: Option<Act>,
 }
@@ -97,6 +97,9 @@ pub enum Act {
     /// A living life wants to let a user have so many of them.
     #[prost(message, tag = "31")]
     HoldShare(HoldShare),
+    /// Sets the lease, the failure timeout and the I/O timeout.
+    #[prost(message, tag = "130")]
+    Timeouts(crate::Timeouts),
 }
 
 /// A limit of a user.
@@ -287,6 +290,7 @@ impl Act {
                 | Act::Describe(_)
                 | Act::WantVoters(_)
                 | Act::DirectMax(_)
+                | Act::Timeouts(_)
                 | Act::Ticket(_)
                 | Act::Enter(_)
                 | Act::Revoke(_)

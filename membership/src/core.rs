@@ -31,6 +31,7 @@ use crate::heartbeat::Heartbeat;
 use crate::machine::Machine;
 use crate::table::{self, Feed, Table};
 use crate::talk::{Answer, Ask, Condition, Hello, Noted, Request, Say};
+use crate::timeouts::Timeouts;
 use crate::watch::{Pace, Station, station};
 use crate::wire::{Node, View};
 use base::{NodeId, Time};
@@ -60,6 +61,9 @@ pub struct Core {
     office: Option<u64>,
     /// Until then leases may be held that some master gave by the tree.
     tree_leases: Time,
+    /// The view's timeouts, and since when this core knows them.
+    timeouts: Timeouts,
+    timeouts_since: Time,
     in_court: bool,
     following: Following,
     reign: Option<Reign>,
@@ -112,6 +116,8 @@ impl Core {
             pace,
             office: None,
             tree_leases: Time(0),
+            timeouts: Timeouts::FAST,
+            timeouts_since: now,
             in_court: true,
             following: Following::new(now),
             reign: None,

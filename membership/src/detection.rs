@@ -16,6 +16,8 @@
 //! | silent | was granted a lease less than `down_after` ago | any | not DOWN |
 //! | never heard here since this node came into the court, so perhaps not aimed at it | no answer | any | STALLED; DOWN after `hung_after` |
 //!
+//! Every time that leads to DOWN is longer by the grace that the cluster's failure timeout adds.
+//!
 //! Where only this node does not hear a supervisor (their link is cut), others tell it what they hear: [`Detector::told`].
 //!
 //! Invariant: silence is measured only up to the last moment from before which all heartbeats were read, and time in
@@ -56,6 +58,7 @@ struct Peer {
 #[derive(Clone, Debug)]
 pub struct Detector {
     timings: Timings,
+    grace: Duration,
     /// Everything that came before then has been heard or is lost.
     listened: Time,
     peers: BTreeMap<NodeId, Peer>,
@@ -64,7 +67,12 @@ pub struct Detector {
 impl Detector {
     /// Starts to listen.
     pub fn new(timings: Timings, now: Time) -> Detector {
-        Detector { timings, listened: now, peers: BTreeMap::new() }
+        Detector { timings, grace: Duration::ZERO, listened: now, peers: BTreeMap::new() }
+    }
+
+    /// Keeps a silent node STALLED for so much longer before it is DOWN.
+    pub(crate) fn set_grace(&mut self, grace: Duration) {
+        self.grace = grace;
     }
 
     /// Keeps track of exactly the nodes in `rows`; the silence of a new one counts from now.
@@ -232,7 +240,8 @@ impl Detector {
     /// True if the life in `row` will be over within `settle`, unless it is heard.
     pub fn is_fading(&self, row: &Node, now: Time) -> bool {
         self.peers.get(&row.node_id()).is_some_and(|peer| {
-            let soon = |length: Duration| length + self.timings.settle >= self.timings.down_after;
+            let soon =
+                |length: Duration| length + self.timings.settle >= self.timings.down_after + self.grace;
             !self.is_witnessed(peer, now)
                 && soon(self.silence(peer))
                 && peer.granted.is_none_or(|at| soon(now.since(at)))
@@ -292,9 +301,9 @@ impl Detector {
             false => self.timings.down_after,
         };
         // It may serve until its lease is over, whatever else is heard or not.
-        let leased = peer.granted.is_some_and(|at| now.since(at) < self.timings.down_after);
-        let is_stuck = now.since(peer.answered) >= self.timings.stuck_after;
-        outlived || ((self.silence(peer) >= patience || is_stuck) && !leased)
+        let leased = peer.granted.is_some_and(|at| now.since(at) < self.timings.down_after + self.grace);
+        let is_stuck = now.since(peer.answered) >= self.timings.stuck_after + self.grace;
+        outlived || ((self.silence(peer) >= patience + self.grace || is_stuck) && !leased)
     }
 }
 

@@ -193,6 +193,14 @@ impl Handle {
         self.decide(Act::DirectMax(most)).await.map(drop)
     }
 
+    /// Sets the lease, the failure timeout and the I/O timeout.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if their relations do not hold; [`Error::Undecided`].
+    pub async fn set_timeouts(&self, timeouts: crate::Timeouts) -> Result<(), Error> {
+        self.decide(Act::Timeouts(timeouts)).await.map(drop)
+    }
+
     /// Has `new` keep the log of the table in the place of `old`; done on return.
     ///
     /// # Errors

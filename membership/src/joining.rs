@@ -6,6 +6,7 @@ use crate::saved;
 use crate::shell::random_number;
 use crate::table::Table;
 use crate::talk::{Answer, Ask, Change, Request, Say};
+use crate::timeouts::Timeouts;
 use crate::wire::{Node, View};
 use crate::{Error, table};
 use base::{NodeId, PidRegions};
@@ -29,6 +30,21 @@ pub fn log_dir(state_dir: &Path) -> PathBuf {
 /// [`Error::Refused`] if there is a table already, or if `first` or `pid_region` cannot be used; [`Error::Store`];
 /// [`Error::Log`].
 pub fn init_table(state_dir: &Path, cluster: &str, first: Node, pid_region: u32) -> Result<View, Error> {
+    init_table_with(state_dir, cluster, first, pid_region, Timeouts::FAST)
+}
+
+/// As [`init_table`], with other timeouts than [`Timeouts::FAST`].
+///
+/// # Errors
+/// The same, and [`Error::Refused`] if the timeouts' relations do not hold.
+pub fn init_table_with(
+    state_dir: &Path,
+    cluster: &str,
+    first: Node,
+    pid_region: u32,
+    timeouts: Timeouts,
+) -> Result<View, Error> {
+    timeouts.check().map_err(|error| Error::Refused(error.to_string()))?;
     if PidRegions::new(pid_region).is_none() {
         let why =
             format!("a home region of {pid_region} pids: it must be a power of two from 512 to 1048576");
@@ -45,7 +61,7 @@ pub fn init_table(state_dir: &Path, cluster: &str, first: Node, pid_region: u32)
             path.display()
         )));
     }
-    let view = table::founded(cluster, &first, pid_region);
+    let view = View { timeouts: Some(timeouts), ..table::founded(cluster, &first, pid_region) };
     remove_leftover(state_dir)?;
     replog::create(&log_dir(state_dir), NodeId(1), |first| Some(Voters::of([first])))?;
     saved::save(state_dir, &Table::from_view(view.clone()))?;

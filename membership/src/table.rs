@@ -332,6 +332,11 @@ fn settle(draft: &mut View, act: &Act) -> Result<Done, String> {
             rules::want_voters(draft, *wanted)?;
             done(Kind::Setting, 0, "voters")
         }
+        Act::Timeouts(timeouts) => {
+            timeouts.check().map_err(|error| error.to_string())?;
+            draft.timeouts = Some(timeouts.replacing(draft.timeouts()));
+            done(Kind::Setting, 0, "timeouts")
+        }
         Act::DirectMax(most) => {
             rules::set_direct_max(draft, *most)?;
             done(Kind::Setting, 0, "direct")

@@ -146,6 +146,9 @@ pub struct Charter {
     /// See [`View::direct_max`].
     #[prost(uint32, tag = "25")]
     pub direct_max: u32,
+    /// See [`View::timeouts()`].
+    #[prost(message, optional, tag = "130")]
+    pub timeouts: Option<crate::Timeouts>,
 }
 
 impl Transition {
@@ -271,15 +274,26 @@ impl View {
             voters_wanted: self.voters_wanted,
             era: self.era,
             direct_max: self.direct_max,
+            timeouts: self.timeouts,
         }
     }
 
     fn set_charter(&mut self, charter: &Charter) {
-        let Charter { cluster, master, pid_region, mds, last_id, voters, voters_wanted, era, direct_max } =
-            charter.clone();
+        let Charter {
+            cluster,
+            master,
+            pid_region,
+            mds,
+            last_id,
+            voters,
+            voters_wanted,
+            era,
+            direct_max,
+            timeouts,
+        } = charter.clone();
         (self.cluster, self.master, self.pid_region, self.mds) = (cluster, master, pid_region, mds);
         (self.last_id, self.voters, self.voters_wanted, self.era) = (last_id, voters, voters_wanted, era);
-        self.direct_max = direct_max;
+        (self.direct_max, self.timeouts) = (direct_max, timeouts);
     }
 
     /// Takes one step on; false, and nothing is changed, if it is not the next one.

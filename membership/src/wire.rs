@@ -1,5 +1,6 @@
 //! The cluster table as it travels and rests: tagged messages, stable field numbers.
 
+use crate::Timeouts;
 use crate::quota::Quotas;
 use crate::ranges::Ranges;
 use crate::token::Tickets;
@@ -189,9 +190,17 @@ pub struct View {
     /// What users may have in the whole cluster, and how nodes share it.
     #[prost(message, required, tag = "30")]
     pub quotas: Quotas,
+    /// See [`View::timeouts()`].
+    #[prost(message, optional, tag = "130")]
+    pub timeouts: Option<Timeouts>,
 }
 
 impl View {
+    /// The cluster's lease, failure timeout and I/O timeout.
+    pub fn timeouts(&self) -> Timeouts {
+        self.timeouts.unwrap_or(Timeouts::FAST)
+    }
+
     /// The number of this view.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.epoch)

@@ -14,6 +14,7 @@ mod pids;
 mod rekeying;
 mod report;
 mod table;
+pub(crate) mod timeouts;
 mod views;
 
 use crate::config::{NodeConfig, StateDir};

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Nothing is made outside these namespaces but the state directory. When ssi-local ends, the kernel ends every
-//! process in its pid namespace, and mounts and networks go with the last of them; ssi-local removes the directory.
+//! process in its pid namespace, and mounts and networks go with the last of them; ssi-local removes the directory,
+//! unless the cluster has ever been stopped: from then on only `ssi cluster down` removes it.
 
 mod ids;
 pub mod lab;
@@ -19,6 +20,7 @@ mod permission;
 
 use crate::config::{Security, StateDir};
 use crate::error::Error;
+use crate::verb::cluster::TimeoutFlags;
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -43,6 +45,9 @@ pub struct Plan {
     pub shm: bool,
     /// How TCP connections between them are protected.
     pub security: Security,
+    /// The timeouts that differ from a local cluster's defaults.
+    #[serde(default)]
+    pub timeouts: TimeoutFlags,
 }
 
 /// A local cluster that runs, as its directory tells.
@@ -69,6 +74,7 @@ impl Plan {
     /// # Errors
     /// [`Error::Config`].
     pub fn check(&self) -> Result<(), Error> {
+        self.timeouts.over(membership::Timeouts::FAST)?;
         if !(1..=NODES_MAX).contains(&self.nodes) {
             return Err(Error::Config(format!(
                 "--nodes {}: a local cluster has 1 to {NODES_MAX} nodes",
@@ -104,20 +110,69 @@ impl Running {
 
     /// The local cluster in `dir`, if one runs there.
     pub fn find(dir: &Path) -> Option<Running> {
-        let text = std::fs::read_to_string(Running::file(dir)).ok()?;
-        let running: Running = serde_json::from_str(&text).ok()?;
-        (start_time(running.pid)? == running.start_time).then_some(running)
+        let running = Running::last(dir)?;
+        // A zombie has a start time, but no command line.
+        let lives =
+            std::fs::read(format!("/proc/{}/cmdline", running.pid)).is_ok_and(|line| !line.is_empty());
+        (lives && start_time(running.pid)? == running.start_time).then_some(running)
+    }
+
+    /// The local cluster that runs or last ran in `dir`.
+    fn last(dir: &Path) -> Option<Running> {
+        serde_json::from_str(&std::fs::read_to_string(Running::file(dir)).ok()?).ok()
     }
 
     fn store(&self) -> Result<(), Error> {
         let path = Running::file(&self.plan.dir);
         let text = serde_json::to_string(self).map_err(Error::said)?;
-        std::fs::write(&path, text).map_err(|source| Error::File { path, source })
+        crate::durable::write(&path, text.as_bytes(), 0o644)
     }
 }
 
 /// The log of ssi-local, the first file in a local cluster's directory.
 pub const LOG: &str = "local.log";
+
+/// The marker of a cluster whose files only `ssi cluster down` may remove.
+const KEEP: &str = "keep";
+
+/// Whether the cluster in `dir` keeps its files when it ends.
+pub(crate) fn is_kept(dir: &Path) -> bool {
+    dir.join(KEEP).exists()
+}
+
+/// Marks the cluster in `dir` as one that keeps its files.
+fn keep(dir: &Path) -> Result<(), Error> {
+    crate::durable::write(&dir.join(KEEP), b"", 0o644)
+}
+
+/// The space that the local cluster in `dir` takes.
+pub(crate) fn stored_bytes(dir: &Path) -> u64 {
+    fn size(entry: std::fs::DirEntry) -> u64 {
+        match entry.metadata() {
+            Ok(found) if found.is_dir() => entries(&entry.path()).map(size).sum(),
+            found => found.map_or(0, |file| file.blocks() * 512),
+        }
+    }
+    fn entries(dir: &Path) -> impl Iterator<Item = std::fs::DirEntry> {
+        std::fs::read_dir(dir).into_iter().flatten().flatten()
+    }
+    // Stores in memory are mounted only in the cluster's own namespace.
+    let dir = match Running::find(dir).filter(|running| running.plan.ost_bytes > 0) {
+        Some(running) => format!("/proc/{}/root{}", running.pid, dir.display()).into(),
+        None => dir.to_path_buf(),
+    };
+    entries(&dir).filter(|entry| is_ours(&entry.file_name())).map(size).sum()
+}
+
+/// Sockets and the cluster key are in `dir`, and in /tmp somebody else may have been there first.
+fn check_owner(dir: &Path) -> Result<(), Error> {
+    let owner =
+        std::fs::symlink_metadata(dir).map_err(|source| Error::File { path: dir.into(), source })?.uid();
+    if owner == rustix::process::geteuid().as_raw() {
+        return Ok(());
+    }
+    Err(Error::Said(format!("{} belongs to user {owner}: name a directory of your own", dir.display())))
+}
 
 /// Makes the directory, or takes one that is empty or was left by a local cluster that is gone.
 ///
@@ -126,14 +181,7 @@ pub const LOG: &str = "local.log";
 fn claim(dir: &Path) -> Result<(), Error> {
     let failed = |source| Error::File { path: dir.into(), source };
     std::fs::create_dir_all(dir).map_err(failed)?;
-    // Sockets and the cluster key will be in it: in /tmp somebody else may have been here first.
-    let owner = std::fs::symlink_metadata(dir).map_err(failed)?.uid();
-    if owner != rustix::process::geteuid().as_raw() {
-        return Err(Error::Said(format!(
-            "{} belongs to user {owner}: name a directory of your own",
-            dir.display()
-        )));
-    }
+    check_owner(dir)?;
     let entries = std::fs::read_dir(dir).map_err(failed)?.collect::<Result<Vec<_>, _>>().map_err(failed)?;
     let stranger = entries.iter().find(|entry| !is_ours(&entry.file_name()));
     let left_by_us = dir.join(LOG).is_file();
@@ -142,6 +190,12 @@ fn claim(dir: &Path) -> Result<(), Error> {
             "{} is not empty (it contains {:?}): choose an empty or new directory",
             dir.display(),
             entry.file_name()
+        )));
+    }
+    if is_kept(dir) {
+        return Err(Error::Said(format!(
+            "{0} holds a stopped cluster: `ssi cluster start --dir {0}` starts it, `ssi cluster down --dir {0}` deletes it",
+            dir.display()
         )));
     }
     clear(dir);
@@ -166,7 +220,8 @@ fn clear(dir: &Path) {
 fn is_ours(name: &std::ffi::OsStr) -> bool {
     let name = name.to_str().unwrap_or_default();
     let number = name.strip_prefix("node").and_then(|number| number.parse::<u32>().ok());
-    name == LOG || name == "cluster.json" || number.is_some_and(|k| node_name(k) == name)
+    [LOG, KEEP, "keep.new", "cluster.json", "cluster.new"].contains(&name)
+        || number.is_some_and(|k| node_name(k) == name)
 }
 
 /// Field 22 of /proc/PID/stat.
@@ -233,6 +288,7 @@ mod tests {
             cpus: 2,
             ost_bytes: 0,
             shm: true,
+            timeouts: TimeoutFlags::default(),
             security: Security::default(),
         };
         good.check().unwrap();

@@ -173,6 +173,18 @@ pub struct View {
     /// Users who may have so many processes in the whole cluster.
     #[prost(message, repeated, tag = "30")]
     pub user_limits: Vec<UserLimit>,
+    /// The lease, milliseconds; 0 from an older daemon.
+    #[prost(uint32, tag = "130")]
+    pub lease_ms: u32,
+    /// The failure timeout, milliseconds; 0 from an older daemon.
+    #[prost(uint32, tag = "131")]
+    pub failure_timeout_ms: u32,
+    /// The I/O timeout, milliseconds; 0: none.
+    #[prost(uint32, tag = "132")]
+    pub io_timeout_ms: u32,
+    /// Without quorum: the nodes that were alive in the last agreed table and are not known to be so now.
+    #[prost(uint32, repeated, tag = "133")]
+    pub unconfirmed: Vec<u32>,
 }
 
 /// What a user may have in the whole cluster.

@@ -134,7 +134,7 @@ impl Engine {
         let is_fallback = remote.note_fallback(at_way, &error);
         let way = &mut remote.ways[at_way];
         let longest = if is_fallback { super::fallback::RETRY_MAX } else { self.limits.reconnect_max };
-let rest = way.rest.min(longest);
+        let rest = way.rest.min(longest);
         way.lanes[lane as usize] = LaneState::Rest(now + rest);
         way.rest = (rest * 2).min(longest);
         // A device that carries nothing now may do so later: its end would not offer it if it could not.

@@ -16,7 +16,8 @@ impl Remote {
     /// Records a failed dial if it is a failure of RDMA alone, and returns whether it is.
     pub(super) fn note_fallback(&mut self, path: usize, error: &SetupError) -> bool {
         let path = &mut self.ways[path];
-        let Some(peer) = self.peer.filter(|_| path.provider == Provider::Verbs && !self.links.is_empty()) else {
+        let Some(peer) = self.peer.filter(|_| path.provider == Provider::Verbs && !self.links.is_empty())
+        else {
             return false;
         };
         let reason = match error {

@@ -141,7 +141,7 @@ impl Engine {
                     }
                     way.renewals[lane as usize] = None;
                     (way.rest, way.deserted) = (self.limits.reconnect_min, false);
-remote.clear_fallback(path);
+                    remote.clear_fallback(path);
                 }
                 self.welcomed(at, id, &dialled, now);
                 if let Some(former) = former {

@@ -77,7 +77,16 @@ impl Way {
     /// A way that nobody has tried.
     pub fn new(provider: Provider, place: Place, limits: &Limits) -> Way {
         let (lanes, renewals) = ([LaneState::Idle; 2], [None; 2]);
-        Way { provider, place, lanes, renewals, rest: limits.reconnect_min, useless: false, deserted: false, fallback: None }
+        Way {
+            provider,
+            place,
+            lanes,
+            renewals,
+            rest: limits.reconnect_min,
+            useless: false,
+            deserted: false,
+            fallback: None,
+        }
     }
 
     /// How good it is: of the ways that are up the lowest carry. None is worse than one by way of another node.

@@ -13,9 +13,9 @@ use super::pool::{Pools, Promise};
 use super::port::PortAddress;
 use super::selection::pkey_index;
 use super::{Device, DeviceEvent, Error, QueuePairConfig};
-use crate::{DevicePort, RdmaSettings, RdmaStatus};
 use crate::provider::DeviceAddress;
 use crate::region::{Attachment, DeviceUse, Memory, Rights};
+use crate::{DevicePort, RdmaSettings, RdmaStatus};
 use parking_lot::Mutex;
 use std::any::Any;
 use std::net::IpAddr;
@@ -61,7 +61,12 @@ pub struct News {
 
 impl Adapter {
     /// An adapter that serves the listening address `ip` from this GID.
-    pub(super) fn new(device: Arc<Device>, gid: PortAddress, ip: IpAddr, settings: RdmaSettings) -> Result<Arc<Adapter>, Error> {
+    pub(super) fn new(
+        device: Arc<Device>,
+        gid: PortAddress,
+        ip: IpAddr,
+        settings: RdmaSettings,
+    ) -> Result<Arc<Adapter>, Error> {
         Ok(Arc::new(Adapter {
             domain: ProtectionDomain::create(&device)?,
             device,
@@ -125,10 +130,12 @@ impl Adapter {
     pub(super) fn address(&self) -> Result<PortAddress, Error> {
         // A RoCE GID may move in the table, and an InfiniBand GID may get another prefix.
         let is_ours = |now: &PortAddress| {
-            (now.port, now.kind, now.ip()) == (self.gid.port, self.gid.kind, self.gid.ip()) && now.gid[8..] == self.gid.gid[8..]
+            (now.port, now.kind, now.ip()) == (self.gid.port, self.gid.kind, self.gid.ip())
+                && now.gid[8..] == self.gid.gid[8..]
         };
         let address = self.device.addresses()?.into_iter().find(is_ours);
-        let address = address.ok_or_else(|| Error::NoAddress { device: self.device.name().to_owned(), address: self.ip })?;
+        let address = address
+            .ok_or_else(|| Error::NoAddress { device: self.device.name().to_owned(), address: self.ip })?;
         if self.dead.load(Relaxed) || !self.device.port(address.port)?.active {
             let why = format!("port {} is down", self.port());
             return Err(Error::Unavailable { why });

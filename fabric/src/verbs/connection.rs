@@ -110,7 +110,7 @@ impl QueuePair {
             qp_state: ffi::QPS_INIT,
             qp_access_flags: Access { atomic, ..Access::READ_WRITE }.flags(),
             port_num: self.own.port,
-pkey_index: self.config.pkey_index,
+            pkey_index: self.config.pkey_index,
             ..empty_attr()
         };
         let mask = ffi::QP_STATE | ffi::QP_PKEY_INDEX | ffi::QP_PORT | ffi::QP_ACCESS_FLAGS;

@@ -144,7 +144,8 @@ impl Device {
     /// The error for an `ibv_reg_mr` that has just failed.
     pub(super) fn registration_failed(&self) -> Error {
         let source = io::Error::last_os_error();
-        match (source.raw_os_error(), rustix::process::getrlimit(rustix::process::Resource::Memlock).current) {
+        match (source.raw_os_error(), rustix::process::getrlimit(rustix::process::Resource::Memlock).current)
+        {
             (Some(libc::ENOMEM | libc::EPERM), Some(limit)) => {
                 Error::Memlock { device: self.name.clone(), limit_kib: limit >> 10 }
             }

@@ -17,7 +17,8 @@ pub fn discover(ips: &[IpAddr], settings: &RdmaSettings) -> Result<Vec<Result<Ar
     let (mut devices, mut table, mut skipped) = (HashMap::new(), Vec::new(), String::new());
     let mut names = Device::names()?;
     if names.is_empty() {
-        let why = "libibverbs finds no device; install the provider (Debian: ibverbs-providers) and load ib_uverbs";
+        let why =
+            "libibverbs finds no device; install the provider (Debian: ibverbs-providers) and load ib_uverbs";
         return Err(Error::Unavailable { why: why.into() });
     }
     names.sort_unstable();
@@ -42,12 +43,19 @@ pub fn discover(ips: &[IpAddr], settings: &RdmaSettings) -> Result<Vec<Result<Ar
         let Some(gid) = gid else {
             let why = match &listeners[rail].configured {
                 Some(port) => format!("{port} is no InfiniBand or RoCEv2 port (see `rdma link`)"),
-                None => "it belongs to no IPoIB or RoCEv2 interface; name a port in `devices` under [rdma]".into(),
+                None => {
+                    "it belongs to no IPoIB or RoCEv2 interface; name a port in `devices` under [rdma]".into()
+                }
             };
             return Err(Error::NoPort { address: ips[rail], why: why + &skipped });
         };
         let pkey = settings.pkey.or(interfaces[rail].and_then(|interface| interface.pkey));
-        Adapter::new(devices[&gid.device].clone(), gid.address, ips[rail], RdmaSettings { pkey, ..settings.clone() })
+        Adapter::new(
+            devices[&gid.device].clone(),
+            gid.address,
+            ips[rail],
+            RdmaSettings { pkey, ..settings.clone() },
+        )
     };
     Ok(select(&listeners, &table).into_iter().enumerate().map(open).collect())
 }
@@ -114,7 +122,8 @@ mod tests {
 
     #[test]
     fn iwarp_is_not_taken_for_infiniband() {
-        let port = |ethernet| PortStatus { active: true, ethernet, lid: 0, mtu: Mtu::LEAST, message_length_max: 1 };
+        let port =
+            |ethernet| PortStatus { active: true, ethernet, lid: 0, mtu: Mtu::LEAST, message_length_max: 1 };
         assert!(is_supported(AddressKind::InfiniBand, &port(false)));
         assert!(is_supported(AddressKind::RoceV2, &port(true)));
         assert!(!is_supported(AddressKind::InfiniBand, &port(true)));

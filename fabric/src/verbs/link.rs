@@ -96,7 +96,8 @@ impl VerbsLink {
             outgoing: Outgoing::new(pair, slots, allowed),
             incoming: Incoming::new(promised),
             promise,
-            works: Works::default(), counters: adapter.counters.clone(),
+            works: Works::default(),
+            counters: adapter.counters.clone(),
             heard: through,
         };
         Ok(VerbsLink {
@@ -192,8 +193,8 @@ impl Ends {
         self.outgoing.completed(sequence, |done| {
             works.done += 1;
             works.read += done.read as u64;
-self.counters.read.fetch_add(done.read as u64, Relaxed);
-self.counters.written.fetch_add(done.written as u64, Relaxed);
+            self.counters.read.fetch_add(done.read as u64, Relaxed);
+            self.counters.written.fetch_add(done.written as u64, Relaxed);
             sink.posted(done.work, Ok(()));
         });
         Ok(())

@@ -288,7 +288,7 @@ impl Outgoing {
                     self.works -= 1;
                     self.work_bytes -= span.length();
                     let (read, written) = if write { (0, span.length()) } else { (span.length(), 0) };
-tell(Done { work, read, written });
+                    tell(Done { work, read, written });
                 }
                 None => return,
             }

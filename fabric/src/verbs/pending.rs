@@ -83,7 +83,7 @@ impl Pending {
     pub fn new(adapter: &Arc<Adapter>, rail: u8, lane: Lane) -> Result<Pending, Error> {
         let Sizes { promised, slots } = sizes(lane);
         let own = adapter.address()?;
-let path = adapter.queue_pair_defaults()?;
+        let path = adapter.queue_pair_defaults()?;
         let promise = adapter.promise(promised + WORDS_MAX)?;
         let completions = CompletionQueue::create(adapter.device(), DEPTH + promise.slots(), 0)?;
         let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, Access::LOCAL)?;

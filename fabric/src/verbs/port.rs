@@ -127,7 +127,8 @@ impl Device {
         (0..=u16::MAX).map_while(move |index| {
             let mut pkey = 0;
             // SAFETY: an open context and room for one key; an index beyond the table is an error.
-            let status = unsafe { (self.library().query_pkey)(self.context(), port, index.into(), &mut pkey) };
+            let status =
+                unsafe { (self.library().query_pkey)(self.context(), port, index.into(), &mut pkey) };
             (status == 0).then_some(u16::from_be(pkey))
         })
     }

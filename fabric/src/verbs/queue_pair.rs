@@ -65,7 +65,10 @@ impl Default for QueuePairConfig {
             timeout_power: 14,
             retries: 7,
             not_ready_retries: 7,
-            first_packet: 0, pkey_index: 0, service_level: 0, traffic_class: 0,
+            first_packet: 0,
+            pkey_index: 0,
+            service_level: 0,
+            traffic_class: 0,
         }
     }
 }

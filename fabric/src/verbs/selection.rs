@@ -93,7 +93,11 @@ mod tests {
 
     fn gid(device: &str, port: u8, index: u8, kind: AddressKind, gid: &str, active: bool) -> Candidate {
         let gid = gid.parse::<Ipv6Addr>().unwrap().octets();
-        Candidate { device: device.into(), address: PortAddress { port, index, gid, kind, interface: 0 }, active }
+        Candidate {
+            device: device.into(),
+            address: PortAddress { port, index, gid, kind, interface: 0 },
+            active,
+        }
     }
 
     fn roce() -> Vec<Candidate> {

@@ -26,7 +26,8 @@ async fn assert_tcp(from: &Endpoint, to: &Endpoint, reason: &str) {
 #[test]
 fn encryption_at_either_end_means_tcp() {
     run(1, async |Ends { near, far, rails }: Ends| {
-        let encrypted = async |node| bind(node, rails[0][0], Security::Encrypted, &RdmaSettings::default()).await;
+        let encrypted =
+            async |node| bind(node, rails[0][0], Security::Encrypted, &RdmaSettings::default()).await;
         assert_tcp(&encrypted(3).await, &far, "--security authenticated").await;
         assert_tcp(&near, &encrypted(2).await, "the peer offers no RDMA").await;
     });
@@ -51,7 +52,8 @@ fn a_configured_port_serves_an_address_of_another_network() {
 #[test]
 fn wrong_settings_fall_back_to_tcp_with_the_reason() {
     run(1, async |Ends { near, far, rails }: Ends| {
-        let with = async |node, rdma: &RdmaSettings| bind(node, rails[0][0], Security::Authenticated, rdma).await;
+        let with =
+            async |node, rdma: &RdmaSettings| bind(node, rails[0][0], Security::Authenticated, rdma).await;
         let mut rdma = RdmaSettings::default();
         rdma.pkey = Some(0x1234);
         assert_tcp(&with(3, &rdma).await, &far, "not a member of partition 0x1234").await;

@@ -17,6 +17,7 @@ impl Core {
         if granted.is_zero() {
             return;
         }
+        let granted = granted + self.timeouts.lease_extension();
         for heartbeat in beats {
             if self.may_be_granted(heartbeat.node, heartbeat.incarnation.0) {
                 self.detector.grant(heartbeat.node, at);

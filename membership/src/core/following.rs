@@ -78,7 +78,7 @@ impl Core {
     fn take_lease(&mut self, now: Time, life: u64, said: Time, grant: Duration) {
         let ours = life == self.config.row.incarnation && said > Time(0) && said <= now;
         if ours && !grant.is_zero() {
-            let until = said + grant.min(self.config.timings.lease);
+            let until = said + grant.min(self.config.timings.lease + self.timeouts.lease_extension());
             self.following.lease = self.following.lease.max(Some(until));
         }
     }

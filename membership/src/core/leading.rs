@@ -126,11 +126,21 @@ impl Core {
             }
             return;
         }
+        self.extend_own_lease(now);
         self.form_opinions(now);
         self.heal(now);
         self.fence(now);
         self.beat(now);
         self.echo(now);
+    }
+
+    /// The master's node gets the same extension as the others, and keeps it when it loses its quorum.
+    fn extend_own_lease(&mut self, now: Time) {
+        let extension = self.timeouts.lease_extension();
+        if let Some(until) = self.log.followed_until().filter(|_| !extension.is_zero()) {
+            let until = until.min(now + self.config.timings.lease) + extension;
+            self.following.lease = self.following.lease.max(Some(until));
+        }
     }
 
     /// This node is master no more: what it was asked for, others decide.
@@ -190,6 +200,7 @@ impl Core {
             let own = self.log.followed_until().unwrap_or_default();
             let full = self.config.timings.lease;
             let grant = if self.canary.grants_blindly() { full } else { full.min(own.since(follower.heard)) };
+            let grant = if grant.is_zero() { grant } else { grant + self.timeouts.lease_extension() };
             lead.echo = follower.said.0;
             lead.grant_us = u64::try_from(grant.as_micros()).unwrap_or(0);
             self.detector.grant(id, follower.heard);

@@ -135,6 +135,7 @@ impl Core {
         let others: Vec<&Node> = others.filter(|row| !dead.contains(&row.id)).collect();
         let fading = others.iter().any(|row| self.detector.is_fading(row, now));
         let Timings { settle, witness, down_after, .. } = self.config.timings;
+        let leases_end = self.tree_leases.max(self.extended_leases_end());
         let Some(reign) = &mut self.reign else { return };
         let has_answered = |row: &Node| {
             let follower = reign.followers.get(&row.node_id());
@@ -142,7 +143,7 @@ impl Core {
         };
         let owed = others.iter().any(|row| self.detector.hears(row.node_id()) && !has_answered(row));
         let since = *reign.fading_since.get_or_insert(now);
-        let judges_from = reign.judges_from.max(self.tree_leases);
+        let judges_from = reign.judges_from.max(leases_end);
         let waited = now.since(since);
         if now < judges_from || (fading && waited < settle) || (owed && waited < down_after) {
             silent.clear();

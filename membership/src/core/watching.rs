@@ -34,6 +34,10 @@ fn longest(pace: &Pace) -> Duration {
 impl Core {
     /// Tells the station something and takes up what it wants.
     pub(super) fn tell_station(&mut self, now: Time, event: station::Event<'_>) {
+        let not_before = self.extended_leases_end();
+        if let Some(cut) = self.station.cut_mut() {
+            cut.delay_verdicts(self.timeouts.grace(), not_before);
+        }
         let mut wanted = Vec::new();
         self.station.handle(now, event, &mut wanted);
         for effect in wanted {
@@ -49,6 +53,7 @@ impl Core {
                     }
                 }
                 station::Effect::Lease(until) => {
+                    let until = until + self.timeouts.lease_extension();
                     self.following.lease = self.following.lease.max(Some(until));
                 }
                 station::Effect::Down(lives) => {
@@ -63,6 +68,15 @@ impl Core {
                 }
             }
         }
+    }
+
+    /// When all extended leases have ended of which this master has no record: those granted by an earlier master, under
+    /// an earlier setting, or through the tree before the view stopped being watched.
+    pub(super) fn extended_leases_end(&self) -> Time {
+        let extension = self.timeouts.longest_extension();
+        let Some(reign) = self.reign.as_ref().filter(|_| !extension.is_zero()) else { return Time(0) };
+        let by_tree = if self.view().is_watched() { Time(0) } else { self.tree_leases };
+        reign.judges_from.max(self.timeouts_since + longest(&self.pace)).max(by_tree) + extension
     }
 
     /// A note of another station has come.
@@ -82,6 +96,10 @@ impl Core {
 
     /// The view is another one, to which `feed` led; `watched`: or one before it was watched.
     pub(super) fn moved(&mut self, now: Time, feed: &Feed, watched: bool) {
+        if self.timeouts != self.view().timeouts() {
+            (self.timeouts, self.timeouts_since) = (self.view().timeouts(), now);
+            self.detector.set_grace(self.timeouts.grace());
+        }
         let is_watched = self.view().is_watched();
         if (is_watched || watched) && !self.canary.goes_over_blindly() {
             self.tree_leases = self.tree_leases.max(now + longest(&self.pace));

@@ -43,6 +43,7 @@ pub fn founded(cluster: &str, first: &Node, pid_region: u32) -> View {
         // The metadata server counts its objects from the beginning.
         ranges: Ranges { pids: Vec::new(), objects: vec![Grant { number: 0, node: 1 }] },
         quotas: Quotas::default(),
+        timeouts: None,
     }
 }
 

@@ -22,6 +22,7 @@ use super::wire::{Alarm, Alarms, SUSPECTS_MAX};
 use base::{Incarnation, NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// What can happen.
 #[derive(Clone, Debug)]
@@ -83,6 +84,10 @@ pub struct Cut {
     /// When the first node became surely suspected, while any is.
     sure: Option<Time>,
     declared: BTreeMap<NodeId, Time>,
+    /// How long after the end of its lease a node may be declared.
+    grace: Duration,
+    /// No node is declared before then.
+    not_before: Time,
 }
 
 impl Cut {
@@ -97,7 +102,14 @@ impl Cut {
             risen: now,
             sure: None,
             declared: BTreeMap::new(),
+            grace: Duration::ZERO,
+            not_before: Time(0),
         }
+    }
+
+    /// Applies the cluster's timeouts.
+    pub(crate) fn delay_verdicts(&mut self, grace: Duration, not_before: Time) {
+        (self.grace, self.not_before) = (grace, not_before);
     }
 
     /// Something has happened.
@@ -219,11 +231,11 @@ impl Cut {
         let hold = self.pace.hold;
         let fresh: BTreeMap<_, _> =
             self.doubts.iter().filter(|(node, _)| !self.declared.contains_key(node)).collect();
-        let ready = |node: NodeId, doubt: &Doubt| doubt.sure && self.leases.is_over(node, now);
+        let ready = |node: NodeId, doubt: &Doubt| doubt.sure && now >= self.leases.end(node) + self.grace;
         let held = fresh.iter().any(|(node, doubt)| !ready(**node, doubt) && now.since(doubt.since) < hold);
         let unsettled = now.since(self.risen) < self.pace.settle
             && self.sure.is_some_and(|since| now.since(since) < hold);
-        if held || unsettled {
+        if held || unsettled || now < self.not_before {
             return None;
         }
         let down: Vec<_> = fresh

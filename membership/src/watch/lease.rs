@@ -99,7 +99,12 @@ impl Leases {
 
     /// True if `node` holds no lease any more.
     pub fn is_over(&self, node: NodeId, now: Time) -> bool {
-        now >= self.last(node) + self.pace.lease + self.pace.drift
+        now >= self.end(node)
+    }
+
+    /// When the lease of `node` ends at the latest, without the cluster's extension.
+    pub(super) fn end(&self, node: NodeId) -> Time {
+        self.last(node) + self.pace.lease + self.pace.drift
     }
 }
 

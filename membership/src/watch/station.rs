@@ -125,6 +125,10 @@ impl Station {
         self.cut.as_ref()
     }
 
+    pub(crate) fn cut_mut(&mut self) -> Option<&mut Cut> {
+        self.cut.as_mut()
+    }
+
     /// Something has happened.
     pub fn handle(&mut self, now: Time, event: Event<'_>, effects: &mut Vec<Effect>) {
         match event {

@@ -20,6 +20,7 @@ mod scenes;
 #[path = "../../../replog/tests/sim/seeds.rs"]
 mod seeds;
 mod storm;
+mod timeouts;
 mod tokens;
 mod watched;
 mod what;

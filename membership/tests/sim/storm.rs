@@ -19,6 +19,8 @@ pub enum Kind {
     Watched,
     /// It is set from the one to the other and back again and again.
     Crossing,
+    /// The same, and its lease and failure timeout keep changing.
+    Retimed,
 }
 
 /// Settings that make every world watched, or none.
@@ -29,7 +31,7 @@ pub fn storm(seed: u64, kind: Kind, canary: Canary) -> World {
     let (sizes, direct_max) = match kind {
         Kind::Small => ([3, 3, 4, 5], SETTINGS[1]),
         Kind::Watched => ([4, 5, 7, 9], SETTINGS[0]),
-        Kind::Crossing => ([4, 5, 6, 8], SETTINGS[(seed % 2) as usize]),
+        Kind::Crossing | Kind::Retimed => ([4, 5, 6, 8], SETTINGS[(seed % 2) as usize]),
     };
     let size = sizes[(seed % 4) as usize];
     let mut world = World::settled_to(seed, size, direct_max, canary);
@@ -38,6 +40,15 @@ pub fn storm(seed: u64, kind: Kind, canary: Canary) -> World {
         if let (Kind::Crossing, Some(master)) = (kind, world.master()) {
             let most = SETTINGS[world.prng.below(2) as usize];
             world.change(master, Act::DirectMax(most));
+        }
+        if let (Kind::Retimed, Some(master)) = (kind, world.master()) {
+            let lease = [400, 400, 1_000, 3_000][world.prng.below(4) as usize];
+            let act = match world.prng.one_in(4) {
+                true => Act::DirectMax(SETTINGS[world.prng.below(2) as usize]),
+                false => Act::Timeouts(crate::Timeouts::new(lease, lease * 3 / 2, 0)),
+            };
+            world.change(master, act);
+            world.run(1_000);
         }
         strike(&mut world, size);
         if !world.oracle.faults.is_empty() {

@@ -62,15 +62,16 @@ pub struct WatchdogConfig {
     #[serde(default = "default_watchdog")]
     pub timeout_s: u64,
     /// Seconds without a lease that are forgiven, 1 to 600: a daemon starts again within them. After them the node ends all processes of its
-    /// view itself, and is reset if it does not. The others call it FENCED a quarter and a second after both times are over. Default 10.
-    #[serde(default = "default_watchdog")]
+    /// view itself, and is reset if it does not. The others call it FENCED a quarter and a second after both times are over. Keep it above the
+    /// cluster's failure timeout. Default 20.
+    #[serde(default = "default_gap")]
     pub gap_s: u64,
 }
 
 impl WatchdogConfig {
     /// This device, with the usual times.
     pub fn new(device: PathBuf) -> WatchdogConfig {
-        WatchdogConfig { device, timeout_s: default_watchdog(), gap_s: default_watchdog() }
+        WatchdogConfig { device, timeout_s: default_watchdog(), gap_s: default_gap() }
     }
 }
 
@@ -82,6 +83,9 @@ fn default_timeout() -> u64 {
 }
 fn default_retries() -> u32 {
     1
+}
+fn default_gap() -> u64 {
+    20
 }
 fn default_watchdog() -> u64 {
     10

@@ -103,6 +103,9 @@ impl Desk for ControlDesk {
             "views" => {
                 tokio::spawn(super::views::tell(connection.stream, self.membership.watch(), self.node.0));
             }
+            super::timeouts::SERVICE => {
+                tokio::spawn(super::timeouts::serve(connection, self.membership.clone()));
+            }
             "data" if is_owner(connection.peer) => {
                 let membership = self.membership.clone();
                 tokio::spawn(watch_presence(connection.stream, move |up| membership.set_data_up(up)));
@@ -150,8 +153,11 @@ impl ControlDesk {
     }
 
     async fn nodes(&self) -> Answer {
-        let view = table::view(&self.membership.view());
         let status = self.membership.status().await;
+        let mut view = table::view(&self.membership.view());
+        if let Some(status) = &status {
+            view.unconfirmed = table::unconfirmed(&view, self.membership.local(), status);
+        }
         let quorum = status.as_ref().is_some_and(|status| status.quorum);
         let lease = status.and_then(|status| status.lease).unwrap_or_default();
         let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);

@@ -31,10 +31,20 @@ pub fn row(config: &NodeConfig, incarnation: Incarnation) -> Node {
 ///
 /// # Errors
 /// The state directory cannot be written.
-pub fn first_table(state: &StateDir, config: &NodeConfig) -> Result<(), Error> {
-    membership::init_table(&state.0, &config.cluster, row(config, Incarnation(0)), config.pid_region)
-        .map(drop)
-        .map_err(Error::said)
+pub fn first_table(
+    state: &StateDir,
+    config: &NodeConfig,
+    timeouts: membership::Timeouts,
+) -> Result<(), Error> {
+    membership::init_table_with(
+        &state.0,
+        &config.cluster,
+        row(config, Incarnation(0)),
+        config.pid_region,
+        timeouts,
+    )
+    .map(drop)
+    .map_err(Error::said)
 }
 
 /// Asks the member at `seed` to take this machine in, again and again until `limit` is over; a refusal is final.

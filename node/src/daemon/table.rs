@@ -39,9 +39,26 @@ pub fn view(view: &membership::View) -> View {
         voters_wanted: view.voters_wanted,
         mds: view.mds,
         direct_max: view.direct_max(),
+        lease_ms: view.timeouts().lease_ms,
+        failure_timeout_ms: view.timeouts().failure_ms,
+        io_timeout_ms: view.timeouts().io_ms,
+        unconfirmed: Vec::new(),
         watched: view.is_watched(),
         user_limits: view.quotas.limits().map(|(uid, processes)| user_limit(view, uid, processes)).collect(),
     }
+}
+
+/// The rows that may be out of date because there is no quorum to update them.
+pub fn unconfirmed(view: &View, local: &membership::Node, status: &membership::Status) -> Vec<u32> {
+    let recent = membership::Timings::default().down_after;
+    let is_confirmed = |row: &Node| match row.id == local.id {
+        true => row.incarnation == local.incarnation,
+        false => status.nodes.iter().any(|peer| {
+            peer.node.0 == row.id && peer.linked && peer.heartbeat_age.is_some_and(|age| age < recent)
+        }),
+    };
+    let alive = view.nodes.iter().filter(|row| row.state() < admin::wire::NodeState::Down);
+    alive.filter(|row| !status.quorum && !is_confirmed(row)).map(|row| row.id).collect()
 }
 
 fn user_limit(view: &membership::View, uid: u32, processes: u32) -> UserLimit {
@@ -146,6 +163,7 @@ fn text(step: &membership::Transition, change: &membership::Change) -> String {
             format!("voters {}", voters.join(", "))
         }
         (ChangeKind::Setting, _, _, Some(charter)) => match change.why.as_str() {
+            "timeouts" => charter.timeouts.unwrap_or_default().to_string(),
             "direct" => format!("up to {} nodes the master hears itself", charter.direct_max),
             _ => format!("voters wanted: {}", charter.voters_wanted),
         },

@@ -1,6 +1,8 @@
 //! ssi-local: makes the namespaces of a local cluster, starts its nodes, and takes everything away at the end.
 
-use super::{LOG, Plan, Running, claim, clear, network, node_name, permission, start_time};
+use super::{
+    LOG, Plan, Running, check_owner, claim, clear, is_kept, keep, network, node_name, permission, start_time,
+};
 use crate::config::StateDir;
 use crate::error::Error;
 use crate::sys::{self, Fork, Signals};
@@ -15,6 +17,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions, pidfd_open, pidfd_send_signal, wait, waitpid};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -47,6 +50,84 @@ pub fn up(plan: &Plan, tied: bool) -> Result<Lifeline, Error> {
     }
     permission::check_fuse()?;
     claim(&plan.dir)?;
+    launch(plan, tied)
+}
+
+/// Starts the stopped (or killed) local cluster in `dir` with its files. Returns the number of nodes, once all are UP.
+///
+/// # Errors
+/// There is none, it runs, or it does not start; its files are kept in every case.
+pub fn start(dir: &Path) -> Result<u32, Error> {
+    if Running::find(dir).is_some() {
+        return Err(Error::Said(format!("the cluster in {} is already running", dir.display())));
+    }
+    let plan = restartable(dir)?;
+    plan.check()?;
+    check_owner(dir)?;
+    permission::check_fuse()?;
+    keep(dir)?;
+    launch(&plan, false)?;
+    Ok(members(&plan).len() as u32)
+}
+
+/// Ends all processes of the local cluster in `dir` and keeps its files.
+///
+/// # Errors
+/// There is none, its stores are in memory, or it does not end.
+pub fn stop(dir: &Path) -> Result<(), Error> {
+    let plan = restartable(dir)?;
+    keep(dir)?;
+    if let Some(running) = Running::find(dir) {
+        await_saved_table(&plan);
+        // On SIGTERM the ssi-local of an earlier release would remove the files.
+        end_by(&running, &[Signal::KILL])?;
+    }
+    for state in (1..=plan.nodes).map(|k| plan.state(k)) {
+        pm::cgroup::sweep(&state.0);
+        // Clients take a leftover socket for a daemon that is restarting, and wait.
+        for socket in [state.admin_socket(), state.data_socket(), state.lock_socket()] {
+            let _ = std::fs::remove_file(socket);
+        }
+    }
+    Ok(())
+}
+
+/// [`members`] reads the table file, which the daemon writes a moment after each change.
+fn await_saved_table(plan: &Plan) {
+    let (state, limit) = (plan.state(1), Duration::from_secs(2));
+    let reply = Client::connect(&state.admin_socket())
+        .and_then(|mut client| client.ask_within(Ask::Nodes(()), limit));
+    let epoch = reply.ok().and_then(|reply| reply.view).map_or(0, |view| view.epoch);
+    let until = Instant::now() + limit;
+    while membership::saved_view(&state.0).is_ok_and(|saved| saved.epoch < epoch) && Instant::now() < until {
+        let _ = poll(&mut [], Some(&Timespec { tv_sec: 0, tv_nsec: 10_000_000 }));
+    }
+}
+
+/// The plan of the cluster in `dir`, if its files can outlive it.
+fn restartable(dir: &Path) -> Result<Plan, Error> {
+    match Running::last(dir) {
+        None => Err(Error::Said(format!(
+            "there is no local cluster in {}: `ssi cluster up` creates one",
+            dir.display()
+        ))),
+        Some(last) if last.plan.ost_bytes > 0 => Err(Error::Said(
+            "this cluster's files are in memory (--ost-mib) and cannot be kept; `ssi cluster down` ends it"
+                .into(),
+        )),
+        Some(last) => Ok(Plan { dir: dir.into(), ..last.plan }),
+    }
+}
+
+/// The nodes of the plan, without those that `ssi rmnode` has removed.
+fn members(plan: &Plan) -> Vec<u32> {
+    let views = (1..=plan.nodes).filter_map(|k| membership::saved_view(&plan.state(k).0).ok());
+    let newest = views.max_by_key(|view| view.epoch).unwrap_or_default();
+    (1..=plan.nodes).filter(|k| *k > newest.last_id || newest.node(base::NodeId(*k)).is_some()).collect()
+}
+
+/// Forks ssi-local and waits until its nodes are UP.
+fn launch(plan: &Plan, tied: bool) -> Result<Lifeline, Error> {
     let (ready, told) =
         rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC).map_err(Error::step("make a pipe"))?;
     let (alive, hold) =
@@ -67,7 +148,9 @@ pub fn up(plan: &Plan, tied: bool) -> Result<Lifeline, Error> {
                 // It ends by itself, or has; when we return, nothing is left.
                 let _ = running.map(|running| end(&running));
                 wait_closed(ready.get_ref());
-                clear(&plan.dir);
+                if !is_kept(&plan.dir) {
+                    clear(&plan.dir);
+                }
             }
             outcome.map(|()| Lifeline { _pipe: tied.then_some(hold) })
         }
@@ -139,8 +222,8 @@ struct Lab {
     /// To whom the start is reported, while it goes on.
     told: Option<File>,
     lifeline: Option<OwnedFd>,
-    /// The keepers' pids, node 1 first.
-    keepers: Vec<u32>,
+    /// Each node that was started, with its keeper's pid.
+    keepers: Vec<(u32, u32)>,
     /// A node whose keeper has ended.
     lost: Option<u32>,
 }
@@ -183,7 +266,7 @@ impl Lab {
         let options = std::ffi::CString::new(Hiding::at(&mounts, "/proc").options()).expect("no zero byte");
         mount("proc", "/proc", "proc", flags, options.as_c_str()).map_err(Error::step(OWN_PROC))?;
         network::make_bridge()?;
-        for k in 1..=self.plan.nodes {
+        for k in members(&self.plan) {
             self.start_node(k)?;
         }
         self.wait_until_up(&signals)?;
@@ -211,7 +294,7 @@ impl Lab {
         command.args(["local-node", "--index", &k.to_string(), "--plan", &plan]);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         let mut child = sys::in_new_network(&mut command).spawn().map_err(Error::step("start a node"))?;
-        self.keepers.push(child.id());
+        self.keepers.push((k, child.id()));
         network::plug_in(k, child.id())?;
         let mut go = child.stdin.take().expect("piped");
         go.write_all(b"go").map_err(Error::step("start a node"))
@@ -255,9 +338,13 @@ impl Lab {
     /// What the cluster lacks: every node must hold all to be UP, and so many must vote that it bears the loss of one. The first node that
     /// does not see it so is answer enough: asking the others too, again and again, would slow down the start that is waited for.
     fn missing(&self) -> Result<Option<String>, Error> {
-        let nodes = self.plan.nodes;
-        for k in 1..=nodes {
+        let nodes = self.keepers.len() as u32;
+        for &(k, _) in &self.keepers {
             let answer = Client::connect(&self.plan.state(k).admin_socket())?.ask(Ask::Nodes(()))?;
+            // Until then a restarted node shows the table of its last run.
+            if !answer.quorum {
+                return Ok(Some(format!("{} had no quorum", node_name(k))));
+            }
             let view = answer.view.unwrap_or_default();
             let up = view.nodes.iter().filter(|node| node.state() == NodeState::Up).count() as u32;
             if up < nodes {
@@ -308,8 +395,8 @@ impl Lab {
         }
         while let Ok(Some((pid, _))) = wait(WaitOptions::NOHANG) {
             let keeper =
-                self.keepers.iter().position(|keeper| Some(pid) == Pid::from_raw(keeper.cast_signed()));
-            self.lost = self.lost.or(keeper.map(|at| at as u32 + 1));
+                self.keepers.iter().find(|(_, keeper)| Some(pid) == Pid::from_raw(keeper.cast_signed()));
+            self.lost = self.lost.or(keeper.map(|(k, _)| *k));
         }
         end
     }
@@ -323,7 +410,9 @@ impl Lab {
             let _ =
                 rustix::mount::unmount(self.plan.state(k).0.join("ost"), rustix::mount::UnmountFlags::DETACH);
         }
-        clear(&self.plan.dir);
+        if !is_kept(&self.plan.dir) {
+            clear(&self.plan.dir);
+        }
     }
 }
 
@@ -331,7 +420,7 @@ impl Lab {
 ///
 /// # Errors
 /// None runs there, or it does not end.
-pub fn down(dir: &std::path::Path) -> Result<(), Error> {
+pub fn down(dir: &Path) -> Result<(), Error> {
     match Running::find(dir) {
         Some(running) => end(&running)?,
         // Whoever was to tidy up was killed: its processes are gone with it, its files and control groups are not.
@@ -347,12 +436,16 @@ pub fn down(dir: &std::path::Path) -> Result<(), Error> {
 
 /// Ends ssi-local and waits until it is gone.
 fn end(running: &Running) -> Result<(), Error> {
+    end_by(running, &[Signal::TERM, Signal::KILL])
+}
+
+fn end_by(running: &Running, signals: &[Signal]) -> Result<(), Error> {
     let pid = Pid::from_raw(running.pid).ok_or_else(|| Error::Said("cluster.json is damaged".into()))?;
     let fd = pidfd_open(pid, PidfdFlags::empty()).map_err(Error::step("find ssi-local"))?;
     if start_time(running.pid) != Some(running.start_time) {
         return Ok(());
     }
-    for signal in [Signal::TERM, Signal::KILL] {
+    for &signal in signals {
         match pidfd_send_signal(&fd, signal) {
             Ok(()) | Err(Errno::SRCH) => {}
             Err(errno) => {

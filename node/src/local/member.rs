@@ -21,6 +21,9 @@ pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
     std::io::stdin().read_exact(&mut go).map_err(Error::step("wait for the network"))?;
     network::set_address(k)?;
     let state = plan.state(k);
+    if state.config_file().exists() {
+        return Keeper::new(state)?.run();
+    }
     let config = NodeConfig {
         cluster: "local".into(),
         id: 1,
@@ -43,13 +46,13 @@ pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
             .filter(|provider| plan.shm || *provider != Provider::Shm)
             .collect(),
         shm_dir: None,
-rdma: crate::config::RdmaConfig::default(),
+        rdma: crate::config::RdmaConfig::default(),
         watchdog: None,
         fence: Vec::new(),
         startup_s: crate::config::default_startup(),
     };
     if k == 1 {
-        crate::verb::cluster::make(&state, &config)?;
+        crate::verb::cluster::make(&state, &config, plan.timeouts.over(membership::Timeouts::FAST)?)?;
     } else {
         let seed = std::net::SocketAddr::new(network::address(1), crate::config::PORT);
         let key = wait_for_turn(plan, k)?;

@@ -2,12 +2,16 @@
 
 mod rekey;
 mod status;
+mod timeouts;
+
+pub use timeouts::TimeoutFlags;
 
 use super::Outcome;
 use crate::config::{self, NodeConfig, StateDir};
 use crate::local::{self, Plan, lab};
 use crate::{Error, say};
 use clap::{Args, Subcommand};
+use membership::Timeouts;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -28,11 +32,17 @@ pub enum Verb {
     Voters(status::Voters),
     /// Show up to how many nodes the master hears all of them itself, or have another number.
     Watching(status::Watching),
+    /// Show or change the failure timeout, the lease and the I/O timeout.
+    Timeouts(timeouts::TimeoutsCommand),
     /// Make a new cluster with this machine as node 1 (start it with `ssi node start`).
     Init(Init),
     /// Start a local cluster: N nodes on this machine, each in its own network namespace. Returns when all are UP.
     Up(Up),
-    /// End the local cluster and remove everything it made.
+    /// Stop the local cluster and keep its files.
+    Stop,
+    /// Start a stopped local cluster again, with its files and settings.
+    Start,
+    /// End the local cluster and delete it, including all files in /ssi.
     Down,
     /// Change the cluster's key on every node while it runs; also completes a change that was interrupted.
     Rekey(rekey::Rekey),
@@ -88,6 +98,8 @@ pub struct Init {
     pid_region: u32,
     #[command(flatten)]
     machine: Machine,
+    #[command(flatten)]
+    timeouts: TimeoutFlags,
 }
 
 /// A local cluster.
@@ -114,6 +126,8 @@ pub struct Up {
     /// Stay in the foreground; stop the cluster at the end of standard input, on ^C, or when killed.
     #[arg(long)]
     foreground: bool,
+    #[command(flatten)]
+    timeouts: TimeoutFlags,
 }
 
 impl Machine {
@@ -139,7 +153,7 @@ impl Machine {
             security: self.security,
             providers: config::all_providers(),
             shm_dir: None,
-rdma: config::RdmaConfig { devices: self.rdma_devices.clone(), ..Default::default() },
+            rdma: config::RdmaConfig { devices: self.rdma_devices.clone(), ..Default::default() },
             watchdog: self.watchdog.clone().map(config::WatchdogConfig::new),
             fence: Vec::new(),
             startup_s: crate::config::default_startup(),
@@ -178,11 +192,11 @@ pub(super) fn note_unused_rdma(machine: &Machine) -> Result<(), Error> {
 ///
 /// # Errors
 /// Bad values, a state directory that holds a node already, a file that cannot be written.
-pub fn make(state: &StateDir, config: &NodeConfig) -> Result<(), Error> {
+pub fn make(state: &StateDir, config: &NodeConfig, timeouts: Timeouts) -> Result<(), Error> {
     config.check()?;
     super::node::claim(state)?;
     let key = fabric::ClusterKey::generate().map_err(Error::said)?;
-    crate::daemon::membership::first_table(state, config)?;
+    crate::daemon::membership::first_table(state, config, timeouts)?;
     state.store(config)?;
     // The key comes last: who waits for it (a local cluster's other nodes) finds the rest in place.
     state.store_key(&key)
@@ -195,12 +209,14 @@ impl Cluster {
             Verb::Status(status) => status.run(dir),
             Verb::Voters(voters) => voters.run(dir),
             Verb::Watching(watching) => watching.run(dir),
+            Verb::Timeouts(timeouts) => timeouts.run(dir),
             Verb::Init(init) => {
                 let state = StateDir::chosen(dir)?;
-                make(&state, &init.machine.config(&init.cluster, 1, init.pid_region))?;
+                let timeouts = init.timeouts.over(Timeouts::TOLERANT)?;
+                make(&state, &init.machine.config(&init.cluster, 1, init.pid_region), timeouts)?;
                 say!("cluster {} is made; its key is {}", init.cluster, state.key_file().display())?;
                 tell_of_watchdog(&init.machine)?;
-note_unused_rdma(&init.machine)?;
+                note_unused_rdma(&init.machine)?;
                 say!("start node 1:      ssi node start --dir {}", state.0.display())?;
                 say!(
                     "join a machine:    ssi addnode --dir {}   prints the command for it, once node 1 runs",
@@ -209,20 +225,40 @@ note_unused_rdma(&init.machine)?;
                 Ok(0)
             }
             Verb::Rekey(rekey) => rekey.run(dir),
-            Verb::Up(up) => up.run(dir.map_or_else(local::default_dir, Path::to_path_buf)),
+            Verb::Up(up) => up.run(local_dir(dir)?),
+            Verb::Stop => {
+                let dir = local_dir(dir)?;
+                lab::stop(&dir)?;
+                say!(
+                    "the cluster is stopped and keeps its files; start it: ssi cluster start --dir {}",
+                    dir.display()
+                )?;
+                Ok(0)
+            }
+            Verb::Start => {
+                let dir = local_dir(dir)?;
+                let nodes = lab::start(&dir)?;
+                say!("{nodes} nodes are UP in {}", dir.display())?;
+                Ok(0)
+            }
             Verb::Down => {
-                let dir = dir.map_or_else(local::default_dir, Path::to_path_buf);
+                let dir = local_dir(dir)?;
+                let size = super::human(local::stored_bytes(&dir));
                 lab::down(&dir)?;
-                say!("the cluster in {} has ended", dir.display())?;
+                say!("the cluster in {} has ended; removed {size} of files and state", dir.display())?;
                 Ok(0)
             }
         }
     }
 }
 
+fn local_dir(dir: Option<&Path>) -> Result<PathBuf, Error> {
+    let dir = dir.map_or_else(local::default_dir, Path::to_path_buf);
+    std::path::absolute(dir).map_err(Error::step("find the working directory"))
+}
+
 impl Up {
     fn run(self, dir: PathBuf) -> Outcome {
-        let dir = std::path::absolute(dir).map_err(Error::step("find the working directory"))?;
         let plan = Plan {
             dir: dir.clone(),
             nodes: self.nodes,
@@ -230,6 +266,7 @@ impl Up {
             cpus: self.cpus.unwrap_or_else(config::default_cpus),
             ost_bytes: self.ost_mib.unwrap_or(0) << 20,
             shm: !self.no_shm,
+            timeouts: self.timeouts,
             security: self.security,
         };
         let lifeline = lab::up(&plan, self.foreground)?;
@@ -244,7 +281,9 @@ impl Up {
         wait_for_the_end()?;
         drop(lifeline);
         // The lifeline is cut: ssi-local ends everything by itself. Wait until it has.
-        let _ = lab::down(&dir);
+        if !local::is_kept(&dir) {
+            let _ = lab::down(&dir);
+        }
         Ok(0)
     }
 }

@@ -71,6 +71,7 @@ impl Rmnode {
                 "a node cannot remove itself: run this on another node, or select one with --dir".into(),
             ));
         }
+        check_removable(&table, node)?;
         if alive && !self.force {
             return Err(Error::Said(format!(
                 "node {} ({}) is {}: stop it there with `ssi node stop`, or use --force",
@@ -86,6 +87,24 @@ impl Rmnode {
         say!("node {} ({}) is no longer in cluster {}", node.id, node.name, table.cluster)?;
         Ok(0)
     }
+}
+
+/// Refuses a removal that the cluster would refuse, or could not agree on, once the node is stopped.
+fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> {
+    let refuse = |why: &str| Err(Error::Said(format!("node {} ({}) {why}", node.id, node.name)));
+    if node.id == table.mds {
+        return refuse("holds the filesystem's metadata and cannot be removed");
+    }
+    let voters = table.nodes.iter().filter(|row| row.voter);
+    let remaining = voters.clone().filter(|row| {
+        row.id != node.id && row.state() < NodeState::Down && !table.unconfirmed.contains(&row.id)
+    });
+    if remaining.count() * 2 <= voters.count() {
+        return refuse(
+            "cannot be removed: the other nodes have no quorum; bring a majority of the voters UP first",
+        );
+    }
+    Ok(())
 }
 
 /// Has another node stop, and waits until the cluster knows it.

@@ -156,7 +156,7 @@ impl Node {
         match self {
             Node::Join(join) => {
                 super::cluster::tell_of_watchdog(&join.machine)?;
-super::cluster::note_unused_rdma(&join.machine)?;
+                super::cluster::note_unused_rdma(&join.machine)?;
                 let id = join.run(&state)?;
                 say!("this machine is node {id}; start it: ssi node start --dir {}", state.0.display())?;
             }

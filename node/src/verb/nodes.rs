@@ -8,6 +8,9 @@ use admin::wire::{Answer, Ask, FenceResult, IdRange, Node, NodeState, View};
 use clap::Args;
 use std::path::Path;
 
+/// The state of a node that is not heard while there is no quorum to declare it DOWN.
+const UNKNOWN: &str = "UNKNOWN";
+
 /// A longer lease is one of a node that need ask nobody.
 const LEASE_MS_MAX: u64 = 86_400_000;
 
@@ -100,7 +103,7 @@ fn row(node: &Node, view: &View, local: u32) -> Vec<String> {
     vec![
         node.id.to_string(),
         node.name.clone(),
-        state(node),
+        if view.unconfirmed.contains(&node.id) { UNKNOWN.into() } else { state(node) },
         role(node, view, local),
         node.control_address.clone(),
         node.arch.clone(),
@@ -122,8 +125,9 @@ fn as_json(view: &View, answer: &Answer) -> serde_json::Value {
         let home = view.regions().home(node.node_id());
         let info: serde_json::Map<_, _> =
             node.info.iter().map(|p| (p.key.clone(), serde_json::Value::from(p.value.clone()))).collect();
+        let state = if view.unconfirmed.contains(&node.id) { UNKNOWN } else { node.state_name() };
         serde_json::json!({
-            "id": node.id, "name": node.name, "state": node.state_name(), "address": node.control_address,
+            "id": node.id, "name": node.name, "state": state, "address": node.control_address,
             "data_address": node.data_address, "arch": node.arch, "cpus": node.cpus, "speed": node.speed,
             "memory_bytes": node.memory_bytes, "pid_first": home.start, "pid_last": home.end - 1,
             "incarnation": node.incarnation, "drained": node.draining, "voter": node.voter,

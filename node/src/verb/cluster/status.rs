@@ -67,7 +67,8 @@ impl Status {
         let answer = Place::find(dir)?.ask(Ask::Nodes(()))?;
         let view =
             answer.view.clone().ok_or_else(|| Error::Said("ssid has no view yet; ask again".into()))?;
-        let count = |state| view.nodes.iter().filter(|node| node.state() == state).count();
+        let known = view.nodes.iter().filter(|node| !view.unconfirmed.contains(&node.id));
+        let count = |state| known.clone().filter(|node| node.state() == state).count();
         let states = [NodeState::Up, NodeState::Stalled, NodeState::Down, NodeState::Fenced].map(count);
         let drained = view.nodes.iter().filter(|node| node.draining).count();
         let voters = voters(&view);
@@ -78,7 +79,7 @@ impl Status {
                 "lease_ms": answer.lease_ms, "voters": voters, "voters_wanted": view.voters_wanted, "local": answer.local,
                 "up": states[0], "stalled": states[1], "down": states[2], "fenced": states[3], "drained": drained, "pid_region": view.pid_region,
                 "pid_blocks": view.pid_blocks.len(), "pid_blocks_free": view.pid_blocks_free,
-                "object_ranges": view.object_ranges.len(),
+                "object_ranges": view.object_ranges.len(), "unknown": view.unconfirmed.len(),
             }))?;
             return Ok(code);
         }
@@ -87,10 +88,15 @@ impl Status {
         say!("master    {}", named(&view, &[view.master]))?;
         say!("voters    {} (wanted: {})", named(&view, &voters), view.voters_wanted)?;
         say!("watching  {}", watched_by(&view))?;
+        say!("timeouts  {}", super::timeouts::of(&view))?;
         say!("quorum    {}", if answer.quorum { "yes" } else { "NO" })?;
         say!("this node {}, {}", view.name_of(answer.local), leave_to_serve(&answer))?;
         let [up, stalled, down, fenced] = states;
-        say!("nodes     {up} UP, {stalled} STALLED, {down} DOWN, {fenced} FENCED; {drained} drained")?;
+        let unknown =
+            if answer.quorum { String::new() } else { format!(", {} UNKNOWN", view.unconfirmed.len()) };
+        say!(
+            "nodes     {up} UP, {stalled} STALLED, {down} DOWN, {fenced} FENCED{unknown}; {drained} drained"
+        )?;
         say!(
             "pids      {} a node, spare blocks of 1,024: {} taken, {} free",
             view.pid_region,

@@ -1,0 +1,58 @@
+//! The cluster's lease and failure timeout, with direct and with watched detection.
+
+use super::scenes::all_say;
+use super::storm::Kind;
+use super::world::World;
+use crate::core::Canary;
+use crate::{Act, NodeState, Timeouts};
+
+/// Five nodes and a victim; over ten seeds, each node in each mode.
+fn cluster(seed: u64, timeouts: Timeouts) -> (World, u32) {
+    let mut world = World::settled_to(seed, 5, [32, 3][(seed % 2) as usize], Canary::None);
+    world.change(world.master().unwrap(), Act::Timeouts(timeouts));
+    world.run(2_000);
+    (world, 1 + (seed % 5) as u32)
+}
+
+#[test]
+fn an_outage_of_ten_seconds_ends_no_node_and_a_long_one_does() {
+    let outages: [fn(&mut World, u32); 3] = [
+        |world, victim| world.isolate(victim, true),
+        |world, victim| world.pause(victim, 10_000),
+        |world, _| (1..=5).for_each(|node| world.isolate(node, true)),
+    ];
+    for seed in super::seeds(0, 10) {
+        let (mut world, victim) = cluster(seed, Timeouts::TOLERANT);
+        for outage in outages {
+            outage(&mut world, victim);
+            world.run(10_000);
+            world.heal();
+            world.run(8_000);
+            assert!(world.at_rest() && world.oracle.ends.is_empty(), "seed {seed}: {}", world.describe());
+        }
+        world.kill_node(victim);
+        world.run(14_000);
+        assert!(all_say(&world, victim, NodeState::Stalled), "seed {seed}: {}", world.describe());
+        assert!(world.run_until(4_000, |world| all_say(world, victim, NodeState::Down)), "seed {seed}");
+        super::check(&world, seed);
+    }
+}
+
+#[test]
+fn a_long_lease_is_honoured_after_the_setting_was_shortened() {
+    for seed in super::seeds(0, 10) {
+        let (mut world, victim) = cluster(seed, Timeouts::new(8_000, 12_000, 0));
+        world.isolate(victim, true);
+        world.run(2_000);
+        world.change(world.master().unwrap(), Act::Timeouts(Timeouts::FAST));
+        world.run(5_000);
+        assert!(world.is_leased(victim) && world.oracle.ends.is_empty(), "seed {seed}: {}", world.describe());
+        assert!(world.run_until(10_000, |world| all_say(world, victim, NodeState::Down)), "seed {seed}");
+        super::check(&world, seed);
+    }
+}
+
+#[test]
+fn no_node_is_down_with_a_lease_while_the_timeouts_change() {
+    super::judge_all(80_000, 100, Kind::Retimed);
+}
