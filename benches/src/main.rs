@@ -10,7 +10,7 @@ mod probe;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: ssi-benches launch|pm [PART]|fs|membership [PART]|dlm [PART]|fabric [PART]|fabric-peers|\
+const USAGE: &str = "usage: ssi-benches launch|pm [PART]|fs [ROW..]|membership [PART]|dlm [PART]|fabric [PART]|fabric-peers|\
     fabric-verbs poll|sleep [DEVICE [DEVICE [PART]]]";
 
 /// Why a measurement could not be made.
@@ -43,7 +43,11 @@ fn main() -> ExitCode {
         #[cfg(feature = "cluster")]
         ["pm", part] => areas::pm::run(part),
         #[cfg(feature = "cluster")]
-        ["fs"] => areas::fs::run(),
+        ["fs", rows @ ..] => areas::fs::run(rows),
+        #[cfg(feature = "cluster")]
+        ["fs-rdma", state_dir, client, server] => areas::fs::run_rdma(state_dir, client, server),
+        #[cfg(feature = "cluster")]
+        ["fs-worker", words @ ..] => areas::fs::worker::run(words),
         _ => Err(USAGE.into()),
     };
     match done {

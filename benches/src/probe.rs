@@ -7,9 +7,9 @@ use crate::Error;
 use rustix::process::{Pid, getpid, getpriority_process, test_kill_process};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use ssi_benches::blocks::quantile;
-use std::fs::{self, File};
+use std::fs::File;
 use std::hint::black_box;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
@@ -32,7 +32,6 @@ pub fn run(name: &str, rest: &[&str]) -> Result<(), Error> {
         ("served", [dir]) => bare::served(Path::new(dir), false)?,
         ("served", [dir, "away"]) => bare::served(Path::new(dir), true)?,
         ("tell", [address]) => bare::tell(address)?,
-        ("files", [figure, dir]) => files(figure, Path::new(dir))?,
         _ => return Err(format!("no probe {name} {rest:?}").into()),
     };
     println!("{value}");
@@ -155,59 +154,6 @@ fn of_process(pid: &str, call: fn(Pid) -> rustix::io::Result<()>) -> Result<f64,
         times.push(micros(start));
     }
     Ok(median(times))
-}
-
-const FILES: usize = 300;
-const MIB: usize = 64;
-
-/// Files a second, or MiB a second, in a directory of its own below `dir`.
-fn files(figure: &str, dir: &Path) -> Result<f64, Error> {
-    let dir = dir.join(format!("probe-{}", std::process::id()));
-    fs::create_dir(&dir)?;
-    let name = |k: usize| dir.join(format!("file{k}"));
-    let create = || (0..FILES).try_for_each(|k| File::create(name(k)).map(drop));
-    let (amount, start) = match figure {
-        "create" => {
-            let start = Instant::now();
-            create()?;
-            (FILES, start)
-        }
-        "stat" => {
-            create()?;
-            let start = Instant::now();
-            (0..FILES).try_for_each(|k| fs::metadata(name(k)).map(drop))?;
-            (FILES, start)
-        }
-        "unlink" => {
-            create()?;
-            let start = Instant::now();
-            (0..FILES).try_for_each(|k| fs::remove_file(name(k)))?;
-            (FILES, start)
-        }
-        "write1m" => {
-            let start = Instant::now();
-            write(&name(0))?;
-            (MIB, start)
-        }
-        "read1m" => {
-            write(&name(0))?;
-            let (mut file, mut block) = (File::open(name(0))?, vec![0; 1 << 20]);
-            let start = Instant::now();
-            while file.read(&mut block)? > 0 {}
-            (MIB, start)
-        }
-        _ => return Err(format!("no figure {figure}").into()),
-    };
-    let seconds = start.elapsed().as_secs_f64();
-    fs::remove_dir_all(&dir)?;
-    Ok(amount as f64 / seconds)
-}
-
-fn write(path: &Path) -> Result<(), Error> {
-    let block = vec![7; 1 << 20];
-    let mut file = File::create(path)?;
-    (0..MIB).try_for_each(|_| file.write_all(&block))?;
-    Ok(file.sync_all()?)
 }
 
 fn micros(start: Instant) -> f64 {

@@ -1,30 +1,185 @@
-//! Files: the cluster's filesystem beside the host's disk below it.
+//! The filesystem through its mount, beside MooseFS on the same nodes, network and tmpfs, with one copy of the data.
 
-use super::cluster::{cluster, in_view, on_host};
+mod client;
+mod moosefs;
+mod scaling;
+pub mod worker;
+
+use super::cluster::cluster;
+use super::fabric::peers::perftest::{Program, devices};
 use super::print;
 use crate::Error;
-use ssi_benches::{Target, Unit, alternate};
+use client::{Client, mib_per_second, per_second, run_workers};
+use ssi_benches::Target::{self, AtLeast, AtMost};
+use ssi_benches::{BLOCKS_MIN, Blocks, Figure, Unit, alternate};
+use ssi_tests::Cluster;
+use std::path::Path;
 
-const BLOCKS: usize = 5;
+const MIB: u64 = 1 << 20;
+/// The size of each process's file in the streaming rows.
+const FILE_MIB: u64 = 128;
+/// Node 1 runs the metadata server; the clients are elsewhere.
+const CLIENT_NODES: [u32; 2] = [2, 3];
 
-/// Measures and prints.
-pub fn run() -> Result<(), Error> {
-    let cluster = cluster(3, &[])?;
-    let disk = tempfile::tempdir_in(std::env::current_dir()?)?;
-    let disk = disk.path().display().to_string();
-    for (figure, unit) in [
-        ("create", Unit::PerSecond),
-        ("stat", Unit::PerSecond),
-        ("unlink", Unit::PerSecond),
-        ("write1m", Unit::MibPerSecond),
-        ("read1m", Unit::MibPerSecond),
-    ] {
-        let blocks = alternate(
-            BLOCKS,
-            || in_view(&cluster, 1, &["files", figure, "/ssi"]),
-            || on_host(&["files", figure, &disk]),
-        )?;
-        print(&format!("fs.{figure}"), &blocks, "host-disk", unit, Target::None);
+/// One run of a workload with the two clients of a filesystem: a value for each of its results.
+type Workload = fn(&[Client; 2]) -> Result<Vec<f64>, Error>;
+
+/// A workload that also runs on MooseFS.
+struct Row {
+    name: &'static str,
+    workload: Workload,
+    unit: Unit,
+    results: &'static [(&'static str, Target)],
+}
+
+const ROWS: [Row; 4] = [
+    Row {
+        name: "stream",
+        workload: |clients| stream(clients, FILE_MIB),
+        unit: Unit::MibPerSecond,
+        results: &[("write1m", AtLeast(2.0)), ("read1m", AtLeast(1.3))],
+    },
+    Row {
+        name: "interleaved",
+        workload: |[one, other]| Ok(vec![interleaved([one, one])?, interleaved([one, other])?]),
+        unit: Unit::MibPerSecond,
+        results: &[("write47k.one_node", AtLeast(1.2)), ("write47k.two_nodes", AtLeast(1.2))],
+    },
+    Row {
+        name: "read4k",
+        workload: random_read,
+        unit: Unit::Micros,
+        results: &[("read4k.p50", AtMost(0.7))],
+    },
+    Row {
+        name: "metadata",
+        workload: metadata,
+        unit: Unit::PerSecond,
+        results: &[("create", Target::None), ("stat", Target::None), ("unlink", Target::None)],
+    },
+];
+/// `encrypted` repeats the chosen rows above on an encrypted cluster.
+const OTHER_ROWS: [&str; 3] = ["encrypted", "scaling", "memory"];
+
+/// Measures and prints the named rows, or all.
+pub fn run(names: &[&str]) -> Result<(), Error> {
+    let known: Vec<&str> = ROWS.iter().map(|row| row.name).chain(OTHER_ROWS).collect();
+    if let Some(name) = names.iter().find(|name| !known.contains(name)) {
+        return Err(format!("no row {name}; there are {}", known.join(", ")).into());
     }
+    let chosen = |name| names.is_empty() || names.contains(&name);
+    tempfile::env::override_temp_dir(Path::new("/dev/shm")).map_err(|_| "cannot put the stores on tmpfs")?;
+    println!("# TCP, stores on tmpfs, one copy; ours is authenticated unless a line says encrypted");
+    let rows: Vec<&Row> = ROWS.iter().filter(|row| chosen(row.name) || names == ["encrypted"]).collect();
+    if !rows.is_empty() {
+        compare(&rows, chosen("encrypted"))?;
+    }
+    if chosen("scaling") {
+        scaling::run()?;
+    }
+    if chosen("memory") { memory() } else { Ok(()) }
+}
+
+fn tcp_cluster(nodes: u32, security: &str) -> Result<Cluster, Error> {
+    cluster(nodes, &["--no-shm", "--security", security, "--failure-timeout", "15s"])
+}
+
+fn clients(cluster: &Cluster) -> [Client<'static>; 2] {
+    CLIENT_NODES.map(|node| Client::in_view(cluster.node_dir(node)))
+}
+
+fn compare(rows: &[&Row], with_encryption: bool) -> Result<(), Error> {
+    let plain = tcp_cluster(3, "authenticated")?;
+    let (ours, peer) = (clients(&plain), moosefs::start(&plain)?);
+    for row in rows {
+        let runs = alternate(BLOCKS_MIN, || (row.workload)(&ours), || (row.workload)(&peer))?;
+        let mut encrypted = Vec::new();
+        if with_encryption {
+            let cluster = tcp_cluster(3, "encrypted")?;
+            encrypted =
+                (0..BLOCKS_MIN).map(|_| (row.workload)(&clients(&cluster))).collect::<Result<_, _>>()?;
+        }
+        for (at, (name, target)) in row.results.iter().enumerate() {
+            let column = |runs: &[Vec<f64>]| runs.iter().map(|run| run[at]).collect();
+            let beside = |ours| Blocks { ours: column(ours), peer: column(&runs.peer) };
+            print(&format!("fs.{name}"), &beside(&runs.ours), "moosefs", row.unit, *target);
+            print(&format!("fs.{name}.encrypted"), &beside(&encrypted), "moosefs", row.unit, Target::None);
+        }
+    }
+    Ok(())
+}
+
+/// Two processes write a file each; two on the other node, whose cache is cold, read them.
+fn stream([writer, reader]: &[Client; 2], file_mib: u64) -> Result<Vec<f64>, Error> {
+    let dir = writer.scratch()?;
+    let rate = |(client, verb)| {
+        let tasks = [0, 1].map(|file| (client, format!("{verb} {dir}/{file} {MIB} {file_mib} 0 1")));
+        mib_per_second(2 * file_mib * MIB, &tasks)
+    };
+    [(writer, "write"), (reader, "read")].into_iter().map(rate).collect()
+}
+
+/// Two processes write alternate records of one file, as in IO500's ior-hard. The file is verified afterwards.
+fn interleaved(clients: [&Client; 2]) -> Result<f64, Error> {
+    const RECORD: u64 = 47_008;
+    const COUNT: u64 = 500;
+    let dir = clients[0].scratch()?;
+    let tasks =
+        |verb| [0, 1].map(|rank| (clients[rank], format!("{verb} {dir}/shared {RECORD} {COUNT} {rank} 2")));
+    let rate = mib_per_second(2 * COUNT * RECORD, &tasks("write"))?;
+    run_workers(&tasks("read"))?;
+    Ok(rate)
+}
+
+fn random_read([writer, reader]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+    let dir = writer.scratch()?;
+    run_workers(&[(writer, format!("write {dir}/file {MIB} {FILE_MIB} 0 1"))])?;
+    Ok(run_workers(&[(reader, format!("random {dir}/file 2000"))])?.concat())
+}
+
+/// Two processes on one node, each in its own directory.
+fn metadata([client, _]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+    const FILES: u64 = 300;
+    let dirs = [client.scratch()?, client.scratch()?];
+    let rate =
+        |verb| per_second(2 * FILES, &dirs.each_ref().map(|dir| (client, format!("{verb} {dir} {FILES}"))));
+    ["create", "stat", "unlink"].into_iter().map(rate).collect()
+}
+
+/// The largest peak resident size of a data daemon, code and metadata included, after streaming small and large files.
+fn memory() -> Result<(), Error> {
+    let cluster = tcp_cluster(3, "authenticated")?;
+    for factor in [1, 10] {
+        stream(&clients(&cluster), factor * FILE_MIB)?;
+        let peaks = (1..=3).flat_map(|node| cluster.process(node, "ssid-data")).filter_map(peak_kib);
+        let peak = peaks.max().ok_or("no ssid-data is running")?;
+        let name = format!("fs.daemon_peak_rss.files_of_{}m", factor * FILE_MIB);
+        let figure = Figure::alone(&name, &[peak as f64], Unit::Kib).ok_or("no result")?;
+        println!("{}", figure.with_target(Target::Limit(256.0 * 1024.0)));
+    }
+    Ok(())
+}
+
+fn peak_kib(pid: i32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.split_once("VmHWM:")?.1.split_whitespace().next()?.parse().ok()
+}
+
+/// Writes from the running node in `state_dir` to files stored on node 2, beside `ib_write_bw` between their devices.
+pub fn run_rdma(state_dir: &str, client_device: &str, server_device: &str) -> Result<(), Error> {
+    const FILE_MIB: u64 = 16;
+    let device =
+        |name| devices().into_iter().find(|found| found.name == name).ok_or(format!("no device {name}"));
+    let ends = [device(server_device)?, device(client_device)?];
+    let peer = Program { name: "ib_write_bw", words: "-s 1048576 -n 32", column: "average", times: 1.0 };
+    let client = Client::in_view(state_dir.into());
+    let ours = || {
+        let dir = client.scratch()?;
+        client.shell(&format!("ssi fs setstripe -c 1 -i 2 {dir}"))?;
+        let tasks = [0, 1].map(|file| (&client, format!("write {dir}/{file} {MIB} {FILE_MIB} 0 1")));
+        mib_per_second(2 * FILE_MIB * MIB, &tasks)
+    };
+    let blocks = alternate(BLOCKS_MIN, ours, || peer.once(false, &ends))?;
+    print("fs.rdma.write1m", &blocks, peer.name, Unit::MibPerSecond, Target::None);
     Ok(())
 }

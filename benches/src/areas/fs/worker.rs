@@ -1,0 +1,87 @@
+//! One process of a filesystem workload. It prints `ready`, waits for the end of its input, works, and prints a line.
+//!
+//! | arguments | work | prints |
+//! |---|---|---|
+//! | `write FILE SIZE COUNT RANK RANKS` | opens, writes every RANKSth record, fsyncs, closes | start and end, seconds |
+//! | `read FILE SIZE COUNT RANK RANKS` | reads those records and checks their labels | the same |
+//! | `create`, `stat` or `unlink DIR COUNT` | that, on empty files | the same |
+//! | `random FILE COUNT` | 4 KiB reads with O_DIRECT | median latency, microseconds |
+
+use crate::Error;
+use rustix::time::{ClockId, clock_gettime};
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+
+/// Runs the work that `words` name.
+pub fn run(words: &[&str]) -> Result<(), Error> {
+    let [verb, path, numbers @ ..] = words else { return Err("fs-worker VERB PATH NUMBER..".into()) };
+    let numbers: Vec<u64> = numbers.iter().map(|word| word.parse()).collect::<Result<_, _>>()?;
+    let names = |count| (0..count).map(|file: u64| format!("{path}/{file}"));
+    println!("ready");
+    std::io::read_to_string(std::io::stdin())?;
+    let start = now();
+    match (*verb, numbers.as_slice()) {
+        ("write" | "read", &[size, count, rank, ranks]) => {
+            let offsets = (0..count).map(|record| (record * ranks + rank) * size);
+            let mut record = vec![0xa5; usize::try_from(size)?];
+            if *verb == "write" {
+                write(path, &mut record, offsets)?
+            } else {
+                read(path, &mut record, offsets)?
+            }
+        }
+        ("create", &[count]) => names(count).try_for_each(|name| File::create(name).map(drop))?,
+        ("stat", &[count]) => names(count).try_for_each(|name| fs::metadata(name).map(drop))?,
+        ("unlink", &[count]) => names(count).try_for_each(fs::remove_file)?,
+        ("random", &[count]) => return random(path, count).map(|median| println!("{median}")),
+        _ => return Err(format!("no workload {words:?}").into()),
+    }
+    println!("{start} {}", now());
+    Ok(())
+}
+
+/// Seconds on a clock that all nodes of one machine share.
+fn now() -> f64 {
+    let time = clock_gettime(ClockId::Monotonic);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+}
+
+/// What a record begins and ends with.
+fn label(offset: u64) -> [u8; 8] {
+    (!offset).to_le_bytes()
+}
+
+fn write(path: &str, record: &mut [u8], offsets: impl Iterator<Item = u64>) -> Result<(), Error> {
+    let file = File::options().write(true).create(true).truncate(false).open(path)?;
+    for offset in offsets {
+        *record.first_chunk_mut().ok_or("the record is too short")? = label(offset);
+        *record.last_chunk_mut().ok_or("the record is too short")? = label(offset);
+        file.write_all_at(record, offset)?;
+    }
+    Ok(file.sync_all()?)
+}
+
+fn read(path: &str, record: &mut [u8], offsets: impl Iterator<Item = u64>) -> Result<(), Error> {
+    let file = File::open(path)?;
+    for offset in offsets {
+        file.read_exact_at(record, offset)?;
+        if !record.starts_with(&label(offset)) || !record.ends_with(&label(offset)) {
+            return Err(format!("{path}: wrong data at offset {offset}").into());
+        }
+    }
+    Ok(())
+}
+
+fn random(path: &str, count: u64) -> Result<f64, Error> {
+    #[repr(align(4096))]
+    struct Page([u8; 4096]);
+    let file = File::options().read(true).custom_flags(libc::O_DIRECT).open(path)?;
+    let pages = file.metadata()?.len() / 4096;
+    let (mut page, mut prng, mut times) = (Page([0; 4096]), base::Prng::new(1), Vec::new());
+    for _ in 0..count {
+        let start = now();
+        file.read_exact_at(&mut page.0, prng.below(pages) * 4096)?;
+        times.push((now() - start) * 1e6);
+    }
+    Ok(ssi_benches::Spread::of(&times).ok_or("no reads")?.median)
+}
