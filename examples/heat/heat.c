@@ -2,6 +2,7 @@
  *
  *   heat -g WxH plate.pgm                                     draw a plate to start from (one process is enough)
  *   heat [-s steps] [-k every] [-o prefix] input.pgm          solve
+ *        [-c checkpoint [-a step]] [-r checkpoint]            save the state after a step; resume from a saved one
  *
  * A pixel is a temperature: black 0, white 1. White and black pixels of the input keep their temperature (heaters and
  * heat sinks), all others follow the heat equation, solved by Jacobi's method; the plate's edge is insulated. The plate
@@ -30,6 +31,9 @@ typedef struct {
     long every;         /* steps between two images; 0: only the last one */
     const char *prefix; /* of the images' names */
     const char *input;
+    const char *save;   /* checkpoint to write, or NULL */
+    long save_step;     /* after this step; 0: the last one */
+    const char *resume; /* checkpoint to start from, or NULL */
     int width, height;  /* of the plate to draw; 0: solve */
 } Options;
 
@@ -172,6 +176,91 @@ static void write_image(const Plate *plate, const char *name)
     MPI_Barrier(MPI_COMM_WORLD);
 }
 
+/* ---- checkpoints ------------------------------------------------------------------------------------------- */
+
+/* One shared file, written and read with MPI-IO: all temperatures as native doubles, row by row, then this trailer.
+ * It does not depend on the number of processes. */
+typedef struct {
+    char magic[8];
+    int64_t width, height, step;
+} Trailer;
+
+#define CHECKPOINT_MAGIC "heat-01"
+
+static void check_io(int code, const char *what, const char *name)
+{
+    if (code == MPI_SUCCESS)
+        return;
+    char why[MPI_MAX_ERROR_STRING];
+    int kind, length;
+    MPI_Error_class(code, &kind);
+    MPI_Error_string(kind, why, &length);
+    die(what, name, why);
+}
+
+static MPI_Offset row_offset(const Plate *plate, int row)
+{
+    return (MPI_Offset)row * plate->width * (MPI_Offset)sizeof(double);
+}
+
+/* Prints the bandwidth from `start` until the slowest process is done. */
+static void report_io(const Plate *plate, const char *what, long step, double start)
+{
+    MPI_Barrier(MPI_COMM_WORLD);
+    double mib = (double)row_offset(plate, plate->height) / (1 << 20);
+    if (plate->rank == 0)
+        printf("checkpoint of step %ld: %d ranks %s %.1f MiB at %.1f MiB/s\n", step, plate->ranks, what, mib,
+               mib / (MPI_Wtime() - start));
+    fflush(stdout);
+}
+
+/* The file gets its name when it is complete, so a crash leaves the previous checkpoint intact. */
+static void write_checkpoint(const Plate *plate, const char *name, long step)
+{
+    const char *what = "cannot write";
+    char draft[PATH_BYTES];
+    if (snprintf(draft, sizeof draft, "%s.part", name) >= PATH_BYTES)
+        die(what, name, strerror(ENAMETOOLONG));
+    Trailer trailer = {CHECKPOINT_MAGIC, plate->width, plate->height, step};
+    MPI_Offset end = row_offset(plate, plate->height);
+    MPI_File file;
+    MPI_Barrier(MPI_COMM_WORLD);
+    double start = MPI_Wtime();
+    check_io(MPI_File_open(MPI_COMM_WORLD, draft, MPI_MODE_WRONLY | MPI_MODE_CREATE, MPI_INFO_NULL, &file), what, draft);
+    check_io(MPI_File_set_size(file, end + (MPI_Offset)sizeof trailer), what, draft);
+    check_io(MPI_File_write_at_all(file, row_offset(plate, plate->first), plate->now + plate->width,
+                                   plate->rows * plate->width, MPI_DOUBLE, MPI_STATUS_IGNORE), what, draft);
+    if (plate->rank == 0)
+        check_io(MPI_File_write_at(file, end, &trailer, sizeof trailer, MPI_BYTE, MPI_STATUS_IGNORE), what, draft);
+    check_io(MPI_File_sync(file), what, draft);
+    check_io(MPI_File_close(&file), what, draft);
+    MPI_Barrier(MPI_COMM_WORLD);
+    if (plate->rank == 0 && rename(draft, name))
+        die(what, name, strerror(errno));
+    report_io(plate, "wrote", step, start);
+}
+
+/* Replaces the temperatures by those of a checkpoint; returns its step. */
+static long read_checkpoint(Plate *plate, const char *name)
+{
+    const char *what = "cannot resume from";
+    Trailer trailer = {"", 0, 0, 0};
+    MPI_File file;
+    MPI_Barrier(MPI_COMM_WORLD);
+    double start = MPI_Wtime();
+    check_io(MPI_File_open(MPI_COMM_WORLD, name, MPI_MODE_RDONLY, MPI_INFO_NULL, &file), what, name);
+    check_io(MPI_File_read_at(file, row_offset(plate, plate->height), &trailer, sizeof trailer, MPI_BYTE,
+                              MPI_STATUS_IGNORE), what, name);
+    if (memcmp(trailer.magic, CHECKPOINT_MAGIC, sizeof trailer.magic) || trailer.width != plate->width
+        || trailer.height != plate->height || trailer.step < 1)
+        die(what, name, "it is no checkpoint of a plate of this size");
+    check_io(MPI_File_read_at_all(file, row_offset(plate, plate->first), plate->now + plate->width,
+                                  plate->rows * plate->width, MPI_DOUBLE, MPI_STATUS_IGNORE), what, name);
+    check_io(MPI_File_close(&file), what, name);
+    report_io(plate, "read", (long)trailer.step, start);
+    return (long)trailer.step;
+}
+
 /* ---- the plate to start from ------------------------------------------------------------------------------- */
 
 /* Cold at the left, a hot ring in the middle, two hot bars, and small heat sinks in a grid. */
@@ -292,11 +381,19 @@ static void solve(const Options *options, int rank, int ranks)
     if (rank == 0)
         printf("plate %d x %d, %ld steps, %d processes\n", plate.width, plate.height, options->steps, ranks);
     fflush(stdout);
+    long done = options->resume ? read_checkpoint(&plate, options->resume) : 0;
+    long save_step = options->save_step ? options->save_step : options->steps;
+    if (done > options->steps)
+        die("cannot resume from", options->resume, "it is past the last step (-s)");
+    if (options->save && (save_step <= done || save_step > options->steps))
+        die("cannot write", options->save, "its step (-a) is not part of this run");
     double start = MPI_Wtime(), residual = 0;
-    for (long step = 1; step <= options->steps; step++) {
+    for (long step = done + 1; step <= options->steps; step++) {
         if (plate.rows)
             exchange(&plate, above, below);
         double mine = relax(&plate);
+        if (options->save && step == save_step)
+            write_checkpoint(&plate, options->save, step);
         bool image = options->every && step % options->every == 0;
         if (!image && step != options->steps)
             continue;
@@ -326,11 +423,14 @@ static void solve(const Options *options, int rank, int ranks)
 static bool parse(Options *options, int argc, char **argv)
 {
     int letter;
-    while ((letter = getopt(argc, argv, "s:k:o:g:")) != -1) {
+    while ((letter = getopt(argc, argv, "s:k:o:g:c:a:r:")) != -1) {
         switch (letter) {
         case 's': options->steps = strtol(optarg, NULL, 10); break;
         case 'k': options->every = strtol(optarg, NULL, 10); break;
         case 'o': options->prefix = optarg; break;
+        case 'c': options->save = optarg; break;
+        case 'a': options->save_step = strtol(optarg, NULL, 10); break;
+        case 'r': options->resume = optarg; break;
         case 'g':
             if (sscanf(optarg, "%dx%d", &options->width, &options->height) != 2 || options->width < 3
                 || options->height < 3 || options->width > SIDE_MAX || options->height > SIDE_MAX)
@@ -354,7 +454,7 @@ int main(int argc, char **argv)
     if (!parse(&options, argc, argv)) {
         if (rank == 0)
             fprintf(stderr, "usage: heat -g WxH plate.pgm\n"
-                            "       heat [-s steps] [-k every] [-o prefix] input.pgm\n");
+                            "       heat [-s steps] [-k every] [-o prefix] [-c checkpoint [-a step]] [-r checkpoint] input.pgm\n");
         MPI_Finalize();
         return 2;
     }
