@@ -236,11 +236,11 @@ impl Cluster {
 
     /// Has the switch lose all that goes to node `k` and comes from it, for so long.
     pub fn lose_packets(&self, k: u32, length: Duration) {
-        // The states of bridge(8): disabled, forwarding.
-        self.set_port(k, &["type", "bridge_slave", "state", "0"]);
+        // The node keeps its carrier. A port that is merely set to "disabled" does not stay so.
+        self.set_port(k, &["nomaster"]);
         let since = Instant::now();
         wait_until("packets were lost for long enough", length * 2, || since.elapsed() >= length);
-        self.set_port(k, &["type", "bridge_slave", "state", "3"]);
+        self.set_port(k, &["master", "br0"]);
     }
 
     fn set_port(&self, k: u32, words: &[&str]) {

@@ -170,7 +170,7 @@ mod tests {
         .unwrap();
         assert_eq!(
             config.watchdog.as_ref().map(|watchdog| (watchdog.timeout_s, watchdog.gap_s)),
-            Some((10, 10))
+            Some((10, 20))
         );
         let plan = plan(&config.fence);
         let node2 = &plan["node2"];

@@ -284,7 +284,7 @@ fn signals_arrive_once_while_links_are_cut_and_a_node_goes_and_comes() {
     const EACH: usize = 1_000;
     let Some((_dir, program)) = program() else { return };
     let program = program.display().to_string();
-    let cluster = cluster!(3, "--no-shm");
+    let cluster = cluster!(3, "--no-shm", "--failure-timeout", "3s");
     let third = cluster.network(3);
     let (mut subject, ids) = Talk::start(&cluster, &["onnode", "2", &program, "fork"]);
     let (mut sender, ready) = Talk::start(&cluster, &[&program, "flood", ids.split(' ').next().unwrap()]);

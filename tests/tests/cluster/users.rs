@@ -227,6 +227,7 @@ fn no_door_of_ours_makes_a_user_somebody_else() {
         "ssi addnode",
         "ssi addnode --list",
         "ssi rmnode --force 2",
+        "ssi cluster timeouts --failure-timeout 1m",
         "ssi cluster voters 1",
         "ssi cluster watching 1",
         "ssi limit 0 --processes 1",

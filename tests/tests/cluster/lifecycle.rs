@@ -1,0 +1,89 @@
+//! Creating, stopping, starting and shrinking a cluster loses no data.
+
+use ssi_tests::{Cluster, Ran, cluster, run, ssi_binary};
+use std::process::Command;
+use std::time::Duration;
+
+fn ssi(cluster: &Cluster, line: &str) -> Ran {
+    let mut ssi = cluster.ssi();
+    ssi.args(line.split(' '));
+    run(ssi)
+}
+
+fn ok(cluster: &Cluster, line: &str) -> String {
+    let ran = ssi(cluster, line);
+    assert_eq!(ran.code, 0, "{line}: {ran:?}");
+    ran.out
+}
+
+fn assert_refused(ran: Ran, reason: &str) {
+    assert!(ran.code == 1 && ran.err.contains(reason), "{reason}: {ran:?}");
+}
+
+/// A restarted cluster no longer ends with the test's lifeline.
+struct Down<'a>(&'a Cluster);
+
+impl Drop for Down<'_> {
+    fn drop(&mut self) {
+        ssi(self.0, "cluster down");
+    }
+}
+
+#[test]
+fn stop_and_start_keep_the_files_and_down_reports_their_size() {
+    let cluster = cluster!(4, "--failure-timeout", "20s");
+    let _down = Down(&cluster);
+    ok(&cluster, "rmnode --force 4");
+    let sum = cluster.ok(2, "head -c 9M /dev/urandom | tee /ssi/data | md5sum");
+    assert_refused(ssi(&cluster, "cluster start"), "already running");
+    ok(&cluster, "cluster stop");
+    assert_eq!(cluster.processes(1), []);
+    assert_refused(ssi(&cluster, "cluster up"), "ssi cluster start");
+
+    let config = cluster.node_dir(2).join("node.toml");
+    let good = std::fs::read(&config).unwrap();
+    std::fs::write(&config, "broken").unwrap();
+    assert_refused(ssi(&cluster, "cluster start"), "node2 cannot start");
+    std::fs::write(&config, good).unwrap();
+
+    assert!(ok(&cluster, "cluster start").starts_with("3 nodes are UP"));
+    assert_eq!(cluster.ok(3, "md5sum < /ssi/data"), sum);
+    assert!(ok(&cluster, "cluster timeouts").contains("failure timeout 20s"));
+    let down = ok(&cluster, "cluster down");
+    let mib: f64 = down.split_once("removed ").unwrap().1.split_once('M').unwrap().0.parse().unwrap();
+    assert!((9.0..18.0).contains(&mib) && !cluster.dir.exists(), "{down}");
+    assert_refused(ssi(&cluster, "cluster start"), "ssi cluster up");
+}
+
+#[test]
+fn a_cluster_with_stores_in_memory_is_not_stopped() {
+    let cluster = cluster!(1, "--ost-mib", "64");
+    assert_refused(ssi(&cluster, "cluster stop"), "--ost-mib");
+    cluster.ok(1, "true");
+}
+
+#[test]
+fn a_refused_rmnode_stops_nothing() {
+    let cluster = cluster!(3, "--failure-timeout", "5s");
+    assert_refused(cluster.sh(2, "ssi rmnode --force 1"), "metadata");
+    ok(&cluster, &format!("node stop --dir {}", cluster.node_dir(3).display()));
+    cluster.wait_state(1, 3, "DOWN", Duration::from_secs(30));
+    assert_refused(ssi(&cluster, "rmnode --force 2"), "no quorum");
+    cluster.ok(2, "onnode 1 true");
+}
+
+#[test]
+fn cluster_init_syncs_each_file_and_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let (top, state) = (dir.path().display(), dir.path().join("new/state"));
+    let mut init = Command::new("strace");
+    init.args(["-y", "-e", "trace=fsync,/^rename"]).arg(ssi_binary()).arg("--dir").arg(&state);
+    init.args(["cluster", "init", "--address", "127.0.0.1"]);
+    let trace = run(init).err;
+    let calls: Vec<&str> = trace.lines().collect();
+    for name in ["node.toml", "key", "table"] {
+        let renamed = calls.iter().position(|call| call.contains(&format!("/state/{name}\""))).expect(&trace);
+        assert!(calls[renamed - 1].contains(".new>)") && calls[renamed + 1].contains("/state>)"), "{trace}");
+    }
+    assert!(trace.contains(&format!("<{top}>)")) && trace.contains(&format!("<{top}/new>)")), "{trace}");
+}
