@@ -5,6 +5,7 @@
 use crate::args::Given;
 use crate::error::Error;
 use crate::place;
+use crate::run::Run;
 use crate::setup::{self, Purpose};
 
 const AREAS: [&str; 6] = ["launch", "pm", "fs", "membership", "dlm", "fabric"];
@@ -18,8 +19,18 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     }
     let took = place::build("build --release --package node --package ssi-benches")?;
     println!("build {:.1} s", took.as_secs_f32());
+    let rows: Vec<&str> = given.value("only").map_or(Vec::new(), |rows| rows.split(',').collect());
     for area in areas {
-        place::cargo("run --quiet --release --package ssi-benches --").args([area]).on_terminal()?;
+        // The row `rdma` of `fs` runs in the virtual machine, all others here.
+        let (in_vm, here): (Vec<&str>, Vec<&str>) =
+            rows.iter().partition(|row| (area, **row) == ("fs", "rdma"));
+        if rows.is_empty() || !here.is_empty() {
+            let benches = Run::new([place::target()?.join("release/ssi-benches")]).directory(place::root());
+            benches.args([area]).args(here).on_terminal()?;
+        }
+        if area == "fs" && (rows.is_empty() || !in_vm.is_empty()) {
+            crate::verbs::bench_fs()?;
+        }
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! Invariant: every line that is printed was checked; however the demo ends, the cluster ends with it (unless `--keep`
 //! was given and everything went well).
 
+mod checkpoint;
 mod job;
 mod rows;
 mod shown;
@@ -43,24 +44,35 @@ pub fn verb(given: &Given) -> Result<(), Error> {
         Some(dir) => std::path::absolute(dir).map_err(Error::io("find the directory"))?,
         None => std::env::temp_dir().join(format!("ssi-demo-{}", std::process::id())),
     };
+    if given.has("rdma") && (given.has("keep") || given.value("dir").is_some()) {
+        return Err(Error::Usage(
+            "with --rdma the cluster is in a virtual machine: omit --keep and --dir".into(),
+        ));
+    }
     setup::ready_for(Purpose::Demo)?;
-    let built = place::build("build --package node")?;
+    let built = place::build("build --release --package node")?;
     run::stop_if_interrupted()?;
     let out = place::root().join("demo-out");
     fs::create_dir_all(&out).map_err(Error::io(format!("create {}", out.display())))?;
 
     let begin = Instant::now();
-    tell(nodes, dir, &out, given.has("keep"))?;
+    let ranks = if given.has("rdma") {
+        crate::verbs::checkpoint_demo(nodes)?;
+        nodes
+    } else {
+        tell(nodes, dir, &out, given.has("keep"))?;
+        nodes * RANKS_A_NODE
+    };
     let took = begin.elapsed().as_secs_f32();
     println!("build {:.1} s, demo {took:.1} s", built.as_secs_f32());
-    println!("demo ok: {} ranks on {nodes} nodes, {took:.1} s", nodes * RANKS_A_NODE);
+    println!("demo ok: {ranks} ranks on {nodes} nodes, {took:.1} s");
     Ok(())
 }
 
 /// All steps in their order.
 fn tell(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
     let begin = Instant::now();
-    let cluster = step(1, "a cluster", || Cluster::up(place::built("ssi")?, dir, nodes))?;
+    let cluster = step(1, "a cluster", || Cluster::up(place::target()?.join("release/ssi"), dir, nodes))?;
     let table = step(1, "a cluster", || up(&cluster))?;
     let title =
         format!("a local cluster of {nodes} nodes, up in {:.1} s: ssi nodes", begin.elapsed().as_secs_f32());
@@ -114,6 +126,8 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path) -> Result<(),
         format!("kill -KILL from node {last}: the job ended in {:.2} s, exit code 137", took.as_secs_f32());
     show(4, &killed, [message]);
     show(5, "the files on every node", step(5, "the files", || shown::files(cluster, &printed, out))?);
+    let restarted = step(5, "the checkpoint", || checkpoint::write_and_restart(cluster))?;
+    show(5, "MPI-IO to one shared file, and a restart from it with another rank count", restarted);
     show(6, "the least loaded node", step(6, "the least loaded node", || shown::loads(cluster, nodes))?);
     Ok(())
 }

@@ -41,6 +41,7 @@ const VERBS: &[Verb] = &[
         details: "Seven steps, each checked. The last line is `demo ok: 6 ranks on 3 nodes, T s`.\n\
                   ^C ends it and takes the cluster down. The result picture stays in demo-out/heat.png.",
         flags: &[
+            Flag { name: "rdma", value: None, help: "run the checkpoint job on Soft-RoCE, in a VM" },
             Flag { name: "keep", value: None, help: "leave the cluster up at the end" },
             Flag { name: "nodes", value: Some("N"), help: "how many nodes (3 to 8; default 3)" },
             Flag { name: "dir", value: Some("D"), help: "the cluster's directory; must not exist yet" },
@@ -109,7 +110,11 @@ const VERBS: &[Verb] = &[
         summary: "benchmark against peers: launch, pm, fs, membership, dlm, fabric",
         operands: "AREA..|all",
         details: "One line per result; `short` marks a missed target. Peers run in the same run on the same nodes.",
-        flags: &[],
+        flags: &[Flag {
+            name: "only",
+            value: Some("ROW,.."),
+            help: "of fs: stream, interleaved, read4k, metadata, encrypted, scaling, memory, rdma",
+        }],
         run: bench::verb,
     },
     Verb {

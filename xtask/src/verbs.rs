@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::args::Given;
 use crate::error::Error;
-use crate::place::root;
+use crate::place::{self, root};
 use crate::setup::{self, Purpose};
 use crate::tally::Tally;
 use crate::vm::{Machine, Outcome, Part, quoted};
@@ -125,12 +125,36 @@ fn command(machine: &Machine, words: &[String]) -> Result<(), Error> {
     let line = if words.len() == 1 { words[0].clone() } else { line.join(" ") };
     let line = format!("cd {} 2> /dev/null || cd /\n{line}", quoted(&here));
     let part = Part { title: words.join(" "), line, limit: COMMAND_LIMIT };
+    run_printing(machine, part)
+}
+
+/// Runs the demo's checkpoint job on a cluster in the machine.
+pub fn checkpoint_demo(nodes: u32) -> Result<(), Error> {
+    let machine = machine(nodes)?.map_err(Error::Missing)?;
+    println!("booting a virtual machine with Soft-RoCE ({})", machine.accelerator());
+    run_printing(&machine, main_job::on_cluster("the checkpoint job", include_str!("verbs/checkpoint.sh"))?)
+}
+
+/// Prints the filesystem's write bandwidth on Soft-RoCE beside `ib_write_bw`.
+pub fn bench_fs() -> Result<(), Error> {
+    let script =
+        format!("{} fs-rdma /tmp/n1 rxe1a rxe2a", quoted(place::target()?.join("release/ssi-benches")));
+    match machine(2)? {
+        Ok(machine) => run_printing(&machine, main_job::on_cluster("fs.rdma", &script)?)?,
+        Err(why) => println!("skipped: fs.rdma: {why}"),
+    }
+    Ok(())
+}
+
+/// Runs one part, which must succeed, and prints its output.
+fn run_printing(machine: &Machine, part: Part) -> Result<(), Error> {
+    let command = part.title.clone();
     let outcomes = machine.run(&[part], COMMAND_LIMIT, &mut |_, line| println!("{line}"))?;
     match outcomes.first().and_then(|outcome| outcome.code) {
         Some(0) => Ok(()),
         code => {
             let why = format!("in the machine: {}", ended(code));
-            Err(Error::Command { why, command: words.join(" "), output: "(see above)".to_owned() })
+            Err(Error::Command { why, command, output: "(see above)".to_owned() })
         }
     }
 }

@@ -17,20 +17,25 @@ const SCRIPT: &str = include_str!("main_job.sh");
 const LIMIT: Duration = Duration::from_secs(480);
 const ONE_NODE_LIMIT: Duration = Duration::from_secs(600);
 
-/// Builds `ssi` and, on the host, the MPI program.
+/// The main job as a test.
 ///
 /// # Errors
 /// `Missing` if there is no MPICH; nothing else is optional.
 pub fn part() -> Result<Part, Error> {
     setup::packages_for(Purpose::Run)?;
-    // Nodes that are not optimised miss each other's heartbeats in an emulated machine.
     place::build(super::figures::BUILD)?;
+    on_cluster(TITLE, SCRIPT)
+}
+
+/// A script that runs on a fresh cluster in the machine. The release build of `ssi` must exist; `heat` is compiled here.
+pub fn on_cluster(title: &str, script: &str) -> Result<Part, Error> {
     let target = place::target()?;
     let (ssi, heat) = (target.join("release/ssi"), target.join("verbs-vm/heat"));
     let source = root().join("examples/heat/heat.c");
     Run::new(["mpicc.mpich", "-O2", "-o"]).args([&heat, &source]).args(["-lm"]).checked()?;
-    let line = format!("SSI={}\nHEAT={}\n{SCRIPT}", quoted(&ssi), quoted(&heat));
-    Ok(Part { title: TITLE.to_owned(), line, limit: LIMIT })
+    let line =
+        format!("SSI={}\nHEAT={}\n{}{script}", quoted(&ssi), quoted(&heat), include_str!("cluster.sh"));
+    Ok(Part { title: title.to_owned(), line, limit: LIMIT })
 }
 
 /// What there is time for in every run: one node under the distribution's kernel.

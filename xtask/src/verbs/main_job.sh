@@ -1,46 +1,5 @@
-# The main job over RDMA devices: real nodes as `ssi cluster init` and `ssi node join` make them, each at the addresses of its own two
-# devices, and between them files, processes and an MPI job. In the end the fabric itself must say that verbs carried all of it.
-# $SSI and $HEAT are set; every node has a directory, /tmp/nK, and a shell in its view, `on K COMMAND..`.
-set -eu
-nodes=$SSI_VERBS_NODES
-begun=$(cut -d. -f1 /proc/uptime)
-
-fail() {
-    echo "FAILED: $*"
-    for log in /tmp/n*/*.log /tmp/keeper*; do echo "--- $log"; tail -n 5 "$log"; done
-    exit 1
-}
-told() { echo "test vm main job: $* ($(($(cut -d. -f1 /proc/uptime) - begun)) s)"; }
-# `within SECONDS WHAT COMMAND..`: the command succeeds within that time. Looking costs an emulated machine so much that the nodes would
-# miss each other's heartbeats if it never paused.
-within() {
-    limit=$(($(cut -d. -f1 /proc/uptime) + $1)); what=$2; shift 2
-    until "$@"; do
-        [ "$(cut -d. -f1 /proc/uptime)" -lt "$limit" ] || fail "not in time: $what"
-        sleep 1
-    done
-}
-on() { node=$1; shift; "$SSI" --dir "/tmp/n$node" shell -- "$@"; }
-up() { [ "$("$SSI" --dir "/tmp/n$1" nodes 2> /dev/null | grep -c ' UP ')" = "$2" ]; }
-
-# --- the cluster
-start() {
-    # Verbs or, while a device is not ready, TCP: these nodes could share memory, but machines could not.
-    sed -i 's/^providers = .*/providers = ["verbs", "tcp"]/' "/tmp/n$1/node.toml"
-    grep -q '^providers = \["verbs", "tcp"\]' "/tmp/n$1/node.toml" || fail "node.toml has no providers"
-    "$SSI" --dir "/tmp/n$1" node start > "/tmp/keeper$1" 2>&1 &
-}
-place() { echo "--address 10.77.0.$1 --rail 10.78.0.$1 --name node$1 --cpus 1 --security authenticated"; }
-# shellcheck disable=SC2046 # these are several words
-"$SSI" --dir /tmp/n1 cluster init $(place 1) > /dev/null
-start 1
-within 60 "node 1 is UP" up 1 1
-for node in $(seq 2 "$nodes"); do
-    # shellcheck disable=SC2046
-    "$SSI" --dir "/tmp/n$node" node join 10.77.0.1:7100 --key /tmp/n1/key $(place "$node") > /dev/null
-    start "$node"
-done
-for node in $(seq "$nodes"); do within 90 "node $node sees all UP" up "$node" "$nodes"; done
+# Follows cluster.sh: files, processes and an MPI job between the nodes. In the end the fabric itself must say that verbs carried
+# all of it. $HEAT is set.
 told "$nodes nodes are UP"
 
 # --- one file system
