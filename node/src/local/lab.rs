@@ -79,6 +79,7 @@ pub fn stop(dir: &Path) -> Result<(), Error> {
     keep(dir)?;
     if let Some(running) = Running::find(dir) {
         await_saved_table(&plan);
+        (1..=plan.nodes).for_each(|k| crate::admin::files::sync_node(&plan.state(k)));
         // On SIGTERM the ssi-local of an earlier release would remove the files.
         end_by(&running, &[Signal::KILL])?;
     }

@@ -25,6 +25,9 @@ pub struct Rmnode {
     /// Stop the node first if it is alive.
     #[arg(long)]
     force: bool,
+    /// Remove it although files have their only copy of some data there. That data is lost.
+    #[arg(long)]
+    discard_data: bool,
 }
 
 /// A node, by name or number.
@@ -60,6 +63,26 @@ fn property(text: &str) -> Result<Property, String> {
 }
 
 impl Rmnode {
+    fn check_data(&self, place: &Place, node: &admin::wire::Node) -> Result<(), Error> {
+        if self.discard_data {
+            return Ok(());
+        }
+        let why = match super::fs::stored_on(place, node.id) {
+            Ok(0) => return Ok(()),
+            Ok(files) => {
+                format!("holds the only copy of data of {files} file(s); move them off the filesystem")
+            }
+            Err(error) => format!(
+                "may hold the only copy of file data, and the check failed: {error}. It needs the metadata server, and \
+                 only root or the node's owner may run it; try again"
+            ),
+        };
+        Err(Error::Said(format!(
+            "node {} ({}) {why}, or pass --discard-data to lose that data",
+            node.id, node.name
+        )))
+    }
+
     /// Has the cluster forget it.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
@@ -72,6 +95,7 @@ impl Rmnode {
             ));
         }
         check_removable(&table, node)?;
+        self.check_data(&place, node)?;
         if alive && !self.force {
             return Err(Error::Said(format!(
                 "node {} ({}) is {}: stop it there with `ssi node stop`, or use --force",
@@ -82,6 +106,9 @@ impl Rmnode {
         }
         if alive {
             stop(&place, &table, node.id)?;
+            // It may have received data since the first check.
+            self.check_data(&place, node)
+                .map_err(|error| Error::Said(format!("stopped, but not removed: {error}")))?;
         }
         change(&place, Wish::Remove(node.id))?;
         say!("node {} ({}) is no longer in cluster {}", node.id, node.name, table.cluster)?;

@@ -31,7 +31,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(20);
 #[derive(Debug, Subcommand)]
 pub enum Node {
     /// Make this machine a member of a cluster (start it with `ssi node start`).
-    Join(Join),
+    Join(Box<Join>),
     /// Run this machine's node in the foreground until it is stopped.
     Start,
     /// Stop this machine's node and kill its processes.

@@ -66,10 +66,16 @@ fn a_cluster_with_stores_in_memory_is_not_stopped() {
 fn a_refused_rmnode_stops_nothing() {
     let cluster = cluster!(3, "--failure-timeout", "5s");
     assert_refused(cluster.sh(2, "ssi rmnode --force 1"), "metadata");
+    cluster.ok(1, "ssi fs setstripe -c 1 -i 3 /ssi/precious; echo data >> /ssi/precious");
+    assert_refused(ssi(&cluster, "rmnode --force 3"), "only copy of data of 1 file");
+    assert_eq!(cluster.ok(3, "cat /ssi/precious"), "data");
     ok(&cluster, &format!("node stop --dir {}", cluster.node_dir(3).display()));
     cluster.wait_state(1, 3, "DOWN", Duration::from_secs(30));
     assert_refused(ssi(&cluster, "rmnode --force 2"), "no quorum");
-    cluster.ok(2, "onnode 1 true");
+    assert_refused(ssi(&cluster, "rmnode 3"), "--discard-data");
+    ok(&cluster, "rmnode --discard-data 3");
+    assert_refused(cluster.sh(2, "cat /ssi/precious"), "/ssi/precious");
+    cluster.ok(2, "rm /ssi/precious; head -c 8M /dev/zero > /ssi/new");
 }
 
 #[test]
