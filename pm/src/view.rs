@@ -87,8 +87,9 @@ const MOUNT_POINT: &str = "; choose another mount point for the shared filesyste
 /// [`Error::View`]: a step that the view cannot do without, with what the kernel said and what can be done.
 pub fn enter(config: &ViewConfig) -> Result<View, Error> {
     let root = &config.scaffold;
-    let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-    done("make mounts private", MAPPED_ROOT, rustix::mount::mount_change("/", private))?;
+    // Later mounts of the host, automounts among them, propagate into the view; none propagates out.
+    let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
+    done("set mount propagation", MAPPED_ROOT, rustix::mount::mount_change("/", slave))?;
     check_mount_point(config)?;
     fs::create_dir_all(root).map_err(|error| failed(format!("create {}", root.display()), "", error))?;
     mount_tmpfs(root, "mode=0755", MountFlags::empty())?;

@@ -259,8 +259,8 @@ impl Lab {
         let signals = Signals::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
             .map_err(Error::step("block signals"))?;
         self.leave_the_terminal()?;
-        mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
-            .map_err(Error::step("make mounts private"))?;
+        mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
+            .map_err(Error::step("set mount propagation"))?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         // What the machine hides from its users stays hidden.
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();

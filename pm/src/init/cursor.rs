@@ -22,6 +22,7 @@ use std::os::fd::OwnedFd;
 
 /// Ids below it are not given out a second time by the kernel.
 const RESERVED: u32 = 300;
+const PID_MAX: &str = "sys/kernel/pid_max";
 
 /// The cursor and the fence behind it.
 #[derive(Debug)]
@@ -38,15 +39,28 @@ impl Cursor {
     /// # Errors
     /// [`Error::Start`]: the two files cannot be written (no CAP_SYS_ADMIN, or /proc/sys is read-only).
     pub fn new(procfs: &Procfs, range: Range<u32>) -> Result<Cursor, Error> {
-        let open = |name: &str| {
-            let flags = OFlags::RDWR | OFlags::CLOEXEC;
+        let open = |name: &str, access: OFlags| {
+            let flags = access | OFlags::CLOEXEC;
             rustix::fs::openat(procfs.root(), name, flags, Mode::empty()).map_err(|errno| Error::Start {
                 what: format!("open {name} of the view"),
                 source: errno.into(),
             })
         };
-        let (last_pid, pid_max) = (open("sys/kernel/ns_last_pid")?, open("sys/kernel/pid_max")?);
-        let cursor = Cursor { range, last_pid, pid_max, pid_max_is_ours: has_own_pid_max() };
+        let (last_pid, pid_max_is_ours) = (open("sys/kernel/ns_last_pid", OFlags::RDWR)?, has_own_pid_max());
+        let pid_max = match open(PID_MAX, OFlags::RDWR) {
+            // Only the real root may write the machine's limit. That is no obstacle if it is high enough.
+            Err(Error::Start { source, .. }) if !pid_max_is_ours => {
+                let pid_max = open(PID_MAX, OFlags::RDONLY)?;
+                if read_number(&pid_max).is_ok_and(|limit| limit < range.end) {
+                    let what =
+                        format!("raise the pid limit (as root, run `sysctl kernel.pid_max={PID_LIMIT}`)");
+                    return Err(Error::Start { what, source });
+                }
+                pid_max
+            }
+            opened => opened?,
+        };
+        let cursor = Cursor { range, last_pid, pid_max, pid_max_is_ours };
         let failed =
             |source| Error::Start { what: format!("give the view the pids {:?}", cursor.range), source };
         cursor.begin().map_err(failed)?;

@@ -5,6 +5,8 @@ use crate::filter::Instruction;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 
+/// The filter is no sandbox. Without this flag, kernels before 5.16 turn on speculation mitigations that slow every job.
+const FLAG_SPEC_ALLOW: libc::c_ulong = 1 << 2;
 const FLAG_NEW_LISTENER: libc::c_ulong = 1 << 3;
 const FLAG_WAIT_KILLABLE_RECV: libc::c_ulong = 1 << 5;
 
@@ -34,7 +36,7 @@ fn set_filter(program: &[Instruction], flags: libc::c_ulong) -> io::Result<Owned
         libc::syscall(
             libc::SYS_seccomp,
             libc::SECCOMP_SET_MODE_FILTER as libc::c_ulong,
-            flags,
+            flags | FLAG_SPEC_ALLOW,
             &raw const bpf,
         )
     };

@@ -93,3 +93,23 @@ fn cluster_init_syncs_each_file_and_directory() {
     }
     assert!(trace.contains(&format!("<{top}>)")) && trace.contains(&format!("<{top}/new>)")), "{trace}");
 }
+
+#[test]
+fn later_mounts_of_the_host_reach_the_view_and_none_leaves_it() {
+    if let Some(why) = ssi_tests::cannot_run() {
+        return println!("{why}");
+    }
+    let script = r#"
+        mount --make-rshared /
+        mkdir early late inner; mount -t tmpfs none early; touch early/gone
+        "$0" cluster up -n 1 >&2; trap '"$0" cluster down >&2' EXIT
+        umount early; mount -t tmpfs none late; touch late/new
+        "$0" shell -- sh -ec 'find early late -type f; mount -t tmpfs none inner; touch inner/private'
+        ls inner"#;
+    let dir = tempfile::tempdir().unwrap();
+    let mut host = Command::new("unshare");
+    host.arg(if rustix::process::geteuid().is_root() { "-m" } else { "-Urm" });
+    host.args(["sh", "-ec", script]).arg(ssi_binary()).current_dir(&dir).env("SSI_DIR", dir.path().join("c"));
+    let ran = run(host);
+    assert_eq!((ran.code, ran.out.as_str()), (0, "late/new\n"), "{}", ran.err);
+}

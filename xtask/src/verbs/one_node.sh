@@ -29,3 +29,18 @@ read -r _ <&4
 kill -KILL "$(pgrep -P "$keeper" -x ssid-data)"
 touch /tmp/enough
 wait "$writer"
+"$SSI" node stop
+
+# An ordinary user starts a local cluster, although before Linux 6.14 only root may write pid_max.
+export SSI_DIR=/tmp/ordinary
+chmod 666 /dev/fuse
+mkdir /tmp/bin
+mount --bind "${SSI%/*}" /tmp/bin
+cd /tmp
+as_user() { setpriv --reuid 4321 --regid 4321 --clear-groups /tmp/bin/ssi "$@"; }
+echo 30000 > /proc/sys/kernel/pid_max
+as_user cluster up -n 1 2>&1 | grep 'sysctl kernel.pid_max'
+echo 4194304 > /proc/sys/kernel/pid_max
+as_user cluster up -n 1
+as_user shell -- sh -ec 'echo mine > /ssi/file; grep mine /ssi/file; [ $$ -ge 16384 ]'
+as_user cluster down

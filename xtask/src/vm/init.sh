@@ -51,9 +51,12 @@ if ! { in_host "ip -batch -" < /job/network && in_host "rdma -b -" < /job/device
 fi
 now "the network is there"
 
+# The host's files become the root of the mount namespace: a process in a mere chroot may not create user namespaces.
+cd /host && $b mount -o move . /
+
 while read -r part limit; do
     echo "ssi-vm: begin $part" >&3
-    $b setsid $b timeout -s KILL "$limit" $b chroot /host /bin/sh -c "$($b cat "/job/part$part")" >&3 2>&3 < /dev/null 3>&-
+    $b setsid $b timeout -s KILL "$limit" $b chroot . /bin/sh -c "$($b cat "/job/part$part")" >&3 2>&3 < /dev/null 3>&-
     code=$?
     kill -9 -1
     echo >&3
