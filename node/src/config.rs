@@ -5,7 +5,7 @@ mod keys;
 mod links;
 mod rdma;
 
-pub use fences::{Fence, FenceAction, WatchdogConfig, plan as fence_plan};
+pub use fences::{Fence, FenceAction, WatchdogConfig, plan as fence_plan, unfencing};
 pub use keys::{KeyRing, Step};
 pub use links::{Provider, RAILS_MAX, Security, all_providers};
 pub use rdma::RdmaConfig;

@@ -22,6 +22,7 @@ mod daemon;
 mod lease;
 mod life;
 mod silence;
+mod unfence;
 
 pub(crate) use lease::tell as tell_lease;
 
@@ -156,6 +157,7 @@ impl Keeper {
             .map_err(Error::step("block signals"))?;
         self.end_former_life();
         self.check_ports()?;
+        unfence::run(&self.config)?;
         self.watchdog = self.open_watchdog()?;
         let end = self.run_lives(&signals);
         self.feed(Event::Stop);
@@ -303,7 +305,9 @@ impl Keeper {
     }
 
     fn start_due_daemons(&mut self) {
-        let harmless = self.watchdog.as_ref().map(Watchdog::harmless_after);
+        let assumed = self.config.watchdog.as_ref().is_some_and(|config| config.assume_reliable);
+        let reliable = self.watchdog.as_ref().filter(|watchdog| watchdog.is_reliable() || assumed);
+        let harmless = reliable.map(Watchdog::harmless_after);
         let is_due = |daemon: &Daemon| daemon.rests().is_some_and(|rests| rests.is_zero());
         if is_due(&self.daemons[0]) {
             self.silence.begin();

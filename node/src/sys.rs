@@ -186,6 +186,17 @@ pub fn set_watchdog_timeout(device: impl AsFd, seconds: i32) -> io::Result<i32> 
     Ok(granted)
 }
 
+/// Whether a watchdog keeps running when it is closed without the magic letter (WDIOC_GETSUPPORT, WDIOF_MAGICCLOSE).
+pub fn watchdog_has_magic_close(device: impl AsFd) -> bool {
+    /// `struct watchdog_info`: options, firmware version, and a name of 32 bytes.
+    type Info = [u32; 10];
+    const SUPPORT: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<Info>(b'W', 0);
+    const MAGIC_CLOSE: u32 = 0x100;
+    // SAFETY: the request writes one `watchdog_info`, which has the size and alignment of `Info`.
+    let info = unsafe { rustix::ioctl::ioctl(device, rustix::ioctl::Getter::<SUPPORT, Info>::new()) };
+    info.is_ok_and(|[options, ..]| options & MAGIC_CLOSE != 0)
+}
+
 /// How long a watchdog device waits for food (WDIOC_GETTIMEOUT), seconds.
 ///
 /// # Errors

@@ -29,8 +29,18 @@ pub struct Watchdog {
     timeout: Duration,
     gap: Duration,
     feeder: Feeder,
+    reliable: bool,
     /// The last write has failed, and that was said.
     failing: bool,
+}
+
+/// Whether the driver refuses to be disarmed.
+fn has_nowayout(device: &Path) -> bool {
+    let device = device.canonicalize().unwrap_or_default();
+    let Ok(name) = device.strip_prefix("/dev") else { return false };
+    let name = if name == Path::new("watchdog") { Path::new("watchdog0") } else { name };
+    std::fs::read(Path::new("/sys/class/watchdog").join(name).join("nowayout"))
+        .is_ok_and(|flag| flag == b"1\n")
 }
 
 impl Watchdog {
@@ -50,6 +60,17 @@ impl Watchdog {
         };
         let seconds = i32::try_from(wanted.as_secs().max(1)).unwrap_or(i32::MAX);
         let granted = sys::set_watchdog_timeout(&device, seconds).or_else(|_| sys::watchdog_timeout(&device));
+        let unstoppable = has_nowayout(path);
+        if unstoppable {
+            tracing::warn!(device = %path.display(), "the watchdog has nowayout set: stopping the node will reset the machine");
+        }
+        let reliable = granted.is_ok() && (unstoppable || sys::watchdog_has_magic_close(&device));
+        if !reliable {
+            tracing::warn!(
+                device = %path.display(),
+                "the driver does not confirm its timeout and Magic Close: this watchdog counts for FENCED only with assume_reliable = true"
+            );
+        }
         let timeout = match granted {
             Ok(granted) => Duration::from_secs(u64::try_from(granted).unwrap_or(1).max(1)),
             Err(error) => {
@@ -59,7 +80,20 @@ impl Watchdog {
         };
         tracing::info!(device = %path.display(), ?timeout, "the watchdog device is armed");
         let feeder = Feeder::new(timeout, gap);
-        Ok(Some(Watchdog { path: path.into(), device: Some(device), timeout, gap, feeder, failing: false }))
+        Ok(Some(Watchdog {
+            path: path.into(),
+            device: Some(device),
+            timeout,
+            gap,
+            feeder,
+            reliable,
+            failing: false,
+        }))
+    }
+
+    /// Whether the driver confirms its timeout, and that it keeps running if the supervisor dies.
+    pub fn is_reliable(&self) -> bool {
+        self.reliable
     }
 
     /// The machine is reset when it was not fed for so long.

@@ -29,6 +29,8 @@ pub enum Action {
     Off,
     /// Turn it off and on again: it is fenced when it was off.
     Reboot,
+    /// Turn it on, or give it its storage back.
+    On,
     /// Is it on?
     Status,
     /// Does the device answer?
@@ -41,6 +43,7 @@ impl Action {
         match self {
             Action::Off => "off",
             Action::Reboot => "reboot",
+            Action::On => "on",
             Action::Status => "status",
             Action::Monitor => "monitor",
         }
@@ -86,6 +89,17 @@ pub const ANY: &str = "*";
 /// The levels of the node called `name`.
 pub fn levels<'a>(plan: &'a Plan, name: &str) -> &'a [Level] {
     plan.get(name).or_else(|| plan.get(ANY)).map_or(&[], Vec::as_slice)
+}
+
+/// The agent runs of a level. Rebooting two power supplies in turn would never cut the power, so in a level with several
+/// devices all are switched off before any is switched on.
+pub(super) fn steps(level: &[Device]) -> Vec<Device> {
+    if level.len() == 1 {
+        return level.to_vec();
+    }
+    let with = |action| move |device: &Device| Device { action, ..device.clone() };
+    let rebooted = level.iter().filter(|device| device.action == Action::Reboot);
+    level.iter().map(with(Action::Off)).chain(rebooted.map(with(Action::On))).collect()
 }
 
 /// What is wrong with a device.

@@ -14,7 +14,7 @@
 //! Invariant: one agent at a time for a node, at most [`RUNNING_MAX`] in all; an answer to a run that is not the node's present one
 //! changes nothing; a life is told FENCED at most once.
 
-use super::device::{self, Device, Plan};
+use super::device::{self, Action, Device, Plan};
 use base::{Incarnation, NodeId, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -123,6 +123,7 @@ struct Job {
     name: String,
     life: Incarnation,
     level: usize,
+    /// Index into the level's [`device::steps`].
     device: usize,
     tries: u32,
     running: Option<Running>,
@@ -212,7 +213,13 @@ impl Fencer {
 
     /// Nodes whose watchdog device has reset them by now are fenced, whatever their agents do.
     fn outlast(&mut self, now: Time, effects: &mut Vec<Effect>) {
-        let reset = |job: &Job| job.harmless_at.is_some_and(|at| now >= at);
+        // A power cycle in several steps is finished first, or the machine would stay off.
+        let is_cycling = |job: &Job| {
+            let level = device::levels(&self.plan, &job.name).get(job.level);
+            (job.running.is_some() || job.device > 0)
+                && level.is_some_and(|level| device::steps(level).len() > level.len())
+        };
+        let reset = |job: &Job| job.harmless_at.is_some_and(|at| now >= at) && !is_cycling(job);
         let nodes: Vec<NodeId> =
             self.jobs.iter().filter(|(_, job)| reset(job)).map(|(&node, _)| node).collect();
         for node in nodes {
@@ -242,7 +249,10 @@ impl Fencer {
             }
             let level = device::levels(&self.plan, &job.name).get(job.level);
             // Without one its watchdog device is waited for.
-            let Some(device) = level.and_then(|level| level.get(job.device)).cloned() else { continue };
+            let Some(device) = level.and_then(|level| device::steps(level).into_iter().nth(job.device))
+            else {
+                continue;
+            };
             self.runs += 1;
             let run = RunId(self.runs);
             job.running = Some(Running { run, deadline: now + device.timeout + SLACK });
@@ -264,17 +274,21 @@ impl Fencer {
         job.running = None;
         let levels = device::levels(&self.plan, &job.name);
         let level = &levels[job.level];
-        match result {
-            Ok(()) if job.device + 1 < level.len() => (job.device, job.tries) = (job.device + 1, 0),
+        let steps = device::steps(level);
+        let step = &steps[job.device];
+        // A node that cannot be switched on again is fenced all the same.
+        let is_optional = step.action == Action::On && job.tries >= step.retries;
+        match if is_optional { Ok(()) } else { result } {
+            Ok(()) if job.device + 1 < steps.len() => (job.device, job.tries) = (job.device + 1, 0),
             Ok(()) => {
                 let agents: Vec<_> = level.iter().map(|device| device.agent.display().to_string()).collect();
                 let (life, by) = (job.life, agents.join(", "));
                 self.jobs.remove(&node);
                 effects.push(Effect::Fenced { node, life, by, status });
             }
-            Err(_) if job.tries < level[job.device].retries => job.tries += 1,
+            Err(_) if job.tries < step.retries => job.tries += 1,
             Err(why) => {
-                let by = level[job.device].agent.display().to_string();
+                let by = step.agent.display().to_string();
                 job.words.push(format!("{by}: {why}"));
                 (job.device, job.tries) = (0, 0);
                 let next = (job.level + 1..levels.len()).find(|at| !levels[*at].is_empty());

@@ -78,6 +78,25 @@ fn all_devices_of_a_level_must_succeed() {
 }
 
 #[test]
+fn two_power_supplies_are_both_off_before_either_is_on() {
+    let level = ["a", "b"].map(|agent| Device { action: Action::Reboot, ..device(agent) }).to_vec();
+    let mut fencer = Fencer::new([("node2".into(), vec![level])].into());
+    let (mut effects, mut runs) = (Vec::new(), Vec::new());
+    let fence =
+        Event::Fence { node: NodeId(2), name: "node2".into(), life: Incarnation(7), harmless: Some(S) };
+    fencer.handle(Time(1), fence, &mut effects);
+    while let Some(Effect::Run { run, device, .. }) =
+        effects.pop_if(|effect| matches!(effect, Effect::Run { .. }))
+    {
+        let what = format!("{} {}", device.agent.display(), device.action.name());
+        fencer.handle(Time(1) + S, ended(run, what != "a on"), &mut effects);
+        runs.push(what);
+    }
+    assert_eq!(runs, ["a off", "b off", "a on", "a on", "b on"]);
+    assert_eq!(effects, [fenced(2, 7, "a, b")]);
+}
+
+#[test]
 fn a_device_is_tried_again_then_the_next_level_is() {
     let mut bench = Bench::new(&[&["a", "b"], &[], &["c"]]);
     bench.fence(2, 7);

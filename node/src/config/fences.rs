@@ -41,6 +41,10 @@ pub struct Fence {
     /// `"reboot"`, or `"off"`: then somebody must turn it on again. Default `"reboot"`.
     #[serde(default)]
     pub action: FenceAction,
+    /// Whether the node runs the agent with `on` for itself at `ssi node start`, as fence_scsi and fence_mpath need. The table
+    /// must then be in that node's file too, with `action = "off"`. Default false.
+    #[serde(default)]
+    pub unfence: bool,
     /// Seconds after which the agent is killed, which is a failure. Default 60.
     #[serde(default = "default_timeout")]
     pub timeout_s: u64,
@@ -66,12 +70,16 @@ pub struct WatchdogConfig {
     /// cluster's failure timeout. Default 20.
     #[serde(default = "default_gap")]
     pub gap_s: u64,
+    /// Lets other nodes rely on the reset although the driver does not confirm its timeout or that it outlives the
+    /// supervisor. Default false.
+    #[serde(default)]
+    pub assume_reliable: bool,
 }
 
 impl WatchdogConfig {
     /// This device, with the usual times.
     pub fn new(device: PathBuf) -> WatchdogConfig {
-        WatchdogConfig { device, timeout_s: default_watchdog(), gap_s: default_gap() }
+        WatchdogConfig { device, timeout_s: default_watchdog(), gap_s: default_gap(), assume_reliable: false }
     }
 }
 
@@ -121,11 +129,24 @@ pub fn plan(fences: &[Fence]) -> Plan {
     nodes.into_iter().map(|(node, levels)| (node, levels.into_values().collect())).collect()
 }
 
+/// The devices that the node called `name` must switch on for itself.
+pub fn unfencing(fences: &[Fence], name: &str) -> Vec<Device> {
+    let key = if fences.iter().any(|fence| fence.node == name) { name } else { ANY };
+    fences.iter().filter(|fence| fence.node == key && fence.unfence).map(Fence::device).collect()
+}
+
 /// Says what is wrong with the tables, if anything is. No parameter's value is quoted.
 ///
 /// # Errors
 /// [`Error::Config`] that names the table.
 pub fn check(fences: &[Fence], watchdog: Option<&WatchdogConfig>) -> Result<(), Error> {
+    if let Some(Fence { node, .. }) =
+        fences.iter().find(|fence| fence.unfence && fence.action != FenceAction::Off)
+    {
+        return Err(Error::Config(format!(
+            "[[fence]] node = {node:?}: unfence = true needs action = \"off\""
+        )));
+    }
     for (node, levels) in plan(fences) {
         if node.is_empty() || (node != ANY && node.contains(ANY)) {
             return Err(Error::Config(format!("[[fence]] node = {node:?}: the name of a node, or \"*\"")));
@@ -189,6 +210,7 @@ mod tests {
             ("[[fence]]\nnode = 'node2'\nagent = ''", "node2"),
             ("[[fence]]\nnode = ''\nagent = 'a'", "node = \"\""),
             ("[[fence]]\nnode = 'node*'\nagent = 'a'", "node*"),
+            ("[[fence]]\nnode = 'n'\nagent = 'a'\nunfence = true", "needs action"),
             ("[[fence]]\nnode = 'n'\nagent = 'a'\ntimeout_s = 0", "timeout"),
             ("[[fence]]\nnode = 'n'\nagent = 'a'\nretries = 1000", "retries"),
             ("[[fence]]\nnode = 'n'\nagent = 'a'\ncolour = 'red'", "colour"),

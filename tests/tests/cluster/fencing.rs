@@ -55,7 +55,9 @@ impl Recorder {
         let path = cluster.dir.join("watchdog");
         std::fs::write(&path, "").unwrap();
         let (device, timeout, gap) = (path.display(), TIMEOUT.as_secs(), GAP.as_secs());
-        let text = format!("\n[watchdog]\ndevice = '{device}'\ntimeout_s = {timeout}\ngap_s = {gap}\n");
+        let text = format!(
+            "\n[watchdog]\ndevice = '{device}'\ntimeout_s = {timeout}\ngap_s = {gap}\nassume_reliable = true\n"
+        );
         configure(cluster, asked, k, &text);
         Recorder(path)
     }
@@ -310,4 +312,22 @@ fn a_stock_agent_turns_a_dead_node_off() {
     cluster.kill_node(3);
     cluster.wait_state(1, 3, "FENCED", PATIENCE);
     assert_eq!(std::fs::read_to_string(&switch).unwrap(), "off");
+}
+
+#[test]
+fn a_starting_node_unfences_itself_and_an_unconfirmed_watchdog_promises_nothing() {
+    let cluster = cluster!(2);
+    let (network, incarnation) = (cluster.network(2), cluster.life(1, 2));
+    let script = r#"
+        printf '#!/bin/sh\ncat > $0.input\n' > agent; chmod +x agent; touch plain
+        printf '[[fence]]\nnode = "*"\nagent = "%s/agent"\naction = "off"\nunfence = true\n' $PWD >> node.toml
+        printf '[watchdog]\ndevice = "%s/plain"\n' $PWD >> node.toml"#;
+    cluster.inside_ok(None, &format!("set -e; cd {}{script}", cluster.node_dir(2).display()));
+    cluster.kill_node(2);
+    cluster.wait_state(1, 2, "DOWN", Duration::from_secs(30));
+    cluster.start_node(&network);
+    wait_until("it is back", Duration::from_secs(30), || cluster.life(1, 2) > incarnation);
+    let input = std::fs::read_to_string(cluster.node_dir(2).join("agent.input")).unwrap();
+    assert_eq!(input, "plug=node2\nnodename=node2\naction=on\n");
+    assert_eq!(row(&cluster, 1, 2)["harmless_ms"], 0);
 }
