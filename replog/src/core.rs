@@ -319,8 +319,13 @@ impl Core {
         self.is_voter() || (since > self.commit && before.is_voter(self.config.me))
     }
 
+    /// The only voter, and bound to no other leader. A leader that removed itself may hold a lease on this member's
+    /// acknowledgements until this member has stood in a later term than that change.
     fn decides_alone(&self) -> bool {
-        self.log.voters().is_quorum(|member| member == self.config.me)
+        let me = self.config.me;
+        let changed = self.log.term(self.log.voters_index()).unwrap_or(self.log.base().term);
+        let has_stood = self.hard.vote == Some(me) && changed < self.hard.term;
+        self.log.voters().is_quorum(|member| member == me) && (has_stood || self.hard.term == Term(0))
     }
 
     /// Stops for good: the disk fails, or somebody breaks the rules in a way that no message can mend.

@@ -1,4 +1,4 @@
-//! A deposed leader must not answer reads.
+//! A deposed leader must not answer reads, or share a lease with its successor.
 
 use super::scenes::{all, led};
 use super::storm::{Weather, judge, storm};
@@ -49,4 +49,9 @@ fn the_rejection_of_a_message_from_an_earlier_term_confirms_no_read() {
         world.give(leader, Event::Message(Envelope { from, to, term, body }));
         assert!(!has_stale_read(&read_from_deposed(world, leader)), "seed {seed}");
     }
+}
+
+#[test]
+fn a_restarted_sole_voter_waits_out_the_lease_of_the_leader_it_replaces() {
+    judge(32_937, 1, Weather::Changes);
 }
