@@ -213,7 +213,13 @@ impl Cluster {
         });
         let Some((keeper, _)) = keeper else { return Vec::new() };
         let Some(network) = network_of(keeper) else { return Vec::new() };
-        all_processes().into_iter().filter(|(pid, _)| network_of(*pid).as_ref() == Some(&network)).collect()
+        let mut found = all_processes();
+        found.retain(|(pid, _)| network_of(*pid).as_ref() == Some(&network));
+        // Signalling these in order must look like a failure of the whole node. In pid order, which wraps, a shadow may
+        // die first, and its node would still forward that SIGKILL to the remote task.
+        const FIRST: [&str; 4] = ["ssi-keeper", "ssi-init", "ssid", "ssid-data"];
+        found.sort_by_key(|(_, name)| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
+        found
     }
 
     /// Host pids of node `k`'s processes called `name` (`ssid`, `ssid-data`, `ssi-init`).
