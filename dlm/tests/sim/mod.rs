@@ -44,7 +44,7 @@ fn judge_all(few: u64, plan: Plan) {
         "{count} seeds, {grants} grants, {values} values, {victims} victims, {declared} declared, {plan:?}"
     );
     // One seed may end early.
-    let few = count < seeds::COVERAGE_MIN;
+    let few = seeds::skips_coverage("DLM", count);
     assert!(few || grants > count * 20, "the storms leave nothing to check");
     // The mean is close to a half, so a short sweep needs a wider margin.
     let share = if count < 2_000 { 4 } else { 2 };

@@ -51,7 +51,7 @@ fn judge_all(first: u64, few: u64, kind: Kind) {
     }
     println!("{count} seeds: {steps} steps, {looks} looks, {epochs} transitions, {ends} lives ended");
     assert!(
-        count < seeds::COVERAGE_MIN || looks > count * 100 && ends * 2 > count,
+        seeds::skips_coverage("MEMBERSHIP", count) || looks > count * 100 && ends * 2 > count,
         "the storms leave nothing to check"
     );
 }

@@ -8,7 +8,8 @@ pub const EXAMPLES: &str = "Examples:";
 pub const EXIT_CODE: &str = "Exit code:";
 
 const USUAL: &str = "0 on success, 1 on failure, 2 on a usage error.";
-const REMOTE: &str = "the command's; 126 not executable; 127 not found; 255 the node failed; 1 or 255 on other errors.";
+const REMOTE: &str =
+    "the command's; 126 not executable; 127 not found; 255 the node failed; 1 or 255 on other errors.";
 
 /// Subcommand, exit codes and examples. Paragraphs in the subcommand's own help text take precedence.
 const PAGES: &[(&str, &str, &[&str])] = &[

@@ -51,7 +51,7 @@ fn judge_all(few: u64, weather: Weather, voters: &[u32]) {
     }
     println!("{count} seeds, {weather:?}: {sum:?}");
     assert!(
-        count < seeds::COVERAGE_MIN || sum.acknowledged > count * 10 && sum.reads > count,
+        seeds::skips_coverage("REPLOG", count) || sum.acknowledged > count * 10 && sum.reads > count,
         "the storms leave nothing to check: {sum:?}"
     );
 }

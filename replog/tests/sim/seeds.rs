@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-/// Coverage checks are statistical: they hold only for a sweep of at least this many seeds.
-pub const COVERAGE_MIN: u64 = 20;
 /// The long run sweeps this many times the seeds of the default one.
 const LONG_FACTOR: u64 = 100;
 
@@ -23,6 +21,12 @@ pub fn sweep(prefix: &str, first: u64, count: u64) -> Sweep {
     let range = first..first + number(&format!("{prefix}_SEEDS")).unwrap_or(count);
     println!("seeds {range:?}");
     Sweep { rest: range, current: None }
+}
+
+/// Coverage checks are statistical. They hold for the default seeds and for large sweeps, but not for any few seeds.
+pub fn skips_coverage(prefix: &str, count: u64) -> bool {
+    let choices = [&format!("{prefix}_SEED"), &format!("{prefix}_SEEDS"), "SSI_TEST_FIRST_SEED"];
+    count < 2_000 && choices.into_iter().any(|name| number(name).is_some())
 }
 
 /// Iterates over seeds, and prints the current one if the test panics, wherever that happens.

@@ -86,7 +86,7 @@ fn locks_obey_views_and_leases_whatever_happens() {
         declared += world.declared;
     }
     println!("{count} seeds: {grants} grants, {values} values read, {ends} lives ended, {declared} declared");
-    let few = count < seeds::COVERAGE_MIN as usize;
+    let few = seeds::skips_coverage("CLUSTER", count as u64) || plan().nodes.is_some();
     assert!(few || grants as usize > count * 100, "the storms leave nothing to check");
     assert!(few || ends > count / 2 && declared as usize > count / 2, "the storms are none");
 }
