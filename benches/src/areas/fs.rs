@@ -124,6 +124,8 @@ fn interleaved(clients: [&Client; 2]) -> Result<f64, Error> {
     const RECORD: u64 = 47_008;
     const COUNT: u64 = 500;
     let dir = clients[0].scratch()?;
+    // MooseFS may fail with EEXIST when two nodes create a file at once.
+    clients[0].shell(&format!("touch {dir}/shared"))?;
     let tasks =
         |verb| [0, 1].map(|rank| (clients[rank], format!("{verb} {dir}/shared {RECORD} {COUNT} {rank} 2")));
     let rate = mib_per_second(2 * COUNT * RECORD, &tasks("write"))?;
