@@ -269,6 +269,7 @@ impl Core {
                 self.hear(from, task, news);
             }
             Body::Greet(()) => {
+                self.routes.books.forget_struck(from);
                 self.tell_again_as_home(from);
                 self.announce_all(from);
                 self.tell_rolls_again(from);

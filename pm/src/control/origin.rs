@@ -43,6 +43,8 @@ struct Told {
 #[derive(Clone, Debug, Default)]
 pub struct Books {
     places: BTreeMap<u32, Place>,
+    /// Processes that are being killed. Their runner may still list them in a roll, which must not bring them back.
+    struck: BTreeMap<u32, Place>,
     /// Numbers that process groups or sessions have, by the node that told.
     groups: BTreeMap<NodeId, BTreeSet<u32>>,
     /// By origin and the node that told.
@@ -67,7 +69,8 @@ impl Books {
 
     /// All numbers that process groups or sessions have, and no process elsewhere.
     pub fn groups(&self) -> impl Iterator<Item = u32> + '_ {
-        self.groups.values().flatten().copied().filter(|number| !self.places.contains_key(number))
+        let is_process = |number: &u32| self.places.contains_key(number) || self.struck.contains_key(number);
+        self.groups.values().flatten().copied().filter(move |number| !is_process(number))
     }
 
     /// True if this node, `here`, keeps the book of `origin` and has all rolls for it.
@@ -83,7 +86,12 @@ impl Books {
         let belongs = |pid: u32| nodes.origin(regions, pid) == Some(origin);
         self.places.retain(|pid, place| place.node != from || !belongs(*pid));
         let rows = roll.processes.iter().filter(|process| belongs(process.pid));
-        self.places.extend(rows.map(|process| (process.pid, Place::of(from, process))));
+        let mut listed: BTreeMap<u32, Place> =
+            rows.map(|process| (process.pid, Place::of(from, process))).collect();
+        self.struck
+            .retain(|pid, place| place.node != from || !belongs(*pid) || listed.get(pid) == Some(place));
+        listed.retain(|pid, place| self.struck.get(pid) != Some(place));
+        self.places.extend(listed);
         let groups = self.groups.entry(from).or_default();
         groups.retain(|number| !belongs(*number));
         groups.extend(roll.groups.iter().filter(|number| belongs(**number)));
@@ -94,6 +102,10 @@ impl Books {
     pub fn take_moved(&mut self, from: NodeId, moved: &Moved) {
         let Some(process) = &moved.process else { return };
         let place = Place::of(from, process);
+        if self.struck.get(&process.pid) == Some(&place) {
+            // It has ended, or has survived the kill.
+            self.struck.remove(&process.pid);
+        }
         if !moved.ended {
             self.places.insert(process.pid, place);
         } else if self.place(process.pid) == Some(place) {
@@ -103,13 +115,21 @@ impl Books {
 
     /// For this node the process has ended, though `node` has not said so yet. True if it was in a book.
     pub fn strike(&mut self, pid: u32, node: NodeId) -> bool {
-        let there = self.place(pid).is_some_and(|place| place.node == node);
-        there && self.places.remove(&pid).is_some()
+        let Some(place) = self.place(pid).filter(|place| place.node == node) else { return false };
+        self.places.remove(&pid);
+        self.struck.insert(pid, place);
+        true
+    }
+
+    /// The next roll of `node` counts in full: a new daemon reports the survivors of a kill only that way.
+    pub fn forget_struck(&mut self, node: NodeId) {
+        self.struck.retain(|_, place| place.node != node);
     }
 
     /// The processes of `node` have ended.
     pub fn lose_node(&mut self, node: NodeId) {
         self.places.retain(|_, place| place.node != node);
+        self.forget_struck(node);
         self.groups.remove(&node);
         self.told.retain(|(_, from), _| *from != node);
     }

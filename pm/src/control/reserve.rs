@@ -67,7 +67,10 @@ impl Shared {
 
     /// Makes watch shadows for those numbers that no living process here bears.
     async fn bear(self: &Arc<Self>, pids: Vec<u32>) {
-        let free = pids.into_iter().filter(|pid| !self.lives(*pid));
+        // A shadow may have just been killed. Its task is then killed too, and reported again only if it survives.
+        let routes = self.routes();
+        let needs_watch = |pid: u32| routes.books.place(pid).is_some() && !routes.is_seized(pid);
+        let free = pids.into_iter().filter(|pid| needs_watch(*pid) && !self.lives(*pid));
         // All at once: a node that is silent for long costs its time once.
         let asked = join_all(free.map(async |pid| (pid, self.ask_watch(pid, 0).await))).await;
         for (pid, answer) in asked {

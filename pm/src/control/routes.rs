@@ -248,6 +248,18 @@ mod tests {
     }
 
     #[test]
+    fn a_roll_does_not_bring_back_a_process_that_is_being_killed() {
+        let mut routes = routes();
+        let roll = Roll { origin: 1, processes: vec![started(1030)], ..Roll::default() };
+        assert!(routes.books.strike(1030, NodeId(2)));
+        routes.take_roll(NodeId(2), &roll);
+        assert_eq!(routes.place(1030), None);
+        routes.books.take_moved(NodeId(2), &Moved { process: Some(started(1030)), ended: false });
+        routes.take_roll(NodeId(2), &roll);
+        assert_eq!(routes.place(1030), Some(NodeId(2)), "it survived");
+    }
+
+    #[test]
     fn a_peers_kill_never_goes_in_circles() {
         let routes = routes();
         assert_eq!(routes.from_peer(2061), Route::Unknown, "node 2 is its origin and should have known");
