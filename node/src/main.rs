@@ -1,28 +1,41 @@
 //! One binary: `ssi`, `ssid`, `ssi-init` and the user commands, by the name it is called with.
+//!
+//! It starts without Rust's runtime, which would ignore SIGPIPE: see [`node::sys::begin`].
+#![no_main]
+#![allow(unsafe_code)]
 
 use node::quick;
 use node::verb::dlm_tool;
 use node::verb::tracer::Tool;
 use std::ffi::OsString;
-use std::process::ExitCode;
 
-fn main() -> ExitCode {
+/// The exit code of a Rust program that panics.
+const PANICKED: u8 = 101;
+
+// SAFETY: the only `main` of this program; the C library calls it once.
+#[unsafe(no_mangle)]
+extern "C" fn main() -> i32 {
+    node::sys::begin();
+    std::process::exit(std::panic::catch_unwind(run).unwrap_or(PANICKED).into())
+}
+
+fn run() -> u8 {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = quick::main(&arguments) {
-        return code.into();
+        return code;
     }
     if arguments.first().is_some_and(|name| name == launcher::agent::NAME) {
-        return launcher::agent::main(&arguments).into();
+        return launcher::agent::main(&arguments);
     }
     if arguments.first().is_some_and(|name| name == batch::runner::NAME) {
-        return batch::runner::main().into();
+        return batch::runner::main();
     }
     if let Some(tool) = Tool::called(&arguments) {
-        return quick::ended(tool.name, tool.run(arguments)).into();
+        return quick::ended(tool.name, tool.run(arguments));
     }
     if dlm_tool::is_called(&arguments) {
-        return quick::ended(dlm_tool::NAME, dlm_tool::run(arguments)).into();
+        return quick::ended(dlm_tool::NAME, dlm_tool::run(arguments));
     }
     let name = node::cli::called_as(&arguments);
-    quick::ended(&name, node::cli::Cli::read(node::cli::normalize(arguments)).run()).into()
+    quick::ended(&name, node::cli::Cli::read(node::cli::normalize(arguments)).run())
 }

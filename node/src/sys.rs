@@ -16,8 +16,28 @@ pub fn begin() {
         }
         std::mem::forget(null);
     }
-    // SAFETY: sets no handler, only a predefined disposition.
-    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+    if pm::sys::signal::is_ignored(libc::SIGPIPE) {
+        return;
+    }
+    // SAFETY: the action is zeroed and then filled in; the handler is async-signal-safe.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        action.sa_sigaction = on_sigpipe as *const () as usize;
+        action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
+        libc::sigaction(libc::SIGPIPE, &raw const action, std::ptr::null_mut());
+    }
+}
+
+/// Drops the SIGPIPE of a failed write and dies of one that another process sent. SIG_IGN would lose the latter,
+/// for example in `onnode 2 sleep 9 & kill -PIPE $!` before the shadow is traced.
+extern "C" fn on_sigpipe(signal: i32, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
+    // SAFETY: with SA_SIGINFO the kernel passes a valid `info`; all three calls are async-signal-safe.
+    unsafe {
+        if (*info).si_pid() != libc::getpid() {
+            libc::signal(signal, libc::SIG_DFL);
+            libc::raise(signal);
+        }
+    }
 }
 
 /// exec(3): this process becomes the command, which ignores broken pipes if we were started to. Gives back why it could not.
@@ -106,7 +126,7 @@ pub fn new_session() {
     unsafe { libc::setsid() };
 }
 
-/// Has a closed pipe end us quietly, as it ends every tool that prints tables; Rust's runtime ignores SIGPIPE.
+/// Has a closed pipe end us quietly, as it ends every tool that prints tables.
 pub fn end_on_closed_pipe() {
     // SAFETY: SIG_DFL is a valid disposition and the process has one thread yet.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };

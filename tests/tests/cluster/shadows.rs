@@ -66,7 +66,10 @@ fn what_a_process_sends_reaches_the_command() {
             "{signal}"
         );
     }
-    assert_eq!(cluster.ok(1, "onnode 2 sleep 1045 & kill -PIPE $!; wait $!; echo $?"), "141");
+    // At different moments of the start, of both the small program and the whole one.
+    let early = "for i in $(seq 0 10 190); do for onnode in onnode 'onnode -n'; do $onnode 2 sleep 1045 & \
+                 for ((j = i * i / 10; j > 0; j--)); do :; done; kill -PIPE $!; wait $!; echo $?; done; done | sort -u";
+    assert_eq!(cluster.ok(1, early), "141");
     // A terminal would stop the whole group for it, and so this script.
     for signal in ["TTIN", "TTOU"] {
         let stopped = format!(
@@ -82,9 +85,11 @@ fn what_a_process_sends_reaches_the_command() {
 fn a_signal_while_a_command_ends_changes_nothing() {
     let cluster = cluster!(2);
     // Two that are one signal on one machine, where the second finds the first, may be two here.
-    let ends = "onnode 2 perl -e '$SIG{TERM} = sub { $SIG{TERM} = IGNORE; syswrite STDOUT, \"saved\"; exit 7 }; sleep 9'";
+    // The command itself rings the alarm of timeout(1), once its handler is in place.
+    let ends = "onnode 2 perl -e '$SIG{TERM} = sub { $SIG{TERM} = IGNORE; syswrite STDOUT, \"saved\"; exit 7 }; \
+                kill ALRM => getppid; sleep 60'";
     let all = format!(
-        "for i in $(seq 25); do echo $(timeout --preserve-status 0.15 {ends}; echo $?); done | sort | uniq -c"
+        "for i in $(seq 25); do echo $(timeout --preserve-status 50 {ends}; echo $?); done | sort | uniq -c"
     );
     assert_eq!(cluster.ok(1, &all).split_whitespace().collect::<Vec<_>>(), ["25", "saved7"]);
 }
