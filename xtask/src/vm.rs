@@ -9,6 +9,7 @@ mod cpio;
 mod guest;
 mod kernel;
 mod machine;
+mod monitor;
 mod qemu;
 
 pub use guest::{Outcome, Part, quoted};

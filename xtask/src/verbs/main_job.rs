@@ -15,7 +15,7 @@ pub const TITLE: &str = "vm the main job over verbs: files, processes, an MPI jo
 const SCRIPT: &str = include_str!("main_job.sh");
 /// A minute on an idle machine.
 const LIMIT: Duration = Duration::from_secs(480);
-const ONE_NODE_LIMIT: Duration = Duration::from_secs(600);
+const ONE_NODE_LIMIT: Duration = Duration::from_secs(400);
 
 /// The main job as a test.
 ///

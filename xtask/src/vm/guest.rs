@@ -162,6 +162,11 @@ impl Report {
         }
     }
 
+    /// The part that is running.
+    pub fn current(&self) -> Option<usize> {
+        self.current
+    }
+
     /// What became of every part.
     pub fn outcomes(self) -> Vec<Outcome> {
         self.outcomes

@@ -58,6 +58,12 @@ while read -r part limit; do
     echo "ssi-vm: begin $part" >&3
     $b setsid $b timeout -s KILL "$limit" $b chroot . /bin/sh -c "$($b cat "/job/part$part")" >&3 2>&3 < /dev/null 3>&-
     code=$?
+    if [ $code = 137 ]; then
+        for stack in /proc/[0-9]*/stack; do
+            # Kernel threads have no executable.
+            $b test -L "${stack%/*}/exe" && $b readlink "${stack%/*}/exe" && $b head -n 6 "${stack%/*}/comm" "$stack"
+        done >&3 2> /dev/null
+    fi
     kill -9 -1
     echo >&3
     echo "ssi-vm: end $part $code" >&3

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::guest::{self, Outcome, Part, Report};
 use super::kernel;
+use super::monitor::Monitor;
 use crate::error::Error;
 use crate::place;
 use crate::run::{Background, Run};
@@ -18,6 +19,10 @@ const PROBE_LIMIT: Duration = Duration::from_secs(15);
 /// Where the host's root appears first; rxe, the switch and tests with a few regions fit easily.
 const MEMORY_MIB: u32 = 1_536;
 const CONSOLE_LINES_SHOWN: usize = 30;
+/// Enough for the stacks of a hung guest.
+const DUMP_LINES_SHOWN: usize = 250;
+/// The guest ends a part at its limit. If it has not reported that after this long, the guest itself hangs.
+const OVERDUE: Duration = Duration::from_secs(30);
 
 const KVM: &str = "kvm";
 /// A translated block cache that the kernel and a test program fit into; one host thread a processor.
@@ -27,7 +32,7 @@ const EMULATED: &str = "tcg,thread=multi,tb-size=512";
 /// machine: an emulated one's is even, but the kernel does not believe it, and every look at a timer of the board costs
 /// programs a system call and the emulator its lock.
 const KERNEL_WORDS: &str = "console=ttyS0 quiet loglevel=4 oops=panic panic=-1 mitigations=off nokaslr \
-    random.trust_cpu=on tsc=reliable clocksource=tsc";
+    random.trust_cpu=on tsc=reliable clocksource=tsc sysrq_always_enabled";
 
 /// One processor whose clock is the count of its instructions, one a nanosecond (while it waits, real time). What
 /// is measured inside is then the same on an idle machine and on a busy one. A program that spins until another has done
@@ -108,11 +113,18 @@ impl Machine {
         let (root, target) = (place::root(), place::target()?);
         let first = guest::first_files(&self.kernel, self.nodes, parts, &[&root, &target])?;
         fs::write(place.0.join("first-files"), first).map_err(Error::io("write the first file system"))?;
-        let mut running = self.command(&place.0).start()?;
+        let monitor = Monitor::new(&place.0)?;
+        let mut running = self.command(&place.0).args(monitor.arguments()).start()?;
+        let begin = Instant::now();
         let mut report = Report::new(parts.len());
-        let outcome = follow(&mut running, &mut report, limit, told);
+        let outcome = follow(&mut running, &mut report, parts, limit, told);
+        let took = begin.elapsed().as_secs();
+        // A failed probe for acceleration needs no diagnosis.
+        let is_hung = matches!(outcome, Ok(false)) && limit > PROBE_LIMIT;
+        let registers = if is_hung { monitor.dump(&mut running) } else { String::new() };
         running.stop();
-        let console = || last_lines(&fs::read_to_string(place.0.join("console")).unwrap_or_default());
+        let whole_console = fs::read_to_string(place.0.join("console")).unwrap_or_default();
+        let console = || last_lines(&whole_console, CONSOLE_LINES_SHOWN);
         let failed = |why: String, stray: &str| Error::Command {
             why,
             command: running.shown(),
@@ -121,7 +133,9 @@ impl Machine {
         match outcome {
             Err(error) => Err(error),
             Ok(false) => {
-                Err(failed(format!("the machine was not done after {} s", limit.as_secs()), &running.text()))
+                let stacks = last_lines(&whole_console, DUMP_LINES_SHOWN);
+                let why = format!("the machine was not done after {took} s\n{registers}\n{stacks}");
+                Err(Error::Command { why, command: running.shown(), output: running.text() })
             }
             Ok(true) => {
                 let stray = std::mem::take(&mut report.stray);
@@ -188,11 +202,12 @@ impl Machine {
 fn follow(
     running: &mut Background,
     report: &mut Report,
+    parts: &[Part],
     limit: Duration,
     told: &mut dyn FnMut(usize, &str),
 ) -> Result<bool, Error> {
-    let until = Instant::now() + limit;
-    let mut taken = 0;
+    let end = Instant::now() + limit;
+    let (mut taken, mut current, mut until) = (0, None, end);
     loop {
         let ended = running.has_ended()?;
         let text = running.text();
@@ -204,6 +219,10 @@ fn follow(
             }
         }
         taken += whole;
+        if current != report.current() {
+            current = report.current();
+            until = current.map_or(end, |part| end.min(Instant::now() + parts[part].limit + OVERDUE));
+        }
         let left = until.saturating_duration_since(Instant::now());
         if ended || left.is_zero() {
             return Ok(ended);
@@ -212,9 +231,9 @@ fn follow(
     }
 }
 
-fn last_lines(text: &str) -> String {
+fn last_lines(text: &str, count: usize) -> String {
     let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(CONSOLE_LINES_SHOWN)..].join("\n")
+    lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
 /// The directory of one run; gone with it.
