@@ -110,11 +110,13 @@ fn tests(
     let suite = Suite::built(filters, long)?;
     let limit = if long { LONG_LIMIT } else { limit.min(TESTS_LIMIT) };
     let parts = suite.parts(long, limit.saturating_sub(BOOT_LIMIT));
-    let outcomes = match machine.run(&parts, limit, &mut |_, line| print(line)) {
-        Ok(outcomes) => outcomes,
-        Err(error) => return broken(error),
-    };
-    Ok(suite.counted(&parts, &outcomes))
+    let outcomes = machine.run(&parts, limit, &mut |_, line| print(line));
+    let mut all = outcomes.map(|outcomes| suite.counted(&parts, &outcomes)).or_else(broken)?;
+    if let Some(part) = &suite.one_node {
+        let outcomes = machine.uniprocessor().run(std::slice::from_ref(part), limit, &mut |_, _| {});
+        all += outcomes.map(|outcomes| one_test(part, &outcomes[0])).or_else(broken)?;
+    }
+    Ok(all)
 }
 
 /// Runs what a person asks for.

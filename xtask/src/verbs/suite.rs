@@ -46,8 +46,8 @@ struct Program {
 /// The chosen tests.
 pub struct Suite {
     programs: Vec<Program>,
-    /// Unless tests are chosen by name.
-    one_node: Option<Part>,
+    /// Unless tests are chosen by name. It gets a machine of its own.
+    pub one_node: Option<Part>,
     main_job: MainJob,
 }
 
@@ -145,7 +145,7 @@ impl Suite {
             MainJob::Last(part) => Some(Part::clone(part)),
             MainJob::Not | MainJob::Skipped(_) => None,
         };
-        sound.chain(programs).chain(self.one_node.clone()).chain(main_job).collect()
+        sound.chain(programs).chain(main_job).collect()
     }
 
     /// Counts what came of it.

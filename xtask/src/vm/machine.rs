@@ -47,6 +47,7 @@ pub struct Machine {
     cache: PathBuf,
     accelerator: &'static str,
     nodes: u32,
+    processors: u32,
 }
 
 impl Machine {
@@ -56,7 +57,8 @@ impl Machine {
         fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
         remove_leftovers(&cache);
         let kernel = kernel::ready(&cache)?;
-        let mut machine = Self { qemu: super::qemu()?, kernel, cache, accelerator: EMULATED, nodes };
+        let mut machine =
+            Self { qemu: super::qemu()?, kernel, cache, accelerator: EMULATED, nodes, processors: 2 };
         machine.accelerator = machine.probed()?;
         Ok(machine)
     }
@@ -71,7 +73,14 @@ impl Machine {
 
     /// The same machine with the count of its instructions as its clock.
     pub fn counting(&self) -> Self {
-        Self { accelerator: COUNTING, ..self.clone() }
+        Self { accelerator: COUNTING, ..self.uniprocessor() }
+    }
+
+    /// The same machine with one processor, for work that makes the kernel patch its scheduler, as setting a cgroup's
+    /// CPU limit does. In QEMU 7.2 a second emulated processor can keep running the patch's temporary breakpoint; both
+    /// then spin with interrupts off. Toggling `kernel.sched_schedstats` under load shows that within seconds.
+    pub fn uniprocessor(&self) -> Self {
+        Self { processors: 1, ..self.clone() }
     }
 
     /// Whether acceleration works: tried once a kernel of the host, by a boot.
@@ -166,7 +175,7 @@ impl Machine {
             "-cpu",
             "max",
             "-smp",
-            if counts { "1" } else { "2" },
+            &self.processors.to_string(),
             "-m",
             &MEMORY_MIB.to_string(),
             "-nodefaults",
@@ -278,7 +287,12 @@ mod tests {
             cache: cache.to_owned(),
             accelerator: EMULATED,
             nodes: 2,
+            processors: 2,
         }
+    }
+
+    fn parts() -> [Part; 1] {
+        [Part { title: "part".into(), line: String::new(), limit: Duration::from_secs(60) }]
     }
 
     #[test]
@@ -295,7 +309,7 @@ mod tests {
         let (mut report, mut seen) = (Report::new(1), Vec::new());
         let limit = Duration::from_secs(10);
         let told = &mut |part, line: &str| seen.push((part, line.to_owned()));
-        assert!(follow(&mut running, &mut report, limit, told).unwrap());
+        assert!(follow(&mut running, &mut report, &parts(), limit, told).unwrap());
         assert_eq!(seen, [(0, "one".to_owned()), (0, "two".to_owned())]);
         assert_eq!(report.outcomes()[0].code, Some(3));
     }
@@ -304,7 +318,7 @@ mod tests {
     fn a_machine_that_hangs_is_given_up() {
         let mut running = Run::line("sleep 100").start().unwrap();
         let limit = Duration::from_millis(50);
-        assert!(!follow(&mut running, &mut Report::new(1), limit, &mut |_, _| {}).unwrap());
+        assert!(!follow(&mut running, &mut Report::new(1), &parts(), limit, &mut |_, _| {}).unwrap());
     }
 
     #[test]
