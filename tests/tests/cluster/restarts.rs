@@ -270,9 +270,9 @@ fn what_is_set_of_a_command_that_has_not_begun_is_set_when_it_does() {
     let mut shell = script(
         &cluster,
         directory.path(),
-        "onnode 2 sh -c 'sleep 1; nice' > nice &
+        "onnode 2 sh -c 'until [ -e reniced ]; do sleep 0.05; done; nice' > nice &
          until grep -q 'TracerPid:.[1-9]' /run/ssi/localproc/$!/status; do :; done
-         renice -n 7 -p $! & touch calls; wait",
+         { renice -n 7 -p $!; touch reniced; } & touch calls; wait",
     );
     wait_until("it calls", PATIENCE, || directory.path().join("calls").exists());
     signal(&ssid, Signal::CONT);

@@ -295,6 +295,7 @@ fn what_runs_in_the_background_outlives_its_shell() {
     for command in ["sleep 1014", "onnode 2 sleep 1015"] {
         let mut bash = Terminal::bash(&cluster, 1);
         bash.run(&format!("{command} &"));
+        ssi_tests::running::wait_count(&cluster, command.trim_start_matches("onnode 2 "), 1);
         bash.exit();
     }
     // The client looks for its terminal twice a second.

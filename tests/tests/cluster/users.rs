@@ -167,9 +167,13 @@ fn who_may_not_see_others_on_one_machine_sees_them_nowhere() {
 fn nobody_shakes_off_on_another_node_what_he_was_denied_here() {
     let cluster = cluster!(2);
     assert_eq!(cluster.ok(1, "nice -n 5 onnode 2 nice"), "5");
-    let died =
-        "sh -c 'setpriv --pdeathsig KILL onnode 2 sleep 77 & sleep 0.5'; sleep 0.5; pgrep -fx 'sleep 77'";
-    assert_eq!(cluster.sh(1, died).out, "", "it dies with its parent");
+    cluster.ok(
+        1,
+        "sh -c 'setpriv --pdeathsig KILL onnode 2 sleep 777 > /dev/null 2>&1 & \
+         until grep -qs sleep /proc/$!/comm; do sleep 0.05; done'",
+    );
+    // It dies with its parent.
+    ssi_tests::running::wait_count(&cluster, "sleep 777", 0);
     if has_one_user() {
         return;
     }
