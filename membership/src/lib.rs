@@ -27,6 +27,7 @@ mod lease;
 mod links;
 pub mod machine;
 mod peers;
+pub mod probe;
 pub mod quota;
 pub mod ranges;
 mod receiver;

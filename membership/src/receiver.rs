@@ -7,13 +7,14 @@ use crate::callers::Callers;
 use crate::clock;
 use crate::core::Event;
 use crate::heartbeat::{HEARTBEAT_BYTES, Heartbeat};
+use crate::probe::{self, PROBE_BYTES};
 use crate::shell::{Inbox, Input};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Bytes of the socket's buffer as it is asked for; the kernel doubles them.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -74,6 +75,11 @@ impl Receiver {
         let mut datagram = [0; HEARTBEAT_BYTES + 1];
         for read in 0..BATCH_MAX {
             match self.callers.socket.recv_from(&mut datagram) {
+                Ok((PROBE_BYTES, from)) => {
+                    if let Some(reply) = probe::reply(&datagram[..PROBE_BYTES], SystemTime::now) {
+                        let _ = self.callers.socket.send_to(&reply, from);
+                    }
+                }
                 Ok((length, from)) => match self.decode(&datagram[..length]) {
                     Ok(beat) => {
                         self.callers.note(&beat, from);

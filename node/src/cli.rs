@@ -112,6 +112,8 @@ pub enum Verb {
     Lock(verb::lock::Lock),
     /// List lock holders, waiters and deadlocks.
     Locks(verb::locks::Locks),
+    /// Check this machine and its connections to the other nodes, and suggest remedies.
+    Doctor(verb::doctor::Doctor),
     /// Check a configuration file.
     #[command(subcommand)]
     Config(verb::config::Config),
@@ -245,6 +247,7 @@ impl Cli {
             Verb::Fabric(verb) => verb.run(dir),
             Verb::Lock(verb) => verb.run(dir),
             Verb::Locks(verb) => verb.run(dir),
+            Verb::Doctor(verb) => verb.run(dir),
             Verb::Config(verb) => verb.run(),
             Verb::Man(man) => man.run(),
             Verb::Completion(completion) => completion.run(),

@@ -21,10 +21,12 @@
 mod daemon;
 mod lease;
 mod life;
+mod reload;
 mod silence;
 mod unfence;
 
 pub(crate) use lease::tell as tell_lease;
+pub(crate) use reload::reload;
 
 use crate::config::{NodeConfig, StateDir};
 use crate::daemon::control::{EVICTED, REMOVED};
@@ -84,13 +86,18 @@ pub fn wait_until_free(state: &StateDir, limit: Duration) -> Result<(), Error> {
 
 /// Tells the keeper that has the state directory to end its node; false if there is none.
 pub fn tell_to_stop(state: &StateDir) -> bool {
+    running(state).is_some_and(|keeper| kill_process(keeper, Signal::TERM).is_ok())
+}
+
+/// The supervisor that has the state directory.
+fn running(state: &StateDir) -> Option<Pid> {
     let written = std::fs::read_to_string(state.0.join("lock")).unwrap_or_default();
     let keeper = written.trim().parse().ok().and_then(Pid::from_raw);
     let is_keeper = |pid: &Pid| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         name.trim_end() == "ssi-keeper"
     };
-    keeper.filter(is_keeper).is_some_and(|keeper| kill_process(keeper, Signal::TERM).is_ok())
+    keeper.filter(is_keeper)
 }
 
 /// The keeper of one node.

@@ -8,6 +8,7 @@ pub mod capture;
 pub mod cli;
 pub mod config;
 pub mod daemon;
+mod doctor;
 mod durable;
 pub mod error;
 pub mod keeper;

@@ -16,7 +16,7 @@ mod ids;
 pub mod lab;
 pub mod member;
 pub mod network;
-mod permission;
+pub(crate) mod permission;
 
 use crate::config::{Security, StateDir};
 use crate::error::Error;

@@ -85,6 +85,17 @@ pub fn unshare(flags: i32) -> io::Result<()> {
     if unsafe { libc::unshare(flags) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Tries [`unshare`] in a child process.
+///
+/// # Errors
+/// As unshare(2).
+pub fn try_unshare(flags: i32) -> io::Result<()> {
+    let mut child = Command::new("/bin/true");
+    // SAFETY: between fork and exec only one async-signal-safe system call is made.
+    unsafe { child.pre_exec(move || unshare(flags)) };
+    child.status().map(drop)
+}
+
 /// Has the command leave its parent's network namespace (and session) just before it runs.
 pub fn in_new_network(command: &mut Command) -> &mut Command {
     // SAFETY: between fork and exec only two async-signal-safe system calls are made.

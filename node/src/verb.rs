@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod config;
 pub mod daemon;
 pub mod dlm_tool;
+pub mod doctor;
 pub mod fabric;
 pub mod fs;
 pub mod job;

@@ -19,6 +19,7 @@ const PAGES: &[(&str, &str, &[&str])] = &[
         USUAL,
         &["ssi cluster up --nodes 3", "ssi cluster init --address 10.0.0.1", "ssi cluster voters 5"],
     ),
+    ("doctor", USUAL, &["ssi doctor", "ssi doctor --json"]),
     ("fabric", USUAL, &["ssi fabric status --interval 5", "ssi fabric dump capture.pcap"]),
     ("fast", REMOTE, &["fast make -j4"]),
     ("fs", USUAL, &["ssi fs df", "ssi fs setstripe -c 2 -S 1M /ssi/output", "ssi fs getstripe /ssi/output"]),

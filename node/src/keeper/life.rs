@@ -49,6 +49,13 @@ impl Life {
         std::fs::write(&path, boot() + &text).map_err(|source| Error::File { path, source })
     }
 
+    /// Keeps the processes that ps(1) calls `name`.
+    pub(super) fn named(mut self, name: &str) -> Life {
+        let comm = |pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+        self.processes.retain(|(pid, _)| comm(*pid).trim_end() == name);
+        self
+    }
+
     /// Kills those that still run and waits until they are gone. How many there were.
     pub(super) fn end(&self) -> usize {
         self.processes.iter().filter(|(pid, start)| end_process(*pid, *start)).count()

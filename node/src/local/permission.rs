@@ -19,12 +19,32 @@ const SWITCHES: [(&str, &str, &str); 3] = [
 /// # Errors
 /// It is missing or closed to this user; and what to do about it.
 pub fn check_fuse() -> Result<(), Error> {
+    try_fuse().map_err(|(error, cure)| Error::Said(format!("{FUSE} cannot be opened: {error}; {cure}")))
+}
+
+/// As [`check_fuse`], with the cause and the remedy apart.
+pub fn try_fuse() -> Result<(), (io::Error, String)> {
     let Err(error) = std::fs::OpenOptions::new().read(true).write(true).open(FUSE) else { return Ok(()) };
     let cure = match error.kind() {
         io::ErrorKind::PermissionDenied => format!("let this user open it; as root: chmod 0666 {FUSE}"),
         _ => format!("as root: modprobe fuse; in a container: start it with --device {FUSE}"),
     };
-    Err(Error::Said(format!("{FUSE} cannot be opened: {error}; {cure}")))
+    Err((error, cure))
+}
+
+/// Has a child create the namespaces of a node; on failure gives the cause and the remedy.
+pub fn try_namespaces() -> Result<(), (io::Error, String)> {
+    let root = rustix::process::geteuid().is_root();
+    let user = if root { 0 } else { libc::CLONE_NEWUSER };
+    let flags = user | libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
+    sys::try_unshare(flags).map_err(|error| {
+        let remedy = advice(root, &error, &read);
+        (error, remedy)
+    })
+}
+
+fn read(path: &str) -> Option<String> {
+    std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
 }
 
 /// Leaves the caller's mount, network, pid and IPC namespace (the pid namespace is the next child's). An ordinary user
@@ -34,7 +54,6 @@ pub fn check_fuse() -> Result<(), Error> {
 /// This user may not; and what to enable.
 pub fn enter_namespaces() -> Result<(), Error> {
     let root = rustix::process::geteuid().is_root();
-    let read = |path: &str| std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let outcome = if root { leave_namespaces() } else { become_root().and_then(|()| leave_namespaces()) };
     outcome.map_err(|error| Error::Said(format!("make namespaces: {error}; {}", advice(root, &error, &read))))
 }

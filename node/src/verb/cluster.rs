@@ -8,6 +8,7 @@ pub use timeouts::TimeoutFlags;
 
 use super::Outcome;
 use crate::config::{self, NodeConfig, StateDir};
+use crate::doctor::{self, Status, host};
 use crate::local::{self, Plan, lab};
 use crate::{Error, say};
 use clap::{Args, Subcommand};
@@ -131,6 +132,20 @@ pub struct Up {
 }
 
 impl Machine {
+    /// Refuses addresses that no machine can have, and warns of what would keep a node from starting here.
+    /// `needs_address`: the addresses must be configured already.
+    pub(super) fn check(&self, needs_address: bool) -> Result<(), Error> {
+        for &address in [self.address].iter().chain(&self.rails) {
+            let finding = host::address(address);
+            if finding.status == Status::Failed && (needs_address || !host::is_unicast(address)) {
+                return Err(Error::Said(finding.line()));
+            }
+            doctor::warn(&[finding]);
+        }
+        doctor::warn(&host::essentials());
+        Ok(())
+    }
+
     /// The configuration of this machine as node `id` of `cluster`.
     pub fn config(&self, cluster: &str, id: u32, pid_region: u32) -> NodeConfig {
         let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -212,6 +227,7 @@ impl Cluster {
             Verb::Timeouts(timeouts) => timeouts.run(dir),
             Verb::Init(init) => {
                 let state = StateDir::chosen(dir)?;
+                init.machine.check(false)?;
                 let timeouts = init.timeouts.over(Timeouts::TOLERANT)?;
                 make(&state, &init.machine.config(&init.cluster, 1, init.pid_region), timeouts)?;
                 say!("cluster {} is made; its key is {}", init.cluster, state.key_file().display())?;

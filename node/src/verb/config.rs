@@ -11,7 +11,7 @@ use std::path::PathBuf;
 pub enum Config {
     /// Validate the `node.toml` in a state directory.
     Check {
-        /// The state directory.
+        /// The state directory, or its node.toml.
         directory: PathBuf,
     },
 }
@@ -19,7 +19,10 @@ pub enum Config {
 impl Config {
     /// Reads and judges.
     pub fn run(self) -> Outcome {
-        let Config::Check { directory } = self;
+        let Config::Check { mut directory } = self;
+        if directory.ends_with("node.toml") && directory.is_file() {
+            directory.pop();
+        }
         let config = StateDir(directory).load()?;
         say!(
             "ok: node {} ({}) of cluster {} at {}",

@@ -4,6 +4,7 @@ use super::Outcome;
 use super::cluster::Machine;
 use super::membership::{Describe, Named, Rename, drain};
 use crate::config::{NodeConfig, StateDir, read_key};
+use crate::doctor::{self, Status, host};
 use crate::keeper::Keeper;
 use crate::{Error, say};
 use admin::Place;
@@ -13,6 +14,7 @@ use membership::token::Token;
 use std::io::Read;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// How long joining may take.
@@ -36,6 +38,8 @@ pub enum Node {
     Start,
     /// Stop this machine's node and kill its processes.
     Stop,
+    /// Restart the two daemons from the installed binary; running jobs continue.
+    Reload,
     /// Stop placing new work on a node; running work continues.
     Drain(Named),
     /// Resume placing work on a drained node.
@@ -149,18 +153,47 @@ impl Join {
     }
 }
 
+/// Runs the node, and reports what `ssi doctor` would find in its way.
+fn start(state: StateDir) -> Result<(), Error> {
+    if !state.config_file().exists() {
+        return Err(Error::Said(format!(
+            "{} does not exist: first run `ssi cluster init` or `ssi node join`",
+            state.config_file().display()
+        )));
+    }
+    let config = state.load()?;
+    let keeper = Keeper::new(state.clone())?;
+    let address = host::address(config.address);
+    let is_reachable = address.status == Status::Ok;
+    doctor::warn(&[host::essentials(), vec![address]].concat());
+    // Probing takes seconds if a port is blocked, so a child does it. The supervisor reaps it.
+    if let Some(ssi) = std::env::current_exe().ok().filter(|_| is_reachable) {
+        let mut doctor = Command::new(ssi);
+        doctor
+            .args(["doctor", "--startup", "--dir"])
+            .arg(&state.0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        let _ = doctor.spawn();
+    }
+    keeper.run()
+}
+
 impl Node {
     /// Does it.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let state = StateDir::chosen(dir)?;
         match self {
             Node::Join(join) => {
+                join.machine.check(true)?;
                 super::cluster::tell_of_watchdog(&join.machine)?;
                 super::cluster::note_unused_rdma(&join.machine)?;
                 let id = join.run(&state)?;
+                super::doctor::warn_of_network(&state, id);
                 say!("this machine is node {id}; start it: ssi node start --dir {}", state.0.display())?;
             }
-            Node::Start => Keeper::new(state)?.run()?,
+            Node::Start => start(state)?,
+            Node::Reload => crate::keeper::reload(&state)?,
             Node::Stop => {
                 match (Place { run_dir: state.run_dir(), in_view: false }).ask(Ask::Stop(())) {
                     // ssid ends with its node, now and then before its answer is written. Whether the node has ended is seen below.

@@ -5,6 +5,7 @@ mod cleanliness;
 mod cluster_api;
 mod commands;
 mod conformance;
+mod doctor;
 mod fabric;
 mod faults;
 mod fencing;

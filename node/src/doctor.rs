@@ -1,0 +1,69 @@
+//! The checks of `ssi doctor`. Setting up and starting a node runs them too, and prints only the problems.
+
+pub mod host;
+pub mod network;
+
+use crate::note;
+use serde::Serialize;
+
+/// How a check ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Status {
+    /// Nothing to do.
+    Ok,
+    /// The node runs, but lacks a feature.
+    Warning,
+    /// The node cannot run or take part.
+    Failed,
+}
+
+/// The result of one check.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    /// What was checked.
+    pub check: &'static str,
+    /// How it ended.
+    pub status: Status,
+    /// What was found.
+    pub detail: String,
+    /// What to do, unless it is fine.
+    pub remedy: Option<String>,
+}
+
+impl Finding {
+    pub(crate) fn ok(check: &'static str, detail: impl Into<String>) -> Finding {
+        Finding { check, status: Status::Ok, detail: detail.into(), remedy: None }
+    }
+
+    pub(crate) fn warning(
+        check: &'static str,
+        detail: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Finding {
+        Finding { check, status: Status::Warning, detail: detail.into(), remedy: Some(remedy.into()) }
+    }
+
+    pub(crate) fn failed(
+        check: &'static str,
+        detail: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Finding {
+        Finding { status: Status::Failed, ..Finding::warning(check, detail, remedy) }
+    }
+
+    /// The finding and its remedy in one line.
+    pub fn line(&self) -> String {
+        match &self.remedy {
+            Some(remedy) => format!("{}; {remedy}", self.detail),
+            None => self.detail.clone(),
+        }
+    }
+}
+
+/// Prints the problems among `findings` to standard error.
+pub fn warn(findings: &[Finding]) {
+    for finding in findings.iter().filter(|finding| finding.status != Status::Ok) {
+        note!("ssi: warning: {}", finding.line());
+    }
+}

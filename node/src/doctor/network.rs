@@ -1,0 +1,210 @@
+//! Probes the ports and clocks of other nodes.
+
+use super::Finding;
+use futures_util::StreamExt;
+use membership::probe::{self, PROBE_BYTES};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::{Duration, SystemTime};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
+
+/// Long enough for one retransmitted SYN.
+const TIMEOUT: Duration = Duration::from_millis(2_500);
+const UDP_ATTEMPTS: u32 = 5;
+/// Nodes probed at once, with three sockets each.
+const PARALLEL_MAX: usize = 200;
+/// File times and `make` go wrong beyond this.
+const OFFSET_MAX_S: f64 = 1.0;
+
+/// A node to probe.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    /// Its name.
+    pub name: String,
+    /// The TCP and UDP address of `ssid`.
+    pub control: SocketAddr,
+    /// The TCP address of the data daemon.
+    pub data: SocketAddr,
+}
+
+impl Peer {
+    /// From a row of the cluster table.
+    pub fn new(name: &str, control: &str, data: &str) -> Option<Peer> {
+        Some(Peer { name: name.into(), control: control.parse().ok()?, data: data.parse().ok()? })
+    }
+
+    /// The nodes other than `local` in the table saved in a state directory, the voters first.
+    pub fn saved(state: &std::path::Path, local: u32) -> Vec<Peer> {
+        let view = membership::saved_view(state).unwrap_or_default();
+        let mut nodes: Vec<_> = view.nodes.iter().filter(|node| node.id != local).collect();
+        nodes.sort_by_key(|node| !view.voters.contains(&node.id));
+        nodes
+            .iter()
+            .filter_map(|node| Peer::new(&node.name, &node.control_address, &node.data_address))
+            .collect()
+    }
+}
+
+/// How a port responded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Port {
+    Open,
+    /// The machine says that nothing listens there.
+    Closed,
+    Silent,
+}
+
+impl Port {
+    fn of<T>(result: &io::Result<T>) -> Port {
+        match result {
+            Ok(_) => Port::Open,
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Port::Closed,
+            Err(_) => Port::Silent,
+        }
+    }
+}
+
+/// How far a peer's clock is ahead of ours, in seconds.
+#[derive(Clone, Copy, Debug)]
+struct Offset {
+    estimate: f64,
+    /// Half the round trip.
+    error: f64,
+}
+
+/// What probing one node showed.
+#[derive(Clone, Debug)]
+pub struct Report {
+    peer: Peer,
+    control: Port,
+    data: Port,
+    heartbeat: Port,
+    offset: Option<Offset>,
+}
+
+async fn connect(address: SocketAddr) -> Port {
+    timeout(TIMEOUT, TcpStream::connect(address)).await.map_or(Port::Silent, |result| Port::of(&result))
+}
+
+fn seconds(time: SystemTime) -> f64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+}
+
+async fn ping(address: SocketAddr) -> io::Result<Offset> {
+    let any: IpAddr =
+        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(address).await?;
+    let (mut sent, mut datagram) = (Vec::new(), [0; PROBE_BYTES + 1]);
+    for attempt in 0..UDP_ATTEMPTS {
+        sent.push(seconds(SystemTime::now()));
+        socket.send(&probe::request(attempt.into())).await?;
+        let Ok(length) = timeout(TIMEOUT / UDP_ATTEMPTS, socket.recv(&mut datagram)).await else { continue };
+        if let Some((token, theirs)) = probe::parse_reply(&datagram[..length?])
+            && let Some(sent) = usize::try_from(token).ok().and_then(|attempt| sent.get(attempt))
+        {
+            let error = (seconds(SystemTime::now()) - sent) / 2.0;
+            return Ok(Offset { estimate: seconds(theirs) - sent - error, error });
+        }
+    }
+    Err(ErrorKind::TimedOut.into())
+}
+
+/// Probes the peers, many at a time.
+pub fn probe(peers: Vec<Peer>) -> io::Result<Vec<Report>> {
+    let one = async |peer: Peer| {
+        let (control, data, ping) =
+            tokio::join!(connect(peer.control), connect(peer.data), ping(peer.control));
+        Report { peer, control, data, heartbeat: Port::of(&ping), offset: ping.ok() }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(futures_util::stream::iter(peers).map(one).buffered(PARALLEL_MAX).collect()))
+}
+
+impl Report {
+    /// True if a daemon of the node responded.
+    pub fn is_running(&self) -> bool {
+        [self.control, self.data, self.heartbeat].contains(&Port::Open)
+    }
+
+    fn problems(&self) -> Vec<Finding> {
+        let Peer { name, control, data } = &self.peer;
+        let node = format!("{name} ({})", control.ip());
+        let ports = [
+            (self.control, format!("TCP port {}", control.port())),
+            (self.data, format!("TCP port {}", data.port())),
+            (self.heartbeat, format!("UDP port {}", control.port())),
+        ];
+        if !self.is_running() {
+            let all = format!("TCP ports {} and {} and UDP port {0}", control.port(), data.port());
+            return vec![match ports.iter().any(|(port, _)| *port == Port::Closed) {
+                true => Finding::warning(
+                    "network",
+                    format!("{node} is not running"),
+                    "run `ssi node start` there",
+                ),
+                false => {
+                    let remedy = format!("check that it is on, and that routes and firewalls pass {all}");
+                    Finding::failed("network", format!("{node} does not respond"), remedy)
+                }
+            }];
+        }
+        let blocked = ports.iter().filter(|(port, _)| *port != Port::Open).map(|(port, which)| {
+            let (what, also) = match port {
+                Port::Closed => ("refuses", ", and check that both daemons run there"),
+                _ => ("does not respond on", ""),
+            };
+            let remedy = format!("allow {which} between all nodes, in both directions{also}");
+            Finding::failed("network", format!("{node} {what} {which}"), remedy)
+        });
+        let skewed =
+            self.offset.filter(|offset| offset.estimate.abs() - offset.error > OFFSET_MAX_S).map(|offset| {
+                let direction = if offset.estimate > 0.0 { "ahead of" } else { "behind" };
+                let detail =
+                    format!("the clock of {node} is {:.1} s {direction} this one", offset.estimate.abs());
+                Finding::warning("clock", detail, "synchronise all nodes, for example with chrony")
+            });
+        blocked.chain(skewed).collect()
+    }
+}
+
+/// The problems in these reports, or that there are none.
+pub fn findings(reports: &[Report]) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = reports.iter().flat_map(Report::problems).collect();
+    let is_fine = |findings: &[Finding], check: &str| findings.iter().all(|finding| finding.check != check);
+    if is_fine(&findings, "network") {
+        findings
+            .push(Finding::ok("network", format!("other nodes reached over TCP and UDP: {}", reports.len())));
+    }
+    let largest = reports.iter().filter_map(|report| Some(report.offset?.estimate.abs())).reduce(f64::max);
+    if let Some(largest) = largest.filter(|_| is_fine(&findings, "clock")) {
+        findings.push(Finding::ok("clock", format!("the largest offset is {:.0} ms", largest * 1e3)));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peers_clock_is_measured() {
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (control, data) = (socket.local_addr().unwrap(), listener.local_addr().unwrap());
+        let peer = std::thread::spawn(move || {
+            let mut datagram = [0; PROBE_BYTES];
+            let (_, from) = socket.recv_from(&mut datagram).unwrap();
+            let reply = probe::reply(&datagram, || SystemTime::now() - Duration::from_secs(3_600)).unwrap();
+            socket.send_to(&reply, from).unwrap();
+            socket
+        });
+        let reports = probe(vec![Peer { name: "slow".into(), control, data }]).unwrap();
+        peer.join().unwrap();
+        let offset = reports[0].offset.unwrap();
+        assert!((offset.estimate + 3_600.0).abs() <= offset.error + 0.001, "{offset:?}");
+        let clock = findings(&reports).into_iter().find(|finding| finding.check == "clock").unwrap();
+        assert!(clock.detail.contains("slow") && clock.detail.contains("behind"), "{clock:?}");
+    }
+}

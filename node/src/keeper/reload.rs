@@ -1,0 +1,41 @@
+//! Replaces the daemons of a running node with the installed binary.
+
+use super::life::Life;
+use crate::config::StateDir;
+use crate::error::Error;
+use admin::Place;
+use admin::wire::Ask;
+use std::time::{Duration, Instant};
+
+const READY_WITHIN: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Kills each daemon in turn, and waits until the supervisor has started a successor that answers.
+///
+/// # Errors
+/// The configuration is invalid, the node is not supervised, or a daemon does not come back.
+pub fn reload(state: &StateDir) -> Result<(), Error> {
+    state.load()?;
+    let dir = state.0.display();
+    if super::running(state).is_none() {
+        return Err(Error::Said(format!("no node is running in {dir}; start it with `ssi node start`")));
+    }
+    let place = Place { run_dir: state.run_dir(), in_view: false };
+    let has_data = || place.ask_data(Ask::Fabric(())).is_ok();
+    let has_control = || place.ask(Ask::Nodes(())).is_ok();
+    for (name, is_ready) in [("ssid", &has_control as &dyn Fn() -> bool), ("ssid-data", &has_data)] {
+        if Life::load(state).named(name).end() == 0 {
+            return Err(Error::Said(format!(
+                "cannot end {name}: it is not running, or belongs to another user"
+            )));
+        }
+        let deadline = Instant::now() + READY_WITHIN;
+        while !is_ready() {
+            if Instant::now() > deadline {
+                return Err(Error::Said(format!("{name} did not come back; read {dir}/{name}.log")));
+            }
+            std::thread::park_timeout(POLL_INTERVAL);
+        }
+    }
+    Ok(())
+}

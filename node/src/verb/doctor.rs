@@ -1,0 +1,137 @@
+//! `ssi doctor`: checks this machine and its paths to the other nodes.
+
+use super::{Outcome, print_json};
+use crate::config::{NodeConfig, StateDir};
+use crate::doctor::network::{self, Peer, Report};
+use crate::doctor::{self, Finding, Status, host};
+use crate::{Error, say};
+use admin::Place;
+use admin::wire::{Answer, Ask};
+use clap::Args;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+/// Nodes that a starting node probes: when all start at once, each must not probe all.
+const STARTUP_PEERS_MAX: usize = 8;
+
+/// Check this machine, and its connections to the other nodes.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit code: 0 if no check failed (warnings included), 1 if one did, 2 on a usage error."
+)]
+pub struct Doctor {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    /// Print only what keeps a starting node from its peers.
+    #[arg(long, hide = true)]
+    startup: bool,
+}
+
+/// Prints what keeps the node in `state` from the nodes that are running.
+pub(super) fn warn_of_network(state: &StateDir, local: u32) {
+    let peers = Peer::saved(&state.0, local).into_iter().take(STARTUP_PEERS_MAX).collect();
+    let mut reports = network::probe(peers).unwrap_or_default();
+    // That some nodes are off is normal.
+    if reports.iter().any(Report::is_running) {
+        reports.retain(Report::is_running);
+    }
+    doctor::warn(&network::findings(&reports));
+}
+
+impl Doctor {
+    /// Runs the checks and prints them.
+    pub fn run(self, dir: Option<&Path>) -> Outcome {
+        if self.startup {
+            let state = StateDir::chosen(dir)?;
+            warn_of_network(&state, state.load()?.id);
+            return Ok(0);
+        }
+        let findings = match Place::find(dir) {
+            Ok(place) => of_node(&place)?,
+            Err(error) if dir.is_some() => return Err(error.into()),
+            Err(_) => [host::all(None), vec![Finding::ok("node", "none is set up on this machine")]].concat(),
+        };
+        if self.json {
+            print_json(&serde_json::json!(findings))?;
+        } else {
+            findings.iter().try_for_each(print)?;
+        }
+        Ok(findings.iter().any(|finding| finding.status == Status::Failed).into())
+    }
+}
+
+fn print(finding: &Finding) -> Result<(), Error> {
+    let status = match finding.status {
+        Status::Ok => "ok",
+        Status::Warning => "WARNING",
+        Status::Failed => "FAILED",
+    };
+    say!("{status:<8} {:<11} {}", finding.check, finding.detail)?;
+    finding.remedy.iter().try_for_each(|remedy| say!("{:<20} remedy: {remedy}", ""))
+}
+
+fn of_node(place: &Place) -> Result<Vec<Finding>, Error> {
+    let state = place.run_dir.parent().filter(|_| !place.in_view).map(|dir| StateDir(dir.into()));
+    let loaded = state.as_ref().map(StateDir::load).transpose();
+    let config = loaded.as_ref().ok().and_then(Option::as_ref);
+    let mut findings = host::all(config);
+    if let Err(error) = &loaded {
+        findings.push(Finding::failed("node", error.to_string(), "correct node.toml"));
+    }
+    let answer = place.ask(Ask::Nodes(()));
+    findings.extend(daemons(place, &answer));
+    let found = answer.ok().and_then(live_peers).or_else(|| Some(saved_peers(state.as_ref()?, config?)));
+    let Some((address, peers)) = found else { return Ok(findings) };
+    let own = host::address(address);
+    let is_local_cluster = state.is_some_and(|state| state.0.with_file_name("cluster.json").exists());
+    if own.status == Status::Ok {
+        findings.push(own);
+        findings.extend(network::findings(&network::probe(peers).map_err(Error::step("probe the nodes"))?));
+    } else if is_local_cluster {
+        findings.push(Finding::ok("network", "private to the local cluster; see `ssi shell -- ssi doctor`"));
+    } else {
+        findings.push(own);
+    }
+    Ok(findings)
+}
+
+/// This node's address, and the other nodes.
+fn live_peers(answer: Answer) -> Option<(IpAddr, Vec<Peer>)> {
+    let (own, others): (Vec<_>, Vec<_>) =
+        answer.view?.nodes.into_iter().partition(|node| node.id == answer.local);
+    let peers =
+        others.iter().filter_map(|node| Peer::new(&node.name, &node.control_address, &node.data_address));
+    Some((own.first()?.control_address.parse::<SocketAddr>().ok()?.ip(), peers.collect()))
+}
+
+fn saved_peers(state: &StateDir, config: &NodeConfig) -> (IpAddr, Vec<Peer>) {
+    (config.address, Peer::saved(&state.0, config.id))
+}
+
+fn daemons(place: &Place, answer: &Result<Answer, admin::Error>) -> Vec<Finding> {
+    let start = "start it with `ssi node start` or `systemctl start ssi`, and read";
+    let answer = match answer {
+        Ok(answer) => answer,
+        Err(error) => return vec![Finding::failed("node", error.to_string(), format!("{start} ssid.log"))],
+    };
+    let mut findings = vec![match answer.quorum {
+        true => Finding::ok("node", format!("node {} runs and has a quorum", answer.local)),
+        false => Finding::failed(
+            "node",
+            format!("node {} runs, but has no quorum", answer.local),
+            "start most of the voters (`ssi cluster voters`), and fix any network failure below",
+        ),
+    }];
+    match place.ask_data(Ask::Fabric(())) {
+        Err(error) => findings.push(Finding::failed("node", error.to_string(), "read ssid-data.log")),
+        Ok(Answer { fabric, .. }) => {
+            let rdma = fabric.and_then(|fabric| fabric.rdma).unwrap_or_default();
+            let fallbacks = rdma.fallbacks.iter().map(|(peer, why)| format!("TCP is used for {peer}: {why}"));
+            let problems = rdma.problems.iter().cloned().chain(fallbacks);
+            let problems = problems.filter(|_| !fabric::rdma_devices().is_empty());
+            findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric status`")));
+        }
+    }
+    findings
+}

@@ -1,0 +1,51 @@
+//! `ssi doctor`, and the same diagnoses when a node joins or starts.
+
+use serde_json::Value;
+use ssi_tests::{cluster, ssi_binary, wait_until};
+use std::time::Duration;
+
+#[test]
+fn wrong_addresses_and_blocked_ports_are_named_with_their_remedy() {
+    let cluster = cluster!(1, "--failure-timeout", "15s");
+    let second = cluster.plug_in(2);
+    let ssi = format!("{} --dir {}", ssi_binary().display(), cluster.node_dir(2).display());
+    let on_second = |words: &str| cluster.inside_sh(Some(&second), &format!("{ssi} {words}"));
+    let firewall = |rule: &str| cluster.inside_ok(Some(&second), &format!("ip rule {rule} blackhole"));
+    let token: Value = serde_json::from_str(&cluster.ok(1, "ssi addnode --json")).unwrap();
+    let join = format!("node join --name two --token {} --address", token["token"].as_str().unwrap());
+    for (words, cause) in [
+        ("cluster init --address 0.0.0.0", "0.0.0.0 is not the address of one machine"),
+        (&format!("{join} 10.77.0.20"), "does not have the address 10.77.0.20"),
+        ("node start", "first run `ssi cluster init`"),
+    ] {
+        let ran = on_second(words);
+        assert!(ran.code == 1 && ran.err.contains(cause), "{words}: {ran:?}");
+    }
+
+    firewall("add ipproto udp");
+    let blocked = "node1 (10.77.0.1) does not respond on UDP port 7100";
+    let joined = on_second(&format!("{join} 10.77.0.2"));
+    assert!(joined.code == 0 && joined.err.contains(blocked), "{joined:?}");
+    cluster.start_node(&second);
+    let log = || std::fs::read_to_string(cluster.node_dir(2).join("keeper.log")).unwrap_or_default();
+    wait_until("the starting node names the port", Duration::from_secs(60), || log().contains(blocked));
+    let ran = on_second("doctor");
+    assert!(ran.code == 1 && ran.out.contains(blocked) && ran.out.contains("remedy: allow UDP"), "{ran:?}");
+
+    firewall("del ipproto udp");
+    cluster.wait_state(1, 2, "UP", Duration::from_secs(60));
+    let mut findings = Vec::<Value>::new();
+    wait_until("no check fails", Duration::from_secs(60), || {
+        let ran = cluster.sh(2, "ssi doctor --json");
+        findings = serde_json::from_str(&ran.out).unwrap_or_default();
+        ran.code == 0
+    });
+    for check in ["namespaces", "fuse", "node", "address", "network", "clock"] {
+        assert!(
+            findings.iter().any(|found| found["check"] == check && found["status"] == "ok"),
+            "{findings:?}"
+        );
+    }
+    firewall("add ipproto tcp dport 7101");
+    assert!(on_second("doctor").out.contains("allow TCP port 7101"));
+}
