@@ -6,6 +6,7 @@ pub mod data;
 mod desk;
 mod files;
 mod history;
+mod host_sync;
 mod keyholder;
 mod lease;
 mod locks;

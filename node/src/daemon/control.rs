@@ -101,6 +101,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     pm.supply_pids(membership.clone());
     pm.share_limits(membership.clone(), &state.0);
     super::locks::start(&state, &endpoint, &membership)?;
+    super::host_sync::start(&state, config.node_id(), membership.watch());
     let listener = server::listen(&state.admin_socket()).map_err(Error::step("open the admin socket"))?;
     let rekeying = Rekeying::start(keyholder, &state, membership.clone(), pm.clone());
     let jobs = launcher::registry::Registry::start(

@@ -113,3 +113,54 @@ fn later_mounts_of_the_host_reach_the_view_and_none_leaves_it() {
     let ran = run(host);
     assert_eq!((ran.code, ran.out.as_str()), (0, "late/new\n"), "{}", ran.err);
 }
+
+#[test]
+fn the_view_follows_the_hosts_limits_and_run_directory_and_the_nodes_name() {
+    if let Some(why) = ssi_tests::cannot_run() {
+        return println!("{why}");
+    }
+    let script = r#"
+        mount -t tmpfs none /run; mount --make-rshared /; mount -t tmpfs -o size=7m none /dev/shm
+        ip link set lo up; echo 12345 > /proc/sys/kernel/msgmnb
+        mkdir /run/again; echo old > /run/again/file
+        "$0" cluster init --address 127.0.0.1 --name before >&2
+        "$0" node start >&2 & trap '"$0" node stop >&2; wait' EXIT
+        inside() { "$0" shell -- sh -ec "$1"; }
+        until inside true; do sleep 0.1; done
+        inside 'cat /proc/sys/kernel/msgmnb; df --output=size -m /dev/shm | tail -1 | tr -d " "'
+        rm -r /run/again; mkdir /run/again /run/later /run/later/inner; echo new > /run/again/file
+        "$0" node rename before after >&2
+        until inside 'test -d /run/later/inner -a $(hostname) = after; grep new /run/again/file'; do sleep 0.1; done
+        inside 'mount -t tmpfs none /run/later/inner; touch /run/later/inner/private'
+        ls /run/later/inner"#;
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: only root may set IPC limits on every kernel");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut host = Command::new("unshare");
+    host.args(["-minpf", "--mount-proc", "--kill-child", "sh", "-ec", script]).arg(ssi_binary());
+    host.current_dir(&dir).env("SSI_DIR", dir.path().join("node"));
+    let ran = run(host);
+    assert_eq!((ran.code, ran.out.as_str()), (0, "12345\n7\nnew\n"), "{}", ran.err);
+}
+
+#[test]
+fn a_reload_replaces_both_daemons_under_a_running_job() {
+    let cluster = ssi_tests::cluster!(2, "--failure-timeout", "15s");
+    let script = "touch /ssi/started; until [ -e /ssi/reloaded ]; do sleep 0.05; done; hostname";
+    let job = crate::launch::start(&cluster, 1, &format!("ssirun -ppn 1 sh -c '{script}' | sort"));
+    cluster.ok(1, "until [ -e /ssi/started ]; do sleep 0.05; done");
+    let daemons = || ["ssid", "ssid-data"].map(|name| cluster.process(2, name));
+    let before = daemons();
+    let dir = cluster.node_dir(2);
+    let reload = format!("{} node reload --dir {}", ssi_binary().display(), dir.display());
+    let config = std::fs::read_to_string(dir.join("node.toml")).unwrap();
+    std::fs::write(dir.join("node.toml"), format!("typo = 1\n{config}")).unwrap();
+    assert!(cluster.inside_sh(None, &reload).err.contains("typo"));
+    assert_eq!(daemons(), before);
+    std::fs::write(dir.join("node.toml"), config).unwrap();
+    cluster.inside_ok(None, &reload);
+    assert!(daemons().iter().zip(&before).all(|(new, old)| new.len() == 1 && new != old));
+    cluster.ok(1, "touch /ssi/reloaded");
+    assert_eq!(crate::launch::finish(job).out, "node1\nnode2\n");
+}
