@@ -13,6 +13,7 @@
 
 pub mod agent;
 pub mod allocation;
+pub mod arch;
 mod binding;
 mod controller;
 mod error;

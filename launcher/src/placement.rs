@@ -2,7 +2,7 @@
 
 use crate::allocation::Allocation;
 use crate::hosts::Host;
-use crate::{RANKS_MAX, rpc};
+use crate::{RANKS_MAX, arch, rpc};
 use admin::wire::{NodeState, View};
 use base::NodeId;
 use loadlevel::Demand;
@@ -135,6 +135,39 @@ impl Policy<'_> {
             self.check_node(node, ranks, parts)?;
         }
         Ok(placed)
+    }
+
+    /// Gives each part without hosts the `suitable` nodes for its program, if any program has a restriction.
+    ///
+    /// # Errors
+    /// None of a part's nodes is available.
+    pub fn restrict(
+        &self,
+        parts: &mut [Part],
+        suitable: &[Option<BTreeSet<NodeId>>],
+    ) -> Result<(), arch::Error> {
+        if suitable.iter().all(Option::is_none) || parts.first().is_none_or(|first| !first.hosts.is_empty()) {
+            return Ok(());
+        }
+        let up = self.view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.draining);
+        let up = up.map(|node| Host {
+            node: node.node_id(),
+            spelling: node.name.clone(),
+            slots: None,
+            max_slots: None,
+        });
+        let all = self.allocation.map_or_else(|| up.collect(), |allocation| allocation.hosts.clone());
+        for (part, nodes) in parts.iter_mut().zip(suitable).filter(|(part, _)| part.hosts.is_empty()) {
+            part.hosts.clone_from(&all);
+            part.hosts.retain(|host| nodes.as_ref().is_none_or(|nodes| nodes.contains(&host.node)));
+            if part.hosts.is_empty() {
+                return Err(arch::Error::NoneAvailable);
+            }
+            if self.allocation.is_none() && self.per_node.is_none() && self.nodes.is_none() {
+                part.ranks.get_or_insert(1);
+            }
+        }
+        Ok(())
     }
 
     /// The list to fill: the user's, or else the allocation's, cut to `--nodes`.
@@ -297,6 +330,26 @@ mod tests {
         assert_eq!(place(&[(None, "3:8,1:8")], |policy| policy.per_node = Some(2)), "3311");
         assert_eq!(place(&[(Some(4), "3:8,1:8,2:8")], |policy| policy.nodes = Some(2)), "3311");
         assert_eq!(place(&[(Some(1), "1:2,2:2"), (None, "3:2"), (None, "")], |_| ()), "1:33:122");
+    }
+
+    #[test]
+    fn a_restriction_of_one_program_leaves_the_others_all_nodes() {
+        let view = view();
+        let (allocation, per_node, nodes) = (None, None, None);
+        let policy = Policy {
+            view: &view,
+            allocation,
+            per_node,
+            nodes,
+            cores_per_rank: 1,
+            cyclic: true,
+            oversubscribe: false,
+        };
+        let mut parts = [Part::default(), Part { ranks: Some(2), hosts: Vec::new() }];
+        policy.restrict(&mut parts, &[Some([NodeId(2), NodeId(3)].into()), None]).unwrap();
+        let placed = policy.place(&parts, &mut |_| unreachable!()).unwrap();
+        assert_eq!(placed, [vec![NodeId(2)], vec![NodeId(1), NodeId(2)]]);
+        assert!(policy.restrict(&mut [Part::default()], &[Some([NodeId(99)].into())]).is_err());
     }
 
     #[test]

@@ -2,12 +2,14 @@
 //! child needs an affinity, a limit or a parent-death signal.
 #![allow(unsafe_code)]
 
+use crate::arch::{self, Builds};
 use crate::protocol::PlanApp;
 use pm::sys::signal;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Resource, Rlimit, Signal};
 use rustix::thread::{CpuSet, sched_setaffinity};
+use std::env::consts::ARCH;
 use std::ffi::{CString, OsStr, c_char, c_int, c_void};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -27,6 +29,8 @@ pub enum Failure {
 /// One program of the job, ready for execve(2).
 pub struct Program {
     path: CString,
+    /// It is built for another architecture, so it is no script for /bin/sh either.
+    is_foreign: bool,
     argv: Vec<CString>,
     env: Vec<CString>,
     cwd: CString,
@@ -48,11 +52,12 @@ pub fn c_string(bytes: impl AsRef<[u8]>) -> CString {
 /// Searches PATH and then, like mpirun, the working directory.
 fn find(app: &PlanApp) -> CString {
     let name = &app.argv[0];
+    let cwd = Path::new(OsStr::from_bytes(&app.cwd));
     if name.contains(&b'/') {
-        return c_string(name);
+        let build = Builds::find(OsStr::from_bytes(name), cwd).and_then(|builds| builds.select(ARCH));
+        return build.map_or_else(|| c_string(name), |path| c_string(path.as_os_str().as_bytes()));
     }
     let path = app.env.iter().find_map(|pair| pair.strip_prefix(b"PATH=")).unwrap_or(b"/bin:/usr/bin");
-    let cwd = Path::new(OsStr::from_bytes(&app.cwd));
     let files = path
         .split(|byte| *byte == b':')
         .map(|directory| cwd.join(OsStr::from_bytes(directory)).join(OsStr::from_bytes(name)));
@@ -75,8 +80,11 @@ struct Child<'a> {
 
 impl Program {
     pub fn new(app: &PlanApp, env: Vec<CString>) -> Program {
+        let path = find(app);
+        let file = Path::new(OsStr::from_bytes(&app.cwd)).join(OsStr::from_bytes(path.as_bytes()));
         Program {
-            path: find(app),
+            path,
+            is_foreign: arch::is_foreign(&file),
             argv: app.argv.iter().map(c_string).collect(),
             env,
             cwd: c_string(&app.cwd),
@@ -148,7 +156,7 @@ impl Child<'_> {
         // SAFETY: both vectors end with a null pointer and point to live strings.
         unsafe {
             libc::execve(path, self.argv[1..].as_ptr(), self.env.as_ptr());
-            if errno() == Errno::NOEXEC {
+            if errno() == Errno::NOEXEC && !self.program.is_foreign {
                 self.argv[1] = path;
                 libc::execve(self.argv[0], self.argv.as_ptr(), self.env.as_ptr());
             }

@@ -3,11 +3,12 @@
 use super::{Outcome, human, print_json, print_table};
 use crate::say;
 use admin::Place;
-use admin::wire::{Ask, Load};
+use admin::wire::{Ask, Load, NodeState};
 use base::NodeId;
 use clap::Args;
 use launcher::allocation::Allocation;
 use launcher::hosts::Resolver;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Show the load of every node: what the processes of the cluster use there.
@@ -89,7 +90,20 @@ pub fn allocation(place: &Place) -> Result<Option<Allocation>, crate::Error> {
 /// # Errors
 /// No daemon, or no node is UP.
 pub fn fastest(place: &Place) -> Result<u32, crate::Error> {
-    let answer = place.ask(Ask::Loads(()))?;
+    fastest_of(place, None)
+}
+
+/// As [`fastest`], among these nodes if any are given.
+pub(super) fn fastest_of(place: &Place, nodes: Option<&BTreeSet<NodeId>>) -> Result<u32, crate::Error> {
+    let mut answer = place.ask(Ask::Loads(()))?;
+    if let Some(nodes) = nodes {
+        let table = super::view(place)?.0;
+        let takes_work =
+            |id| table.node(id).is_some_and(|node| node.state() == NodeState::Up && !node.draining);
+        answer.loads.retain(|load| nodes.contains(&NodeId(load.node)) && takes_work(NodeId(load.node)));
+        let best = answer.loads.iter().min_by_key(|load| load.cost);
+        answer.fastest = best.ok_or_else(|| crate::Error::said(launcher::arch::Error::NoneAvailable))?.node;
+    }
     if let Some(allocation) = allocation(place)? {
         let allocated = answer.loads.iter().filter(|load| allocation.contains(NodeId(load.node)));
         let best = allocated.min_by_key(|load| load.cost).map(|load| load.node);

@@ -5,6 +5,7 @@ use crate::{Error, note};
 use admin::Place;
 use admin::wire::{Ask, View};
 use clap::Args;
+use launcher::arch::{self, Builds};
 use pm::client::{Ending, Foreground, Tasks, foreground};
 use pm::wire::TaskSpec;
 use std::ffi::OsString;
@@ -44,6 +45,9 @@ pub struct Onnode {
 /// Run a command on the least loaded node.
 #[derive(Debug, Args)]
 pub struct Fast {
+    /// Use only nodes of this architecture, such as x86_64 or aarch64 [default: those that can run the command].
+    #[arg(long, value_parser = arch::parse)]
+    arch: Option<String>,
     /// The command and its arguments.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     command: Vec<OsString>,
@@ -100,7 +104,7 @@ fn is_plain(arguments: &[OsString]) -> bool {
 impl Fast {
     /// As [`Onnode::plain`].
     pub fn plain(arguments: &[OsString]) -> Option<Fast> {
-        is_plain(arguments).then(|| Fast { command: arguments.to_vec() })
+        is_plain(arguments).then(|| Fast { arch: None, command: arguments.to_vec() })
     }
 
     /// Runs it.
@@ -108,8 +112,19 @@ impl Fast {
         let place = Place::find(dir)?;
         let pinned = place.in_view && std::env::var_os(PINNED).is_some();
         let there =
-            if pinned { There::here(&place)? } else { There::of_number(&place, loads::fastest(&place)?)? };
+            if pinned { There::here(&place)? } else { There::of_number(&place, self.choose(&place)?)? };
         there.go("fast", &place, self.command, false)
+    }
+
+    /// The least loaded node that can run the command.
+    fn choose(&self, place: &Place) -> Result<u32, Error> {
+        let builds = Builds::find(&self.command[0], Path::new(""));
+        if builds.is_none() && self.arch.is_none() {
+            return loads::fastest(place);
+        }
+        let nodes =
+            arch::suitable(&view(place)?.0, builds.as_ref(), self.arch.as_deref()).map_err(Error::said)?;
+        loads::fastest_of(place, nodes.as_ref())
     }
 }
 
@@ -165,8 +180,21 @@ impl There {
         Ok(There { node, name: table.name_of(node), is_here: place.in_view && node == local })
     }
 
+    /// Its architecture, if that can be found out.
+    fn arch(&self, place: &Place) -> Option<String> {
+        if self.is_here {
+            return Some(std::env::consts::ARCH.into());
+        }
+        Some(view(place).ok()?.0.node(base::NodeId(self.node))?.arch.clone())
+    }
+
     /// On another node a command of the view becomes the shadow of its task; on this one it becomes the command.
-    fn go(&self, own_name: &str, place: &Place, command: Vec<OsString>, pin: bool) -> Outcome {
+    fn go(&self, own_name: &str, place: &Place, mut command: Vec<OsString>, pin: bool) -> Outcome {
+        if let Some(builds) = Builds::find(&command[0], Path::new(""))
+            && let Some(arch) = self.arch(place)
+        {
+            command[0] = builds.require(&arch).map_err(Error::said)?.into();
+        }
         if self.is_here {
             return Err(become_command(own_name, command, pin));
         }

@@ -10,8 +10,10 @@ pub use spelling::normalize;
 use super::{Outcome, view};
 use crate::Error;
 use admin::Place;
+use admin::wire::View;
 use base::NodeId;
 use launcher::allocation::Allocation;
+use launcher::arch::{self, Builds};
 use launcher::hosts::Resolver;
 use launcher::placement::{Part, Policy};
 use launcher::{App, Binding, Launch, Level, Stdin, registry};
@@ -32,7 +34,7 @@ impl Ssirun {
         let mut resolver = Resolver::new(&table, NodeId(local));
         let mut launch = self.launch();
         launch.allocation = Allocation::from_environment(&mut resolver).map_err(Error::said)?;
-        let parts: Vec<Part> = programs
+        let mut parts: Vec<Part> = programs
             .iter()
             .map(|program| program.part(&mut resolver))
             .collect::<Result<_, _>>()
@@ -47,6 +49,13 @@ impl Ssirun {
             cyclic: map_by.cyclic,
             oversubscribe: self.oversubscribe || map_by.oversubscribe,
         };
+        let suitable = programs.iter().map(|program| {
+            let directory = program.wdir.as_deref().or(self.first.wdir.as_deref()).unwrap_or(Path::new(""));
+            let builds = Builds::find(&program.command[0], directory);
+            arch::suitable(&table, builds.as_ref(), program.arch.as_deref())
+        });
+        let suitable: Vec<_> = suitable.collect::<Result<_, _>>().map_err(Error::said)?;
+        policy.restrict(&mut parts, &suitable).map_err(Error::said)?;
         let mut registry = registry::Client::connect(&place.admin_socket()).map_err(Error::said)?;
         let placed = policy.place(&parts, &mut |demand| registry.place(demand)).map_err(Error::said)?;
         let size: usize = placed.iter().map(Vec::len).sum();
@@ -57,6 +66,7 @@ impl Ssirun {
         }
         let inherited = crate::view_env::inherited(&place).into_iter().collect();
         for (program, nodes) in programs.iter().zip(placed) {
+            program.check_arch(&table, &nodes).map_err(Error::said)?;
             launch.apps.push(App {
                 command: program.command.clone(),
                 env: self.environment(program, &inherited),
@@ -139,6 +149,17 @@ impl Ssirun {
 }
 
 impl Program {
+    /// A host list may contradict `--arch`.
+    fn check_arch(&self, table: &View, nodes: &[NodeId]) -> Result<(), arch::Error> {
+        let Some(wanted) = self.arch.clone() else { return Ok(()) };
+        match table.nodes.iter().find(|node| node.arch != wanted && nodes.contains(&node.node_id())) {
+            Some(node) => {
+                Err(arch::Error::OtherNode { node: node.name.clone(), arch: node.arch.clone(), wanted })
+            }
+            None => Ok(()),
+        }
+    }
+
     fn part(&self, resolver: &mut Resolver<'_>) -> Result<Part, launcher::hosts::Error> {
         let hosts = match &self.hostfile {
             Some(file) => resolver.file(file)?,

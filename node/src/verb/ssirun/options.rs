@@ -131,6 +131,9 @@ pub(super) struct Program {
     /// Use the nodes in this file: NAME, NAME:SLOTS or NAME slots=SLOTS on each line.
     #[arg(short = 'f', long, visible_aliases = ["machinefile", "nodefile"], conflicts_with = "hosts", value_name = "FILE", help_heading = PROGRAM)]
     pub hostfile: Option<PathBuf>,
+    /// Use only nodes of this architecture, such as x86_64 or aarch64 [default: those that can run the program].
+    #[arg(long, value_parser = launcher::arch::parse, help_heading = PROGRAM)]
+    pub arch: Option<String>,
     /// Working directory [default: this one].
     #[arg(long, visible_aliases = ["wd", "chdir"], short_alias = 'D', value_name = "DIR", help_heading = PROGRAM)]
     pub wdir: Option<PathBuf>,

@@ -86,3 +86,36 @@ fn the_largest_job_runs() {
         finish(start(&cluster, 1, "set -o pipefail; ssirun -n 65536 printenv PMI_RANK | sort -u | wc -l"));
     assert_eq!((ran.code, ran.out.trim()), (0, "65536"), "{}", ran.err);
 }
+
+#[test]
+fn a_program_is_chosen_by_architecture() {
+    let cluster = cluster!(2);
+    let (arch, other) = match std::env::consts::ARCH {
+        "aarch64" => ("aarch64", "x86_64"),
+        arch => (arch, "aarch64"),
+    };
+    // The ELF machine number becomes that of s390x.
+    let foreign =
+        "cp /bin/echo foreign; printf '\\26\\0' | dd of=foreign bs=1 seek=18 conv=notrunc status=none";
+    cluster.ok(
+        1,
+        &format!("cd /ssi; {foreign}; cp foreign both; cp /bin/echo both.{arch}; cp /bin/echo bare.{arch}"),
+    );
+    for runner in [
+        "ssirun -H 2",
+        &format!("ssirun --arch {arch}"),
+        "onnode 1",
+        "onnode 2",
+        "fast",
+        &format!("fast --arch {arch}"),
+    ] {
+        assert_eq!(
+            cluster.ok(1, &format!("cd /ssi; {runner} ./both a; {runner} /ssi/bare b")),
+            "a\nb",
+            "{runner}"
+        );
+    }
+    fails(&cluster, "ssirun /ssi/foreign", 126, &["Exec format error"]);
+    fails(&cluster, &format!("ssirun --arch {other} true"), 1, &["no node has the architecture"]);
+    fails(&cluster, &format!("fast --arch {other} true"), 255, &["no node has the architecture"]);
+}
