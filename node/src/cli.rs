@@ -114,6 +114,8 @@ pub enum Verb {
     Locks(verb::locks::Locks),
     /// Check this machine and its connections to the other nodes, and suggest remedies.
     Doctor(verb::doctor::Doctor),
+    /// Serve Prometheus metrics and a status page.
+    Monitor(verb::monitor::Monitor),
     /// Check a configuration file.
     #[command(subcommand)]
     Config(verb::config::Config),
@@ -248,6 +250,7 @@ impl Cli {
             Verb::Lock(verb) => verb.run(dir),
             Verb::Locks(verb) => verb.run(dir),
             Verb::Doctor(verb) => verb.run(dir),
+            Verb::Monitor(verb) => verb.run(dir),
             Verb::Config(verb) => verb.run(),
             Verb::Man(man) => man.run(),
             Verb::Completion(completion) => completion.run(),

@@ -13,6 +13,7 @@ mod durable;
 pub mod error;
 pub mod keeper;
 pub mod local;
+mod monitor;
 pub mod quick;
 pub mod say;
 pub mod shadow;

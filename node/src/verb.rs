@@ -20,6 +20,7 @@ pub mod locks;
 pub mod manual;
 pub mod membership;
 pub mod migrate;
+pub mod monitor;
 pub mod mount;
 pub mod node;
 pub mod nodes;

@@ -27,6 +27,7 @@ const PAGES: &[(&str, &str, &[&str])] = &[
     ("localview", REMOTE, &["localview ps -ef"]),
     ("lock", USUAL, &["ssi lock backup ./nightly", "ssi lock -s -w 2.5 catalogue ./report"]),
     ("locks", USUAL, &["ssi locks --waiting", "ssi locks --deadlocks"]),
+    ("monitor", USUAL, &["ssi monitor", "ssi monitor --listen 10.0.0.1:7190 --interval 15s"]),
     (
         "node",
         USUAL,

@@ -10,7 +10,7 @@ use admin::wire::View;
 use clap::{Args, Subcommand};
 use launcher::registry::{self, Control, JobInfo, Query};
 use launcher::rpc;
-use row::Row;
+pub(crate) use row::Row;
 use std::path::Path;
 
 /// List your jobs on all nodes; root sees everyone's.
@@ -71,10 +71,9 @@ struct Sources {
 }
 
 impl Sources {
-    fn open(dir: Option<&Path>) -> Result<Sources, Error> {
-        let place = Place::find(dir)?;
+    fn open(place: &Place) -> Result<Sources, Error> {
         Ok(Sources {
-            table: view(&place)?.0,
+            table: view(place)?.0,
             registry: registry::Client::connect(&place.admin_socket()).map_err(Error::said)?,
             queue: batch::Client::connect(&place.admin_socket()).map_err(Error::said)?,
         })
@@ -127,25 +126,36 @@ impl Sources {
     }
 }
 
+/// The caller's jobs, and the error if those of the queue are missing.
+fn list(place: &Place, with_ended: bool) -> Result<(Vec<Row>, Option<rpc::Error>), Error> {
+    let mut sources = Sources::open(place)?;
+    let launches = sources.launches(None, None).map_err(Error::said)?;
+    let launches = launches
+        .into_iter()
+        .filter(|job| !job.is_batch_script)
+        .map(|job| Row::of_launch(job, &sources.table));
+    let queue = sources.queue.jobs();
+    let queued = queue.iter().flatten().filter(|job| with_ended || !job.state().is_final());
+    let rows = queued.map(|job| Row::of_batch_job(job.clone(), &sources.table)).chain(launches).collect();
+    Ok((rows, queue.err()))
+}
+
+/// The caller's jobs that have not ended.
+pub(crate) fn current(place: &Place) -> Result<Vec<Row>, Error> {
+    let (rows, error) = list(place, false)?;
+    error.map_or(Ok(rows), |error| Err(Error::said(error)))
+}
+
 impl Jobs {
     /// Prints the list.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let mut sources = Sources::open(dir)?;
-        let launches = sources.launches(None, None).map_err(Error::said)?;
-        let launches = launches
-            .into_iter()
-            .filter(|job| !job.is_batch_script)
-            .map(|job| Row::of_launch(job, &sources.table));
-        let queue = sources.queue.jobs();
-        let queued = queue.iter().flatten().filter(|job| self.all || !job.state().is_final());
-        let rows: Vec<Row> =
-            queued.map(|job| Row::of_batch_job(job.clone(), &sources.table)).chain(launches).collect();
+        let (rows, error) = list(&Place::find(dir)?, self.all)?;
         if self.json {
             print_json(&serde_json::json!(rows))?;
         } else {
             print_table(&Row::HEAD, &rows.iter().map(Row::cells).collect::<Vec<_>>())?;
         }
-        queue.map(|_| 0).map_err(Error::said)
+        error.map_or(Ok(0), |error| Err(Error::said(error)))
     }
 }
 
@@ -158,7 +168,7 @@ impl Job {
             Job::Kill(target) => (target, Some(Control::Kill(()))),
             Job::Signal { target, signal } => (target, Some(Control::Signal(signal))),
         };
-        let rows = Sources::open(dir)?.act(&job, control).map_err(Error::said)?;
+        let rows = Sources::open(&Place::find(dir)?)?.act(&job, control).map_err(Error::said)?;
         if rows.is_empty() {
             return Err(Error::Said(format!("you have no job {job:?} (ssi jobs lists yours)")));
         }

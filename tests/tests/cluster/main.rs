@@ -21,6 +21,7 @@ mod machines;
 mod many;
 mod membership;
 mod midway;
+mod monitor;
 mod ordinary;
 mod origins;
 mod outages;

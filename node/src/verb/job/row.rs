@@ -12,9 +12,9 @@ pub struct Row {
     id: String,
     batch_job: Option<String>,
     uid: u32,
-    user: String,
-    state: &'static str,
-    ranks: u32,
+    pub user: String,
+    pub state: &'static str,
+    pub ranks: u32,
     /// The node of the launcher.
     home: Option<String>,
     nodes: Vec<NodeRow>,

@@ -1,0 +1,129 @@
+//! A sample in Prometheus's text format.
+
+use super::sample::{Sample, busy_cores};
+use prometheus::core::{Atomic, GenericCounterVec};
+use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
+use std::time::SystemTime;
+
+const NODE_STATES: [&str; 5] = ["UP", "STALLED", "DOWN", "FENCED", "UNKNOWN"];
+const CONSTANT: &str = "metric names and labels are valid constants, each registered once";
+
+struct Metrics(Registry);
+
+impl Metrics {
+    fn gauge(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
+        let gauge = GaugeVec::new(Opts::new(name, help), labels).expect(CONSTANT);
+        self.0.register(Box::new(gauge.clone())).expect(CONSTANT);
+        gauge
+    }
+
+    fn counter(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+        let counter = IntCounterVec::new(Opts::new(name, help), labels).expect(CONSTANT);
+        self.0.register(Box::new(counter.clone())).expect(CONSTANT);
+        counter
+    }
+}
+
+/// Adds, so that rows with equal labels are summed.
+fn add(gauge: &GaugeVec, labels: &[&str], value: impl Into<f64>) {
+    gauge.with_label_values(labels).add(value.into());
+}
+
+fn count<P: Atomic<T = u64>>(counter: &GenericCounterVec<P>, labels: &[&str], value: u64) {
+    counter.with_label_values(labels).inc_by(value);
+}
+
+pub fn render(sample: &Sample) -> String {
+    let metrics = Metrics(Registry::new());
+    let up = metrics.gauge("ssi_source_up", "Whether the monitor could read this source.", &["source"]);
+    for (source, error) in &sample.sources {
+        add(&up, &[source], error.is_none());
+    }
+    let time = sample.time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    add(&metrics.gauge("ssi_sample_timestamp_seconds", "When these values were read.", &[]), &[], time);
+    add(&metrics.gauge("ssi_quorum", "Whether this node has a quorum.", &[]), &[], sample.quorum);
+    nodes(&metrics, sample);
+    jobs(&metrics, sample);
+    filesystem(&metrics, sample);
+    fabric(&metrics, sample);
+    TextEncoder::new().encode_to_string(&metrics.0.gather()).expect("gathering leaves out empty families")
+}
+
+fn nodes(metrics: &Metrics, sample: &Sample) {
+    let state = metrics.gauge("ssi_node_state", "1 for the state that the node is in.", &["node", "state"]);
+    let drained = metrics.gauge("ssi_node_drained", "Whether the node takes no new work.", &["node"]);
+    let cpus = metrics.gauge("ssi_node_cpus", "Cores that the node offers.", &["node"]);
+    let memory = metrics.gauge("ssi_node_memory_bytes", "Memory that the node offers.", &["node"]);
+    for node in &sample.view.nodes {
+        for name in NODE_STATES {
+            add(&state, &[&node.name, name], sample.state(node) == name);
+        }
+        add(&drained, &[&node.name], node.draining);
+        add(&cpus, &[&node.name], node.cpus);
+        add(&memory, &[&node.name], node.memory_bytes as f64);
+    }
+    let busy = metrics.gauge("ssi_node_busy_cpus", "Cores used by the cluster's processes.", &["node"]);
+    let used =
+        metrics.gauge("ssi_node_memory_used_bytes", "Memory used by the cluster's processes.", &["node"]);
+    for load in &sample.loads {
+        let node = sample.view.name_of(load.node);
+        add(&busy, &[&node], busy_cores(load));
+        add(&used, &[&node], load.memory_used as f64);
+    }
+}
+
+fn jobs(metrics: &Metrics, sample: &Sample) {
+    let labels = ["user", "state"];
+    let jobs = metrics.gauge("ssi_jobs", "Jobs that have not ended.", &labels);
+    let ranks = metrics.gauge("ssi_job_ranks", "Ranks of these jobs.", &labels);
+    for job in &sample.jobs {
+        add(&jobs, &[&job.user, job.state], 1);
+        add(&ranks, &[&job.user, job.state], job.ranks);
+    }
+}
+
+fn filesystem(metrics: &Metrics, sample: &Sample) {
+    let up = metrics.gauge("ssi_fs_server_up", "Whether the node's object server answers.", &["node"]);
+    let size = metrics.gauge("ssi_fs_size_bytes", "Size of the node's object store.", &["node"]);
+    let free = metrics.gauge("ssi_fs_free_bytes", "Free space in the node's object store.", &["node"]);
+    for space in &sample.space {
+        let node = sample.view.name_of(space.node);
+        add(&up, &[&node], space.error.is_empty());
+        if space.error.is_empty() {
+            add(&size, &[&node], space.total as f64);
+            add(&free, &[&node], space.free as f64);
+        }
+    }
+    let Some(stats) = &sample.stats else { return };
+    let failed = metrics.gauge("ssi_fs_failed_stores", "Stores of this node that are out of service.", &[]);
+    add(&failed, &[], stats.errors.len() as f64);
+    let requests = metrics.counter("ssi_fs_requests_total", "Requests to this node's object server.", &[]);
+    count(&requests, &[], stats.requests);
+    let bytes =
+        metrics.counter("ssi_fs_bytes_total", "File data through this node's object server.", &["path"]);
+    count(&bytes, &["local"], stats.local_bytes);
+    count(&bytes, &["inline"], stats.inline_bytes);
+    count(&bytes, &["one_sided"], stats.one_sided_bytes);
+}
+
+fn fabric(metrics: &Metrics, sample: &Sample) {
+    let labels = ["daemon", "peer"];
+    let sent =
+        metrics.counter("ssi_fabric_sent_bytes_total", "Bytes sent on links that this node opened.", &labels);
+    let received = metrics.counter("ssi_fabric_received_bytes_total", "Bytes received on them.", &labels);
+    let links =
+        metrics.gauge("ssi_fabric_links", "Links to a peer.", &["daemon", "peer", "provider", "state"]);
+    let refused = metrics.counter("ssi_fabric_refused_total", "Refused connections.", &["daemon", "cause"]);
+    for fabric in &sample.fabrics {
+        for peer in &fabric.peers {
+            count(&sent, &[&fabric.daemon, &peer.peer], peer.sent);
+            count(&received, &[&fabric.daemon, &peer.peer], peer.received);
+            for rail in &peer.rails {
+                add(&links, &[&fabric.daemon, &peer.peer, &rail.provider, &rail.state], 1);
+            }
+        }
+        for refusal in &fabric.refused {
+            count(&refused, &[&fabric.daemon, &refusal.cause], refusal.count);
+        }
+    }
+}

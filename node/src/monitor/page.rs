@@ -1,0 +1,140 @@
+//! The status page: HTML with inline SVG, no script and no outside asset.
+
+use super::sample::{History, POINTS_MAX, Sample, busy_cores};
+use crate::verb::human;
+use crate::verb::job::Row;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+const STYLE: &str = include_str!("page.css");
+/// A long queue is cut off.
+const JOBS_MAX: usize = 200;
+const GRAPH_WIDTH: usize = 2 * (POINTS_MAX - 1);
+const GRAPH_HEIGHT: f64 = 26.0;
+
+/// Markup. Text gets into it only through [`text`].
+struct Html(String);
+
+fn text(text: impl ToString) -> Html {
+    let escaped = text.to_string().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    Html(escaped.replace('"', "&quot;"))
+}
+
+fn status(is_good: bool, words: &str) -> Html {
+    Html(format!("<span class={}>{}</span>", if is_good { "good" } else { "bad" }, text(words).0))
+}
+
+/// The newest point is at the right edge, and `top` at the upper one.
+fn graph(points: &VecDeque<f64>, top: f64) -> Html {
+    let top = points.iter().copied().fold(top.max(1.0), f64::max);
+    let left = 2 * (POINTS_MAX - points.len());
+    let point =
+        |(at, value): (usize, &f64)| format!("{},{:.1} ", left + 2 * at, GRAPH_HEIGHT * (1.0 - value / top));
+    let line: String = points.iter().enumerate().map(point).collect();
+    Html(format!(
+        "<svg width={GRAPH_WIDTH} height={GRAPH_HEIGHT} role=img aria-label=history>\
+         <polygon points='{left},{GRAPH_HEIGHT} {line}{GRAPH_WIDTH},{GRAPH_HEIGHT}'/></svg>"
+    ))
+}
+
+fn section(title: &str, head: &[&str], rows: impl Iterator<Item = Vec<Html>>) -> String {
+    let cells = |row: Vec<Html>| row.iter().map(|cell| format!("<td>{}</td>", cell.0)).collect::<String>();
+    let rows: String = rows.map(|row| format!("<tr>{}</tr>\n", cells(row))).collect();
+    let head: String = head.iter().map(|name| format!("<th>{}</th>", text(name.to_lowercase()).0)).collect();
+    let body = if rows.is_empty() {
+        "<p>None.</p>".into()
+    } else {
+        format!("<table><tr>{head}</tr>\n{rows}</table>")
+    };
+    format!("<section><h2>{}</h2>{body}</section>\n", text(title).0)
+}
+
+pub fn render(sample: &Sample, history: &History, interval: Duration) -> String {
+    let (cluster, node) = (text(&sample.view.cluster).0, text(sample.view.name_of(sample.local)).0);
+    let quorum = status(sample.quorum, if sample.quorum { "quorum" } else { "no quorum" }).0;
+    let unread =
+        sample.sources.iter().filter_map(|(name, error)| Some(format!("{name}: {}", error.as_ref()?)));
+    let stores = sample.stats.iter().flat_map(|stats| stats.errors.iter().cloned());
+    let errors: String =
+        unread.chain(stores).map(|error| format!("<p>{}</p>", status(false, &error).0)).collect();
+    let sections =
+        [nodes(sample, history), jobs(sample), filesystem(sample, history), fabric(sample)].concat();
+    format!(
+        "<!doctype html>\n<html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
+         <meta http-equiv=refresh content={refresh}><title>{cluster} - SSI</title><style>{STYLE}</style>\n\
+         <h1>Cluster {cluster}</h1><p>{quorum} as seen from {node} at {time}. Graphs span {span}. \
+         <a href=metrics>Metrics</a></p>{errors}\n{sections}</html>\n",
+        refresh = interval.as_secs().max(2),
+        time = humantime::format_rfc3339_seconds(sample.time),
+        span = humantime::format_duration(interval * POINTS_MAX as u32),
+    )
+}
+
+fn nodes(sample: &Sample, history: &History) -> String {
+    let row = |node: &admin::wire::Node| {
+        let load = sample.loads.iter().find(|load| load.node == node.id);
+        let (state, drained) = (sample.state(node), if node.draining { ", drained" } else { "" });
+        vec![
+            text(&node.name),
+            status(state == "UP", &format!("{state}{drained}")),
+            text(&node.arch),
+            text(format!(
+                "{} of {}",
+                human(load.map_or(0, |load| load.memory_used)),
+                human(node.memory_bytes)
+            )),
+            text(format!("{:.2} of {}", load.map_or(0.0, busy_cores), node.cpus)),
+            history.loads.get(&node.id).map_or(text(""), |points| graph(points, node.cpus.into())),
+        ]
+    };
+    section(
+        "Nodes",
+        &["node", "state", "arch", "memory", "busy cores", "load"],
+        sample.view.nodes.iter().map(row),
+    )
+}
+
+fn jobs(sample: &Sample) -> String {
+    let title = match sample.jobs.len() {
+        ..=JOBS_MAX => "Jobs".into(),
+        all => format!("Jobs ({JOBS_MAX} of {all})"),
+    };
+    let rows = sample.jobs.iter().take(JOBS_MAX).map(|job| job.cells().iter().map(text).collect());
+    section(&title, &Row::HEAD, rows)
+}
+
+fn filesystem(sample: &Sample, history: &History) -> String {
+    let row = |space: &admin::wire::Space| {
+        let rate = history.throughput.back().filter(|_| space.node == sample.local);
+        let is_up = space.error.is_empty();
+        vec![
+            text(sample.view.name_of(space.node)),
+            status(is_up, if is_up { "ok" } else { &space.error }),
+            text(if is_up {
+                format!("{} of {}", human(space.free), human(space.total))
+            } else {
+                String::new()
+            }),
+            text(rate.map_or(String::new(), |rate| format!("{}/s", human(*rate as u64)))),
+            rate.map_or(text(""), |_| graph(&history.throughput, 0.0)),
+        ]
+    };
+    section("Filesystem", &["server", "health", "free", "throughput", ""], sample.space.iter().map(row))
+}
+
+fn fabric(sample: &Sample) -> String {
+    let peers = sample.fabrics.iter().flat_map(|fabric| fabric.peers.iter().map(move |peer| (fabric, peer)));
+    let rows = peers.map(|(fabric, peer)| {
+        let active = peer.rails.iter().filter(|rail| ["calls", "bulk"].contains(&rail.state.as_str()));
+        let providers: BTreeSet<&str> = active.map(|rail| rail.provider.as_str()).collect();
+        vec![
+            text(&fabric.daemon),
+            text(&peer.peer),
+            status(["up", "idle"].contains(&peer.state.as_str()), &peer.state),
+            text(Vec::from_iter(providers).join(", ")),
+            text(human(peer.sent)),
+            text(human(peer.received)),
+        ]
+    });
+    section("Fabric links", &["daemon", "peer", "state", "provider", "sent", "received"], rows)
+}

@@ -1,0 +1,116 @@
+//! What the monitor reads from the daemons, and what it remembers.
+
+use crate::admin::files::{self, Call, Stats};
+use crate::verb::job::{self, Row};
+use admin::Place;
+use admin::wire::{Ask, Fabric, Load, Space, View};
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
+use std::time::{Duration, SystemTime};
+
+/// Points in each graph.
+pub const POINTS_MAX: usize = 120;
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state of the cluster as one node sees it. What could not be read is empty.
+pub struct Sample {
+    pub time: SystemTime,
+    pub view: View,
+    pub local: u32,
+    pub quorum: bool,
+    pub loads: Vec<Load>,
+    pub jobs: Vec<Row>,
+    pub space: Vec<Space>,
+    /// Of this node's object server.
+    pub stats: Option<Stats>,
+    /// Of this node's daemons.
+    pub fabrics: Vec<Fabric>,
+    /// Each source, and why it could not be read.
+    pub sources: Vec<(&'static str, Option<String>)>,
+}
+
+fn record<T>(
+    sources: &mut Vec<(&'static str, Option<String>)>,
+    name: &'static str,
+    result: Result<T, impl Display>,
+) -> Option<T> {
+    sources.push((name, result.as_ref().err().map(ToString::to_string)));
+    result.ok()
+}
+
+impl Sample {
+    pub fn take(place: &Place) -> Sample {
+        let mut sources = Vec::new();
+        let nodes = record(&mut sources, "ssid", place.ask(Ask::Nodes(())));
+        let stats = files::call(&place.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
+        let stats = record(&mut sources, "ssid-data", stats).map(|response| response.stats);
+        let (mut loads, mut jobs, mut space, mut fabrics) = (None, None, None, Vec::new());
+        // Each request to an absent daemon would wait for it to restart.
+        if nodes.is_some() {
+            loads = record(&mut sources, "loads", place.ask(Ask::Loads(()))).map(|answer| answer.loads);
+            jobs = record(&mut sources, "jobs", job::current(place));
+            fabrics.extend(record(&mut sources, "control fabric", place.ask(Ask::Fabric(()))));
+        }
+        if stats.is_some() {
+            space = record(&mut sources, "space", place.ask_data(Ask::Space(()))).map(|answer| answer.space);
+            fabrics.extend(record(&mut sources, "data fabric", place.ask_data(Ask::Fabric(()))));
+        }
+        let nodes = nodes.unwrap_or_default();
+        Sample {
+            time: SystemTime::now(),
+            view: nodes.view.unwrap_or_default(),
+            local: nodes.local,
+            quorum: nodes.quorum,
+            loads: loads.unwrap_or_default(),
+            jobs: jobs.unwrap_or_default(),
+            space: space.unwrap_or_default(),
+            stats,
+            fabrics: fabrics.into_iter().filter_map(|answer| answer.fabric).collect(),
+            sources,
+        }
+    }
+
+    /// As `ssi nodes` prints it.
+    pub fn state(&self, node: &admin::wire::Node) -> &'static str {
+        if self.view.unconfirmed.contains(&node.id) { "UNKNOWN" } else { node.state_name() }
+    }
+}
+
+pub fn busy_cores(load: &Load) -> f64 {
+    f64::from(load.busy_permille) * f64::from(load.cpus) / 1e3
+}
+
+/// The last [`POINTS_MAX`] values of each graph.
+#[derive(Default)]
+pub struct History {
+    /// Busy cores, by node.
+    pub loads: BTreeMap<u32, VecDeque<f64>>,
+    /// Bytes per second through this node's object server.
+    pub throughput: VecDeque<f64>,
+    served: Option<(SystemTime, u64)>,
+}
+
+fn push(points: &mut VecDeque<f64>, value: f64) {
+    if points.len() == POINTS_MAX {
+        points.pop_front();
+    }
+    points.push_back(value);
+}
+
+impl History {
+    pub fn add(&mut self, sample: &Sample) {
+        for node in &sample.view.nodes {
+            let load = sample.loads.iter().find(|load| load.node == node.id);
+            push(self.loads.entry(node.id).or_default(), load.map_or(0.0, busy_cores));
+        }
+        let Some(stats) = &sample.stats else { return };
+        let served = stats.local_bytes + stats.inline_bytes + stats.one_sided_bytes;
+        if let Some((then, before)) = self.served.replace((sample.time, served))
+            && let Ok(elapsed) = sample.time.duration_since(then)
+        {
+            // A restarted daemon counts from zero.
+            let bytes = served.checked_sub(before).unwrap_or(served);
+            push(&mut self.throughput, bytes as f64 / elapsed.as_secs_f64().max(1e-3));
+        }
+    }
+}

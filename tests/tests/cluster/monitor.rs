@@ -1,0 +1,113 @@
+//! `ssi monitor`: the metrics and the status page.
+
+use crate::launch::{self, TIMEOUT};
+use ssi_tests::{Cluster, cluster, run, ssi_binary, wait_until};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+
+const MARKUP: &str = "<img id=injected src=x>&amp;";
+
+/// A monitor of node 1, and a job with markup in its command line.
+struct Monitor {
+    address: String,
+    children: [Child; 2],
+}
+
+impl Monitor {
+    fn start(cluster: &Cluster) -> Monitor {
+        let job = launch::start(cluster, 1, &format!("exec ssirun -ppn 1 sh -c 'sleep 1000' '{MARKUP}'"));
+        let mut ssi = cluster.ssi();
+        ssi.args(["monitor", "--listen", "127.0.0.1:0", "--interval", "200ms"]).stdout(Stdio::piped());
+        let mut monitor = Monitor { address: String::new(), children: [ssi.spawn().unwrap(), job] };
+        let line =
+            BufReader::new(monitor.children[0].stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        monitor.address = line.split('/').nth(2).unwrap().to_owned();
+        monitor.await_metric("ssi_job_ranks{", "state=\"running\"", 2.0);
+        monitor
+    }
+
+    fn request(&self, line: &str, host: &str) -> String {
+        let mut stream = TcpStream::connect(&self.address).unwrap();
+        stream.write_all(format!("{line} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    }
+
+    fn get(&self, path: &str) -> String {
+        let response = self.request(&format!("GET {path}"), &self.address);
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        response.split_once("\r\n\r\n").unwrap().1.to_owned()
+    }
+
+    /// Waits until the samples of a metric that have this label add up to `value`.
+    fn await_metric(&self, name: &str, label: &str, value: f64) {
+        wait_until(&format!("{name}{label} is {value}"), TIMEOUT, || {
+            let metrics = self.get("/metrics");
+            let lines = metrics.lines().filter(|line| line.starts_with(name) && line.contains(label));
+            lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum::<f64>() == value
+        });
+    }
+}
+
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        for child in &mut self.children {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+#[test]
+fn metrics_and_page_follow_the_cluster() {
+    let cluster = cluster!(2);
+    let monitor = Monitor::start(&cluster);
+    monitor.await_metric("ssi_node_state{", "state=\"UP\"", 2.0);
+    monitor.await_metric("ssi_fs_server_up{", "", 2.0);
+    cluster.ok(1, "ssi node drain 2");
+    monitor.await_metric("ssi_node_drained{", "node=\"node2\"", 1.0);
+    wait_until("the page shows the job as text", TIMEOUT, || {
+        monitor.get("/").contains("&lt;img id=injected src=x&gt;&amp;amp;")
+    });
+    for (line, host, status) in
+        [("POST /", "localhost", 405), ("GET /key", "[::1]:1", 404), ("GET /", "rebound.invalid", 421)]
+    {
+        assert!(monitor.request(line, host).starts_with(&format!("HTTP/1.1 {status}")), "{line} {host}");
+    }
+    cluster.kill_node(1);
+    monitor.await_metric("ssi_source_up{", "", 0.0);
+    assert!(monitor.get("/").contains("no ssid answers"));
+}
+
+#[test]
+#[ignore = "long"]
+fn promtool_accepts_the_metrics_and_chromium_renders_the_page() {
+    let promtool = ssi_binary().ancestors().nth(2).unwrap().join("prometheus/usr/bin/promtool");
+    if !promtool.exists() || Command::new("chromium").arg("--version").output().is_err() {
+        return println!("skipped: no promtool or chromium; `cargo xtask test --long` sets them up");
+    }
+    let cluster = cluster!(2);
+    let monitor = Monitor::start(&cluster);
+    let dir = tempfile::tempdir().unwrap();
+    let metrics = dir.path().join("metrics");
+    std::fs::write(&metrics, monitor.get("/metrics")).unwrap();
+    let mut check = Command::new(promtool);
+    check.args(["check", "metrics"]).stdin(std::fs::File::open(metrics).unwrap());
+    let checked = run(check);
+    assert_eq!(checked.code, 0, "{checked:?}");
+
+    let mut chromium = Command::new("chromium");
+    chromium.args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]);
+    chromium.args(["--disable-background-networking", "--disable-component-update", "--no-proxy-server"]);
+    chromium.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1");
+    chromium.args(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
+    chromium.arg(format!("--user-data-dir={}", dir.path().display()));
+    chromium.args(["--dump-dom", &format!("http://{}/", monitor.address)]);
+    let dom = run(chromium).out;
+    let headings = ["Nodes", "Jobs", "Filesystem", "Fabric links"].map(|title| format!("<h2>{title}</h2>"));
+    assert!(headings.iter().all(|heading| dom.contains(heading)), "{dom}");
+    assert!(dom.contains("<td>node2</td>") && dom.matches("<polygon").count() >= 2, "{dom}");
+    assert!(dom.contains("&lt;img id=injected") && !dom.contains("<img"), "{dom}");
+}
