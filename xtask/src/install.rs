@@ -6,6 +6,7 @@
 //! PREFIX/lib/libssi.so.1, libssi.so            C programs: -lssi
 //! PREFIX/include/{ssi,sys}/cluster.h, ssi/process.h
 //! PREFIX/lib/ssi/libdlm{,_lt}.so.3             beside the distribution's, not over it: LD_LIBRARY_PATH=PREFIX/lib/ssi
+//! PREFIX/lib/systemd/system/ssi{,-monitor}.service
 //! PREFIX/share/man/man{1,3,7}, PREFIX/share/bash-completion/completions/ssi
 //! ```
 //!
@@ -22,7 +23,7 @@ use crate::place;
 use crate::run::Run;
 
 /// As it was built, as it is installed.
-const LIBRARIES: [(&str, &str); 3] = [
+pub const LIBRARIES: [(&str, &str); 3] = [
     ("libssi.so", "lib/libssi.so.1"),
     ("liblibdlm.so", "lib/ssi/libdlm.so.3"),
     ("liblibdlm_lt.so", "lib/ssi/libdlm_lt.so.3"),
@@ -45,16 +46,9 @@ const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];
 
 /// The verb `install`.
 pub fn verb(given: &Given) -> Result<(), Error> {
-    let absolute = |path: &str| std::path::absolute(path).map_err(Error::io("find the working directory"));
     let prefix = absolute(given.value("prefix").unwrap_or("/usr/local"))?;
-    let built = match given.value("from") {
-        Some(from) => absolute(from)?,
-        None => {
-            place::build("build --release -p node -p libssi -p libdlm -p libdlm_lt")?;
-            place::target()?.join("release")
-        }
-    };
-    install(&built, &prefix)?;
+    install(&built(given)?, &prefix)?;
+    units(&prefix, &prefix.to_string_lossy())?;
     // mount(8) looks for its helpers only there.
     if prefix == Path::new("/usr/local") && crate::sys::is_root() {
         link("/usr/local/bin/ssi", Path::new("/sbin/mount.ssi"))?;
@@ -67,7 +61,31 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     Ok(())
 }
 
-fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
+fn absolute(path: &str) -> Result<PathBuf, Error> {
+    std::path::absolute(path).map_err(Error::io("find the working directory"))
+}
+
+/// The directory that `--from` names, or else a fresh release build.
+pub fn built(given: &Given) -> Result<PathBuf, Error> {
+    if let Some(from) = given.value("from") {
+        return absolute(from);
+    }
+    place::build("build --release -p node -p libssi -p libdlm -p libdlm_lt")?;
+    Ok(place::target()?.join("release"))
+}
+
+/// Writes the systemd units into `tree`, for programs that will be found below `prefix`.
+pub fn units(tree: &Path, prefix: &str) -> Result<(), Error> {
+    for name in ["ssi.service", "ssi-monitor.service"] {
+        let unit = fs::read_to_string(place::root().join("packaging").join(name));
+        let unit = unit.map_err(Error::io(format!("read {name}")))?.replace("@PREFIX@", prefix);
+        write(&tree.join("lib/systemd/system").join(name), unit.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Installs programs, libraries, headers, man pages and completion.
+pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     put(&built.join("ssi"), &prefix.join("bin/ssi"), 0o755)?;
     put(&built.join("ssi-quick"), &prefix.join("bin/ssi-quick"), 0o755)?;
     for (from, to) in LIBRARIES {
@@ -109,7 +127,8 @@ fn manual(ssi: &Path, prefix: &Path) -> Result<(), Error> {
     fs::remove_dir_all(&fresh).map_err(Error::io("tidy up the manual"))
 }
 
-fn put(from: &Path, to: &Path, mode: u32) -> Result<(), Error> {
+/// Copies a file.
+pub fn put(from: &Path, to: &Path, mode: u32) -> Result<(), Error> {
     let content = fs::read(from).map_err(Error::io(format!("read {}", from.display())))?;
     write(to, &content)?;
     fs::set_permissions(to, fs::Permissions::from_mode(mode))
@@ -117,7 +136,7 @@ fn put(from: &Path, to: &Path, mode: u32) -> Result<(), Error> {
 }
 
 /// Beside its place first, then over what stands there.
-fn write(to: &Path, content: &[u8]) -> Result<(), Error> {
+pub fn write(to: &Path, content: &[u8]) -> Result<(), Error> {
     let fresh = beside(to)?;
     fs::write(&fresh, content).map_err(Error::io(format!("write {}", fresh.display())))?;
     fs::rename(&fresh, to).map_err(Error::io(format!("write {}", to.display())))

@@ -10,6 +10,7 @@ mod audit;
 mod bench;
 mod cluster;
 mod demo;
+mod dist;
 mod error;
 mod install;
 mod layers;
@@ -127,6 +128,17 @@ const VERBS: &[Verb] = &[
             Flag { name: "from", value: Some("DIR"), help: "install the build in DIR instead of building" },
         ],
         run: install::verb,
+    },
+    Verb {
+        name: "package",
+        summary: "build a Debian package and a tarball in target/package",
+        operands: "",
+        details: "",
+        flags: &[
+            Flag { name: "from", value: Some("DIR"), help: "pack the build in DIR instead of building" },
+            Flag { name: "test", value: None, help: "then install both under systemd, in a VM (as root)" },
+        ],
+        run: dist::verb,
     },
     Verb {
         name: "audit",

@@ -42,12 +42,16 @@ pub enum Purpose {
     Bench,
     /// Soft-RoCE in a virtual machine.
     Verbs,
+    /// Building the packages.
+    Package,
+    /// Testing them.
+    PackageTest,
 }
 
 impl Purpose {
-    /// Every purpose needs the demo's packages besides its own.
+    /// Every purpose that runs a cluster needs the demo's packages besides its own.
     fn includes(self, other: Self) -> bool {
-        other == self || other == Self::Demo
+        other == self || (other == Self::Demo && self != Self::Package)
     }
 }
 
@@ -87,6 +91,10 @@ const NEEDS: &[Need] = &[
     Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Run },
     Need { what: "hpcc", package: "hpcc", purpose: Purpose::Long },
     Need { what: "/usr/share/doc/python3-h5py-mpi", package: "python3-h5py-mpi", purpose: Purpose::Long },
+    Need { what: "chromium", package: "chromium", purpose: Purpose::Long },
+    Need { what: "strip", package: "binutils", purpose: Purpose::Package },
+    Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Package },
+    Need { what: "mmdebstrap", package: "mmdebstrap", purpose: Purpose::PackageTest },
     Need { what: "clang", package: "clang", purpose: Purpose::Long },
     Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Bench },
     Need { what: "/usr/share/doc/libopenmpi-dev", package: "libopenmpi-dev", purpose: Purpose::Bench },
@@ -155,6 +163,14 @@ pub fn slurm() -> Result<(), Error> {
         return Ok(());
     }
     package::unpacked_with_dependencies(&PACKAGES, &place::target()?.join("slurm"))
+}
+
+/// Unpacks Prometheus below cargo's target, for `promtool`. Installing it would start its server.
+pub fn promtool() -> Result<(), Error> {
+    if program("apt-get").is_none() {
+        return Ok(());
+    }
+    package::unpacked(&["prometheus"], &place::target()?.join("prometheus"))
 }
 
 /// Makes the machine ready, or says what it lacks.

@@ -13,7 +13,7 @@ use crate::place::{self, cargo, root};
 use crate::setup::{self, Purpose};
 use crate::tally::Tally;
 use crate::workspace::{self, Package};
-use crate::{layers, lint, verbs};
+use crate::{dist, layers, lint, verbs};
 use runner::{Length, Test};
 
 /// Always the whole workspace: cargo skips what is unchanged, while `-p` would rebuild dependencies with other features.
@@ -40,6 +40,7 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     if given.has("long") {
         setup::packages_for(Purpose::Long)?;
         setup::slurm()?;
+        setup::promtool()?;
     }
     if !given.has("no-lint") {
         lint::verb(given)?;
@@ -82,6 +83,10 @@ fn run_tests(given: &Given, packages: &[Package], rounds: u32) -> Result<Tally, 
     }
     if packages.iter().any(|package| VM_PACKAGES.contains(&package.name.as_str())) {
         all += verbs::conformance(filters, long, TIMEOUT)?;
+    }
+    if long && filters.is_empty() {
+        let target = place::target()?;
+        all += dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"))?)?;
     }
     if filters.is_empty() {
         println!("test: running the doc examples");

@@ -90,7 +90,8 @@ fn machine(nodes: u32) -> Result<Result<Machine, String>, Error> {
     }
 }
 
-fn skipped(name: &str, why: &str) -> Tally {
+/// One skipped test.
+pub fn skipped(name: &str, why: &str) -> Tally {
     Tally { skipped: 1, reasons: [(name.to_owned(), why.to_owned())].into(), ..Tally::default() }
 }
 
@@ -113,10 +114,23 @@ fn tests(
     let outcomes = machine.run(&parts, limit, &mut |_, line| print(line));
     let mut all = outcomes.map(|outcomes| suite.counted(&parts, &outcomes)).or_else(broken)?;
     if let Some(part) = &suite.one_node {
-        let outcomes = machine.uniprocessor().run(std::slice::from_ref(part), limit, &mut |_, _| {});
-        all += outcomes.map(|outcomes| one_test(part, &outcomes[0])).or_else(broken)?;
+        all += on_one_processor(machine, part)?;
     }
     Ok(all)
+}
+
+/// Runs one part as a test, in a machine of its own.
+pub fn alone(part: &Part) -> Result<Tally, Error> {
+    match machine(2)? {
+        Ok(machine) => on_one_processor(&machine, part),
+        Err(why) => Ok(skipped(&part.title, &why)),
+    }
+}
+
+fn on_one_processor(machine: &Machine, part: &Part) -> Result<Tally, Error> {
+    let limit = part.limit + 3 * BOOT_LIMIT;
+    let outcomes = machine.uniprocessor().run(std::slice::from_ref(part), limit, &mut |_, _| {});
+    outcomes.map(|outcomes| one_test(part, &outcomes[0])).or_else(broken)
 }
 
 /// Runs what a person asks for.

@@ -13,6 +13,7 @@ const READERS: &[(&str, &str)] = &[
     ("capi", "ssi-tests"),
     ("capi/libssi/man", "node"),
     ("examples", "ssi-tests"),
+    ("packaging", "xtask"),
     ("replog/tests/sim", "membership"),
     ("replog/tests/sim", "dlm"),
     ("replog/tests/sim", "ssi-sim"),

@@ -9,6 +9,7 @@ keeper=$!
 until "$SSI" nodes 2> /dev/null | grep ' UP '; do sleep 1; done
 grep 'using TCP: .*--security authenticated' /tmp/alone/ssid.log
 "$SSI" fabric status | grep 'RDMA off: .*--security authenticated'
+"$SSI" doctor | grep 'remedy: .*security = "authenticated"'
 "$SSI" shell -- sh -ec 'ps -e > /ssi/processes; grep ssi-init /ssi/processes'
 
 # shellcheck disable=SC2016 # the view's shell expands it

@@ -1,0 +1,113 @@
+//! `cargo xtask package`: a Debian package and a tarball, from the files of `install` and of `packaging/`.
+
+mod trial;
+
+pub use trial::test;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::args::Given;
+use crate::error::Error;
+use crate::install;
+use crate::place::{self, root};
+use crate::run::Run;
+use crate::setup::{self, Purpose};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const COMPRESS_LIMIT: Duration = Duration::from_secs(600);
+
+/// The two files that `package` writes.
+pub struct Packages {
+    deb: PathBuf,
+    tarball: PathBuf,
+}
+
+/// Runs the subcommand.
+pub fn verb(given: &Given) -> Result<(), Error> {
+    let packages = build(&install::built(given)?, &place::target()?.join("package"))?;
+    println!("{}\n{}", packages.deb.display(), packages.tarball.display());
+    if given.has("test") {
+        let tally = test(&packages)?;
+        print!("{}", tally.report());
+        println!("{}", tally.line());
+        if tally.failed > 0 {
+            return Err(Error::TestsFailed);
+        }
+    }
+    Ok(())
+}
+
+/// Packs the programs and libraries in `built` into the directory `out`.
+pub fn build(built: &Path, out: &Path) -> Result<Packages, Error> {
+    setup::packages_for(Purpose::Package)?;
+    let stage = out.join("stage");
+    // It may be left from an interrupted run.
+    let _ = fs::remove_dir_all(&stage);
+    let packages =
+        Packages { deb: deb(built, &stage.join("deb"), out)?, tarball: tarball(built, &stage, out)? };
+    fs::remove_dir_all(&stage).map_err(Error::io(format!("remove {}", stage.display())))?;
+    Ok(packages)
+}
+
+/// Fills `tree` with what belongs in `prefix`.
+fn fill(built: &Path, tree: &Path, prefix: &str) -> Result<(), Error> {
+    install::install(built, tree)?;
+    install::units(tree, prefix)?;
+    let binaries = ["bin/ssi", "bin/ssi-quick"].into_iter().chain(install::LIBRARIES.map(|(_, to)| to));
+    Run::line("strip --strip-debug").args(binaries.map(|name| tree.join(name))).checked()?;
+    for name in ["README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE", "packaging/logrotate"] {
+        let to = tree.join("share/doc/ssi").join(name.trim_start_matches("packaging/"));
+        install::put(&root().join(name), &to, 0o644)?;
+    }
+    Run::line("cp -r").args([root().join("docs"), tree.join("share/doc/ssi")]).checked()?;
+    Ok(())
+}
+
+/// Makes the modes independent of our umask.
+fn normalise(tree: &Path) -> Result<(), Error> {
+    Run::line("chmod -R u=rwX,go=rX").args([tree]).checked().map(drop)
+}
+
+fn tarball(built: &Path, stage: &Path, out: &Path) -> Result<PathBuf, Error> {
+    let name = format!("ssi-{VERSION}-{}-linux", std::env::consts::ARCH);
+    fill(built, &stage.join(&name), "/usr/local")?;
+    normalise(&stage.join(&name))?;
+    let file = out.join(format!("{name}.tar.gz"));
+    let tar =
+        Run::line("tar --owner=0 --group=0 --numeric-owner --sort=name -czf").args([&file]).args([name]);
+    tar.directory(stage).limit(COMPRESS_LIMIT).checked()?;
+    Ok(file)
+}
+
+fn deb(built: &Path, tree: &Path, out: &Path) -> Result<PathBuf, Error> {
+    fill(built, &tree.join("usr"), "/usr")?;
+    let source = root().join("packaging");
+    install::put(&source.join("logrotate"), &tree.join("etc/logrotate.d/ssi"), 0o644)?;
+    let word = |run: Run, at: usize| {
+        run.checked().map(|output| output.text().split_whitespace().nth(at).unwrap_or_default().to_owned())
+    };
+    let arch = word(Run::line("dpkg --print-architecture"), 0)?;
+    let control =
+        fs::read_to_string(source.join("debian/control")).map_err(Error::io("read debian/control"))?;
+    let control = control
+        .replace("@VERSION@", VERSION)
+        .replace("@ARCH@", &arch)
+        .replace("@GLIBC@", &word(Run::line("getconf GNU_LIBC_VERSION"), 1)?)
+        .replace("@KIB@", &word(Run::line("du -sk").args([tree]), 0)?);
+    let debian = tree.join("DEBIAN");
+    install::write(&debian.join("control"), control.as_bytes())?;
+    install::write(&debian.join("conffiles"), b"/etc/logrotate.d/ssi\n")?;
+    install::write(&debian.join("triggers"), b"activate-noawait ldconfig\n")?;
+    for script in ["postinst", "prerm", "postrm"] {
+        install::put(&source.join("debian").join(script), &debian.join(script), 0o755)?;
+    }
+    normalise(tree)?;
+    let file = out.join(format!("ssi_{VERSION}_{arch}.deb"));
+    Run::line("dpkg-deb --root-owner-group -Zgzip --build")
+        .args([tree, &file])
+        .limit(COMPRESS_LIMIT)
+        .checked()?;
+    Ok(file)
+}

@@ -1,0 +1,57 @@
+//! Installs the packages in a clean Debian root that runs under systemd, inside the virtual machine.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::Packages;
+use crate::error::Error;
+use crate::package::DOWNLOAD_LIMIT;
+use crate::place::{self, root};
+use crate::run::Run;
+use crate::setup::{self, Purpose};
+use crate::tally::Tally;
+use crate::vm::{Part, quoted};
+use crate::{sys, verbs};
+
+const TITLE: &str = "vm the packages install and run under systemd";
+const LIMIT: Duration = Duration::from_secs(900);
+
+/// One test.
+pub fn test(packages: &Packages) -> Result<Tally, Error> {
+    if !sys::is_root() {
+        return Ok(verbs::skipped(TITLE, "only root can make a Debian root"));
+    }
+    setup::packages_for(Purpose::PackageTest)?;
+    let heat = place::target()?.join("package/heat");
+    let source = root().join("examples/heat/heat.c");
+    Run::line("mpicc.mpich -O2 -o").args([&heat, &source]).args(["-lm"]).checked()?;
+    let line = format!(
+        "ROOT={}\nDEB={}\nTARBALL={}\nHEAT={}\n{}",
+        quoted(debian_root()?),
+        quoted(&packages.deb),
+        quoted(&packages.tarball),
+        quoted(&heat),
+        include_str!("trial.sh")
+    );
+    println!("test: installing the packages in a virtual machine");
+    let tally = verbs::alone(&Part { title: TITLE.into(), line, limit: LIMIT });
+    fs::remove_file(&heat).map_err(Error::io("remove heat"))?;
+    tally
+}
+
+/// A minimal Debian 12 with systemd and an MPI library, made once.
+fn debian_root() -> Result<PathBuf, Error> {
+    let tree = place::target()?.join("debian-root");
+    if tree.exists() {
+        return Ok(tree);
+    }
+    println!("setup: bootstrapping Debian in {}", tree.display());
+    let stage = tree.with_extension(format!("stage-{}", std::process::id()));
+    let bootstrap =
+        "mmdebstrap --quiet --variant=apt --include=systemd,iproute2,procps,logrotate,libmpich12 bookworm";
+    // In a mount namespace of its own, so that an interrupted run leaves nothing mounted.
+    Run::line("unshare --mount").args(bootstrap.split(' ')).args([&stage]).limit(DOWNLOAD_LIMIT).checked()?;
+    fs::rename(&stage, &tree).map_err(Error::io(format!("make {}", tree.display())))?;
+    Ok(tree)
+}
