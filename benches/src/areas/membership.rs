@@ -27,6 +27,7 @@ const RUNS_MANY: usize = 8;
 const BUSY: Duration = Duration::from_secs(60);
 /// How long the idle cluster is looked at.
 const IDLE: Duration = Duration::from_secs(10);
+const IDLE_RUNS: usize = 3;
 
 const SECOND: f64 = 1e6;
 const PEER: &str = "corosync";
@@ -37,6 +38,7 @@ pub fn run(part: &str) -> Result<(), Error> {
         "# p99 of all runs (of fewer than 100 that is nearly the greatest), with the least and the greatest; every third victim is \
          the master; the link is cut with `ip link set down`"
     );
+    [3, 30].into_iter().try_for_each(|nodes| idle_costs(part, nodes))?;
     beside_corosync(part)?;
     for (nodes, runs) in [(3, RUNS_ALONE), (32, RUNS_MANY)] {
         alone(part, nodes, runs)?;
@@ -82,17 +84,13 @@ fn alone(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
     let stalled = format!("membership.daemon_killed.{nodes}.p99");
     let serves = format!("membership.master_killed.{nodes}.p99");
     let alarms = format!("membership.busy.{nodes}.false_alarms");
-    let idle = ["cores", "memory"].map(|what| format!("membership.idle.{nodes}.{what}"));
     // With three nodes these stand beside the peer.
     let ends: Vec<End> = [End::Killed, End::Cut].into_iter().filter(|_| nodes > 3).collect();
-    let names = [&stalled, &serves, &alarms].into_iter().chain(&idle).cloned();
+    let names = [&stalled, &serves, &alarms].into_iter().cloned();
     if !names.chain(ends.iter().map(|end| end.figure(nodes))).any(|name| name.contains(part)) {
         return Ok(());
     }
     let mut field = Field::start(nodes)?;
-    if idle.iter().any(|name| name.contains(part)) {
-        idle_costs(&field, &idle)?;
-    }
     let victims = || (1..=nodes).step_by((nodes as usize / runs).max(1)).cycle().take(runs);
     if stalled.contains(part) {
         daemons_killed(&mut field, &stalled, victims())?;
@@ -135,16 +133,22 @@ fn daemons_killed(field: &mut Field, name: &str, victims: impl Iterator<Item = u
     Ok(())
 }
 
-/// What a node takes that does nothing: cores and memory.
-fn idle_costs(field: &Field, [cores, memory]: &[String; 2]) -> Result<(), Error> {
+/// The CPU time and memory of an idle node, with the timeouts of real machines.
+fn idle_costs(part: &str, nodes: u32) -> Result<(), Error> {
+    let [cpu, memory] = ["cpu_permille", "memory"].map(|what| format!("membership.idle.{nodes}.{what}"));
+    if !cpu.contains(part) && !memory.contains(part) {
+        return Ok(());
+    }
+    let field = Field::start_with(nodes, &["--failure-timeout", "15s"])?;
     println!(
-        "# of one node that does nothing, on average: share of a core over {} s, memory (PSS)",
+        "# per idle node: thousandths of a core in {IDLE_RUNS} spans of {} s; memory resident in its processes",
         IDLE.as_secs()
     );
-    for (name, value, unit) in
-        [(cores, field.idle_cores(IDLE), Unit::Count), (memory, field.memory_kib(), Unit::Kib)]
+    let permille = [(); IDLE_RUNS].map(|()| field.idle_cores(IDLE) * 1e3);
+    for (name, values, unit, limit) in
+        [(cpu, &permille[..], Unit::Count, 10.0), (memory, &[field.memory_kib()], Unit::Kib, 102_400.0)]
     {
-        print(&Figure::alone(name, &[value], unit).ok_or("no value")?);
+        print(&Figure::alone(&name, values, unit).ok_or("no value")?.with_target(Target::Limit(limit)));
     }
     Ok(())
 }

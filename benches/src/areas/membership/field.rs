@@ -27,8 +27,13 @@ pub struct Field {
 impl Field {
     /// Starts it.
     pub fn start(nodes: u32) -> Result<Field, Error> {
+        Field::start_with(nodes, &[])
+    }
+
+    /// The same with further flags of `ssi cluster up`.
+    pub fn start_with(nodes: u32, flags: &[&str]) -> Result<Field, Error> {
         // Memory shared between the nodes would be a link that no `ip link` cuts.
-        let cluster = cluster(nodes, &["--no-shm"])?;
+        let cluster = cluster(nodes, &[&["--no-shm"], flags].concat())?;
         let networks = (1..=nodes).map(|k| cluster.network(k)).collect();
         Ok(Field { cluster, nodes, networks, probes: 0 })
     }
@@ -130,10 +135,10 @@ impl Field {
         (used() - before) / 1e9 / begin.elapsed().as_secs_f64() / f64::from(self.nodes)
     }
 
-    /// KiB of memory of one node, shared pages counted in proportion.
+    /// Resident KiB of one node. Shared pages count in full: on a real machine no other node shares them.
     pub fn memory_kib(&self) -> f64 {
         let pids = (1..=self.nodes).flat_map(|k| self.cluster.pids(k));
-        pids.map(proportional_kib).sum::<f64>() / f64::from(self.nodes)
+        pids.map(resident_kib).sum::<f64>() / f64::from(self.nodes)
     }
 
     fn bring_back(&self, victim: u32) {
@@ -168,8 +173,8 @@ fn ran_ns(pid: i32) -> f64 {
     threads.filter_map(ran).sum()
 }
 
-fn proportional_kib(pid: i32) -> f64 {
+fn resident_kib(pid: i32) -> f64 {
     let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
-    let line = rollup.lines().find_map(|line| line.strip_prefix("Pss:"));
+    let line = rollup.lines().find_map(|line| line.strip_prefix("Rss:"));
     line.and_then(|line| line.trim().trim_end_matches("kB").trim().parse().ok()).unwrap_or(0.0)
 }
