@@ -131,7 +131,10 @@ impl Field {
         let used = || pids.iter().map(|pid| ran_ns(*pid)).sum::<f64>();
         let before = used();
         let begin = Instant::now();
-        std::thread::park_timeout(span);
+        // Parking returns early if a channel has left a wake-up behind.
+        while let Some(left) = span.checked_sub(begin.elapsed()) {
+            std::thread::park_timeout(left);
+        }
         (used() - before) / 1e9 / begin.elapsed().as_secs_f64() / f64::from(self.nodes)
     }
 
