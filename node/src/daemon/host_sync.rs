@@ -16,6 +16,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// A smaller /dev/shm is a container's default rather than a site's choice, and too small for MPI.
+const SHM_BYTES_MIN: u64 = 1 << 30;
 
 /// The settings below /proc/sys that a new IPC namespace resets.
 const IPC_LIMITS: [&str; 10] = [
@@ -89,7 +91,7 @@ impl Mirror {
             })
         })?;
         let shm = rustix::fs::statfs("/dev/shm")?;
-        if shm.f_type != libc::TMPFS_MAGIC || shm.f_blocks == 0 {
+        if shm.f_type != libc::TMPFS_MAGIC || shm.f_blocks * shm.f_bsize.unsigned_abs() < SHM_BYTES_MIN {
             return Ok(());
         }
         let size = format!("nr_blocks={}", shm.f_blocks);

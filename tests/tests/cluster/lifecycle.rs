@@ -120,7 +120,7 @@ fn the_view_follows_the_hosts_limits_and_run_directory_and_the_nodes_name() {
         return println!("{why}");
     }
     let script = r#"
-        mount -t tmpfs none /run; mount --make-rshared /; mount -t tmpfs -o size=7m none /dev/shm
+        mount -t tmpfs none /run; mount --make-rshared /; mount -t tmpfs -o size=1234m none /dev/shm
         ip link set lo up; echo 12345 > /proc/sys/kernel/msgmnb
         mkdir /run/again; echo old > /run/again/file
         "$0" cluster init --address 127.0.0.1 --name before >&2
@@ -141,7 +141,7 @@ fn the_view_follows_the_hosts_limits_and_run_directory_and_the_nodes_name() {
     host.args(["-minpf", "--mount-proc", "--kill-child", "sh", "-ec", script]).arg(ssi_binary());
     host.current_dir(&dir).env("SSI_DIR", dir.path().join("node"));
     let ran = run(host);
-    assert_eq!((ran.code, ran.out.as_str()), (0, "12345\n7\nnew\n"), "{}", ran.err);
+    assert_eq!((ran.code, ran.out.as_str()), (0, "12345\n1234\nnew\n"), "{}", ran.err);
 }
 
 #[test]
