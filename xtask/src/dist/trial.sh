@@ -46,7 +46,7 @@ test -f /var/lib/ssi/ssid.log.1.gz
 
 # Purging stops the node and keeps its data, which the tarball then serves.
 dpkg --purge ssi
-if pgrep -x 'ssid|ssi-init|ssi-keeper'; then exit 1; fi
+if pgrep ^ssi; then exit 1; fi
 tar -xf /root/ssi.tar.gz -C /usr/local --strip-components=1
 hash -r
 systemctl daemon-reload
@@ -56,6 +56,8 @@ ssi shell -- grep kept /ssi/file
 systemctl stop ssi
 [ "$(systemctl show --value -p Result ssi)" = success ]
 
+# UCX would choose the machine's Soft-RoCE devices, on which it does not work.
+export UCX_TLS=self,sm,tcp
 ssi cluster up --nodes 2 --failure-timeout 15s
 ssirun -ppn 1 --wdir /ssi /srv/heat -s 3 /srv/plate.pgm | grep -F -f /srv/checksum
 ssi cluster down
