@@ -14,6 +14,7 @@ use crate::tally::Tally;
 /// Prefixes of `PACKAGE TEST` for tests that saturate the machine or need it idle.
 const ALONE: &[&str] = &[
     "ssi-tests storms::on_a_machine_with_every_core_busy",
+    "ssi-tests midway::whatever_is_under_way",
     "ssi-tests proc::thousands",
     "ssi-tests proc::one_of_thousands",
 ];
