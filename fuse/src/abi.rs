@@ -121,6 +121,12 @@ layouts! {
     PollOut 8 { revents: u32, padding: u32 }
     /// IOCTL: the answer, followed by data.
     IoctlOut 16 { result: i32, flags: u32, in_iovs: u32, out_iovs: u32 }
+    /// The notification INVAL_INODE.
+    InvalInodeOut 24 { ino: u64, off: i64, len: i64 }
+    /// The notification INVAL_ENTRY, followed by the name and a NUL.
+    InvalEntryOut 16 { parent: u64, namelen: u32, flags: u32 }
+    /// The notification STORE, followed by the data.
+    StoreOut 24 { nodeid: u64, offset: u64, size: u32, padding: u32 }
     /// A directory entry, followed by the name and zeros up to a multiple of 8.
     Dirent 24 { ino: u64, off: u64, namelen: u32, kind: u32 }
 }
@@ -171,6 +177,7 @@ pub mod opcode {
     pub const RENAME2: u32 = 45;
     pub const LSEEK: u32 = 46;
     pub const COPY_FILE_RANGE: u32 = 47;
+    pub const TMPFILE: u32 = 51;
 }
 
 /// What can be agreed at INIT: bits of `flags | flags2 << 32`.
@@ -189,6 +196,7 @@ pub mod init_flags {
     pub const WRITEBACK_CACHE: u64 = 1 << 16;
     pub const NO_OPEN_SUPPORT: u64 = 1 << 17;
     pub const PARALLEL_DIROPS: u64 = 1 << 18;
+    pub const POSIX_ACL: u64 = 1 << 20;
     pub const MAX_PAGES: u64 = 1 << 22;
     pub const CACHE_SYMLINKS: u64 = 1 << 23;
     pub const NO_OPENDIR_SUPPORT: u64 = 1 << 24;
@@ -211,6 +219,12 @@ pub mod open_flags {
 
 /// `WriteIn.write_flags`: the writer lacks CAP_FSETID.
 pub const WRITE_KILL_SUIDGID: u32 = 1 << 2;
+/// Notification: drop an inode's attributes and pages.
+pub const NOTIFY_INVAL_INODE: i32 = 2;
+/// Notification: drop a name.
+pub const NOTIFY_INVAL_ENTRY: i32 = 3;
+/// Notification: put data into the page cache, and extend the file to its end.
+pub const NOTIFY_STORE: i32 = 4;
 /// Notification: deliver every request again that was read and not answered.
 pub const NOTIFY_RESEND: i32 = 7;
 /// `InHeader.unique` of a request that is delivered again. The answer must bear it too.

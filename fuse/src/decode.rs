@@ -87,6 +87,10 @@ fn namespace(code: u32, body: &mut Body) -> Result<Option<Operation>, Malformed>
             let abi::CreateIn { flags, mode, umask, .. } = body.take()?;
             Operation::Create { name: body.name()?, mode, umask, flags }
         }
+        opcode::TMPFILE => {
+            let abi::CreateIn { flags, mode, umask, .. } = body.take()?;
+            Operation::TmpFile { mode, umask, flags }
+        }
         _ => return Ok(None),
     }))
 }

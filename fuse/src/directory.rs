@@ -73,6 +73,11 @@ impl DirBuffer {
         self.push(entry.raw().as_bytes(), entry.attr.ino, offset, kind, name)
     }
 
+    /// Whether [`DirBuffer::add_plus`] would take this name.
+    pub fn has_room_plus(&self, name: &OsStr) -> bool {
+        self.bytes.len() + entry_bytes(size_of::<abi::Entry>(), name) <= self.size_max
+    }
+
     /// True if nothing was added.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
@@ -84,8 +89,7 @@ impl DirBuffer {
     }
 
     fn push(&mut self, front: &[u8], ino: u64, offset: u64, kind: FileType, name: &OsStr) -> bool {
-        let name = name.as_bytes();
-        let length = (front.len() + size_of::<abi::Dirent>() + name.len()).next_multiple_of(8);
+        let (length, name) = (entry_bytes(front.len(), name), name.as_bytes());
         if self.bytes.len() + length > self.size_max {
             return false;
         }
@@ -97,6 +101,10 @@ impl DirBuffer {
         self.bytes.resize(end, 0);
         true
     }
+}
+
+fn entry_bytes(front: usize, name: &OsStr) -> usize {
+    (front + size_of::<abi::Dirent>() + name.len()).next_multiple_of(8)
 }
 
 #[cfg(test)]

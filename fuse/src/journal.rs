@@ -5,14 +5,17 @@
 //!          0                              SLOT_BYTES
 //! ```
 //!
+//! The end of slot 0's hole is the [`StateArea`].
+//!
 //! Nothing is copied, and nothing is struck out: which of the requests are still waited for the kernel knows.
 //!
 //! Invariant: a slot is read into again only when its request is answered and nobody has its bytes any more.
 #![allow(unsafe_code)]
 
 use crate::error::Error;
+use crate::retained::Trailer;
 use bytes::Bytes;
-use memmap2::{MmapMut, MmapOptions};
+use memmap2::{MmapMut, MmapOptions, MmapRaw};
 use parking_lot::{Condvar, Mutex};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags};
@@ -24,8 +27,11 @@ use std::sync::Arc;
 const SLOT_BYTES: u64 = 32 << 20;
 /// Requests that are taken and not answered; more wait in the kernel. Each is a mapping, of which a process may have 65,530.
 const SLOTS_MAX: u64 = 16_384;
-/// Unused slots that keep their memory.
-const WARM_MAX: usize = 16;
+/// The most that a request can fill.
+const REQUEST_BYTES_MAX: u64 = 16 << 20;
+/// Unused slots that keep their memory, unless the filesystem wants another number.
+pub(crate) const WARM_MAX: usize = 16;
+const PAGE_BYTES: usize = 4_096;
 /// Payloads up to this many bytes are copied, so that a name that is kept does not hold a slot.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
@@ -47,6 +53,7 @@ type Attachment = Arc<dyn Any + Send + Sync>;
 pub(crate) struct Journal {
     memory: Arc<OwnedFd>,
     buffer_bytes: usize,
+    warm_max: usize,
     stock: Mutex<Stock>,
     returned: Condvar,
 }
@@ -54,7 +61,7 @@ pub(crate) struct Journal {
 #[derive(Debug, Default)]
 struct Stock {
     /// Unused and mapped, the last used at the end.
-    warm: Vec<(u64, MmapMut, Option<Attachment>)>,
+    warm: Vec<(u64, MmapRaw, Option<Attachment>)>,
     /// Unused, and holes.
     cold: Vec<u64>,
     /// All that there are.
@@ -66,11 +73,12 @@ impl Journal {
     pub(crate) fn open(
         memory: Arc<OwnedFd>,
         buffer_bytes: usize,
+        warm_max: usize,
     ) -> Result<(Arc<Journal>, Vec<Lease>), Error> {
-        assert!(buffer_bytes as u64 <= SLOT_BYTES, "a request fits into a slot");
+        assert!(buffer_bytes as u64 <= REQUEST_BYTES_MAX, "a request fits into a slot");
         let count = rustix::fs::fstat(&memory).map_err(failed)?.st_size.cast_unsigned() / SLOT_BYTES;
         let stock = Mutex::new(Stock { count, ..Stock::default() });
-        let journal = Arc::new(Journal { memory, buffer_bytes, stock, returned: Condvar::new() });
+        let journal = Arc::new(Journal { memory, buffer_bytes, warm_max, stock, returned: Condvar::new() });
         let left = (0..count).map(|slot| journal.map(slot)).collect::<Result<_, _>>()?;
         Ok((journal, left))
     }
@@ -100,16 +108,42 @@ impl Journal {
     }
 
     fn map(self: &Arc<Self>, slot: u64) -> Result<Lease, Error> {
-        let mut place = MmapOptions::new();
-        // SAFETY: these bytes are the lease's alone. A slot is in the stock or has one lease, the file never shrinks, and whoever holds the mount gives
-        // its journal to one session at a time.
-        let mapped = unsafe { place.offset(slot * SLOT_BYTES).len(self.buffer_bytes).map_mut(&*self.memory) };
+        let mapped =
+            MmapOptions::new().offset(slot * SLOT_BYTES).len(self.buffer_bytes).map_raw(&*self.memory);
         Ok(Lease {
             slot,
             buffer: Some(mapped.map_err(failed)?),
             attachment: Mutex::default(),
             journal: self.clone(),
         })
+    }
+}
+
+/// 16 MiB of the journal in which a filesystem keeps what its next daemon must know. It starts as zeros.
+#[derive(Debug)]
+pub struct StateArea(MmapMut);
+
+impl StateArea {
+    /// To be called once for a journal.
+    pub(crate) fn of(journal: &Arc<Journal>) -> Result<StateArea, Error> {
+        // Makes sure that slot 0 exists.
+        drop(journal.lease()?);
+        let mut place = MmapOptions::new();
+        place.offset(REQUEST_BYTES_MAX).len((SLOT_BYTES - REQUEST_BYTES_MAX) as usize);
+        // SAFETY: no lease reaches these bytes, the file never shrinks, and a journal has one session at a time.
+        unsafe { place.map_mut(&*journal.memory) }.map(StateArea).map_err(failed)
+    }
+}
+
+impl AsRef<[u8]> for StateArea {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl AsMut<[u8]> for StateArea {
+    fn as_mut(&mut self) -> &mut [u8] {
+        &mut self.0
     }
 }
 
@@ -122,7 +156,7 @@ fn failed(error: impl Into<io::Error>) -> Error {
 pub(crate) struct Lease {
     slot: u64,
     /// There until it is dropped.
-    buffer: Option<MmapMut>,
+    buffer: Option<MmapRaw>,
     attachment: Mutex<Option<Attachment>>,
     journal: Arc<Journal>,
 }
@@ -130,12 +164,37 @@ pub(crate) struct Lease {
 impl Lease {
     /// The bytes `start..end`, and what keeps the slot as it is.
     pub(crate) fn hand_on(self, start: usize, end: usize) -> (Bytes, Slot) {
-        let slot = Slot { lease: Arc::new(self), length: end };
+        let slot = Slot::new(Arc::new(self), end);
         let body = match end - start <= COPIED_BYTES_MAX {
             true => Bytes::copy_from_slice(&slot.as_ref()[start..]),
             false => Bytes::from_owner(slot.clone()).slice(start..),
         };
         (body, slot)
+    }
+
+    pub(crate) fn start(&self) -> *mut u8 {
+        self.buffer.as_ref().expect("taken only on drop").as_mut_ptr()
+    }
+
+    /// The longest WRITE.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        self.journal.buffer_bytes - PAGE_BYTES
+    }
+
+    pub(crate) fn trailer(&self) -> &Trailer {
+        let at =
+            self.journal.buffer_bytes / align_of::<Trailer>() * align_of::<Trailer>() - size_of::<Trailer>();
+        // SAFETY: the place is aligned and inside the mapping, any bits are valid atomics, and nothing else accesses it while
+        // the lease is shared.
+        unsafe { &*self.start().add(at).cast() }
+    }
+
+    /// The first `length` bytes, which nobody changes while the lease is shared.
+    pub(crate) fn bytes(&self, length: usize) -> &[u8] {
+        assert!(length <= self.journal.buffer_bytes, "a request lies inside its slot");
+        // SAFETY: the bytes are inside the mapping. A slot is in the stock or has one lease, the file never shrinks, and a
+        // journal has one session at a time.
+        unsafe { std::slice::from_raw_parts(self.start(), length) }
     }
 
     /// Drops the attachment and frees the pages from `offset` on.
@@ -148,7 +207,7 @@ impl Lease {
             &self.journal.memory,
             hole,
             self.slot * SLOT_BYTES + offset,
-            SLOT_BYTES - offset,
+            REQUEST_BYTES_MAX - offset,
         );
     }
 }
@@ -161,6 +220,14 @@ pub struct Slot {
 }
 
 impl Slot {
+    pub(crate) fn new(lease: Arc<Lease>, length: usize) -> Slot {
+        Slot { lease, length }
+    }
+
+    pub(crate) fn lease(&self) -> &Arc<Lease> {
+        &self.lease
+    }
+
     /// A value that stays with the slot from request to request until its pages are freed, such as a registration with an
     /// RDMA device. If there is none, `create` gets the journal's file and the slot's offset and capacity.
     pub fn attachment<T: Any + Send + Sync>(
@@ -178,33 +245,39 @@ impl Slot {
 
     /// Drops the attachment and frees the pages behind the request. For requests that wait long.
     pub fn shrink(&self) {
-        self.lease.free_from(self.length as u64);
+        if !self.lease.trailer().is_retained() {
+            self.lease.free_from(self.length as u64);
+        }
     }
 }
 
 impl AsRef<[u8]> for Slot {
     fn as_ref(&self) -> &[u8] {
-        &Lease::as_ref(&self.lease)[..self.length]
+        self.lease.bytes(self.length)
     }
 }
 
 impl AsRef<[u8]> for Lease {
     fn as_ref(&self) -> &[u8] {
-        self.buffer.as_deref().unwrap_or_default()
+        self.bytes(self.journal.buffer_bytes)
     }
 }
 
 impl AsMut<[u8]> for Lease {
     fn as_mut(&mut self) -> &mut [u8] {
-        self.buffer.as_deref_mut().unwrap_or_default()
+        // SAFETY: as in `bytes`, and the lease is not shared.
+        unsafe { std::slice::from_raw_parts_mut(self.start(), self.journal.buffer_bytes) }
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Journal { stock, returned, .. } = &*self.journal;
+        if self.trailer().is_retained() {
+            return;
+        }
+        let Journal { stock, returned, warm_max, .. } = &*self.journal;
         let mut stock = stock.lock();
-        if let Some(buffer) = self.buffer.take().filter(|_| stock.warm.len() < WARM_MAX) {
+        if let Some(buffer) = self.buffer.take().filter(|_| stock.warm.len() < *warm_max) {
             stock.warm.push((self.slot, buffer, self.attachment.get_mut().take()));
         } else {
             // Dropping the attachment runs the filesystem's code, which may return other slots.
@@ -222,7 +295,7 @@ mod tests {
     const BYTES: usize = 128 << 10;
 
     fn journal() -> Arc<Journal> {
-        Journal::open(Arc::new(new_journal().unwrap()), BYTES).unwrap().0
+        Journal::open(Arc::new(new_journal().unwrap()), BYTES, WARM_MAX).unwrap().0
     }
 
     #[test]
@@ -244,7 +317,7 @@ mod tests {
         let journal = journal();
         let attach = |slot: &Slot, value: u8| *slot.attachment(|_, _, _| Some(value)).unwrap();
         let mut lease = journal.lease().unwrap();
-        lease.as_mut().fill(7);
+        lease.as_mut()[..BYTES - 100].fill(7);
         assert_eq!(attach(&lease.hand_on(0, BYTES).1, 1), 1);
         let (_, slot) = journal.lease().unwrap().hand_on(0, 100);
         assert_eq!(attach(&slot, 2), 1);
@@ -254,10 +327,35 @@ mod tests {
     }
 
     #[test]
+    fn retained_writes_and_the_state_area_reach_the_next_session() {
+        let first = journal();
+        StateArea::of(&first).unwrap().as_mut()[..5].copy_from_slice(b"state");
+        let mut lease = first.lease().unwrap();
+        lease.as_mut()[80..83].copy_from_slice(b"one");
+        let (_, slot) = lease.hand_on(0, 83);
+        slot.shrink();
+        let mut write = crate::RetainedWrite::new(&slot, 2, 7, 100, 3);
+        write.extend(4, b"two");
+        slot.shrink();
+        drop((slot, write));
+        assert_eq!(first.lease().unwrap().slot, 1);
+
+        let (second, mut left) = Journal::open(first.memory.clone(), BYTES, WARM_MAX).unwrap();
+        assert_eq!(&StateArea::of(&second).unwrap().as_ref()[..5], b"state");
+        let write = crate::RetainedWrite::inherit(left.remove(0));
+        assert_eq!((write.ino(), write.range(), write.last_unique()), (7, 100..106, 4));
+        assert_eq!(write.data().1, "onetwo");
+        let write = write.roll_back();
+        assert_eq!(write.data().1, "one");
+        write.finish();
+        assert_eq!(second.lease().unwrap().slot, 0);
+    }
+
+    #[test]
     fn the_memory_of_a_burst_is_given_back() {
         let journal = journal();
         let mut leases: Vec<Lease> = (0..100).map(|_| journal.lease().unwrap()).collect();
-        leases.iter_mut().for_each(|lease| lease.as_mut().fill(7));
+        leases.iter_mut().for_each(|lease| lease.as_mut()[..BYTES - 100].fill(7));
         let used = || rustix::fs::fstat(&journal.memory).unwrap().st_blocks as usize;
         let each = used() / leases.len();
         drop(leases);

@@ -21,20 +21,24 @@ mod error;
 mod handshake;
 mod journal;
 mod mounting;
+mod notify;
 mod operation;
 mod reply;
+mod retained;
 mod session;
 
 pub use abi::{init_flags, open_flags};
 pub use directory::{DirBuffer, FileType};
 pub use error::Error;
 pub use handshake::{Agreed, Config};
-pub use journal::{Slot, new_journal};
+pub use journal::{Slot, StateArea, new_journal};
 pub use mounting::{MountOptions, mount};
+pub use notify::Notifier;
 pub use operation::{Forgotten, Header, Lock, Operation, SetAttr, SetTime, Timestamp};
 pub use reply::{Attr, EntryOut, Reply, StatFs};
+pub use retained::RetainedWrite;
 pub use rustix::io::Errno;
-pub use session::{Filesystem, Received, Request, Session, Stopper};
+pub use session::{Filesystem, Inheritance, Received, Request, Session, Stopper};
 
 /// The node id of the root of every mount.
 pub const ROOT_ID: u64 = 1;

@@ -156,6 +156,8 @@ pub enum Operation {
     Access { mask: u32 },
     /// Make and open a file: `created`.
     Create { name: OsString, mode: u32, umask: u32, flags: u32 },
+    /// Make and open a file without a name: `created`.
+    TmpFile { mode: u32, umask: u32, flags: u32 },
     /// The asker of request `unique` was sent a signal: answer that one soon, with EINTR perhaps. `none`.
     Interrupt { unique: u64 },
     /// The mount goes away: `empty`.

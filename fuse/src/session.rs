@@ -11,9 +11,11 @@ use crate::abi::{self, NOTIFY_RESEND, UNIQUE_INTERRUPT};
 use crate::decode::{self, Decoded, Malformed};
 use crate::error::Error;
 use crate::handshake::{Agreed, Config};
-use crate::journal::{Journal, Lease, new_journal};
+use crate::journal::{Journal, Lease, StateArea, WARM_MAX, new_journal};
+use crate::notify::Notifier;
 use crate::operation::{Header, Operation};
 use crate::reply::Reply;
+use crate::retained::RetainedWrite;
 use parking_lot::Mutex;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::event::{EventfdFlags, eventfd};
@@ -62,6 +64,30 @@ pub trait Filesystem: Send + Sync {
     /// Answers `request` now or later, here or on another thread. May block, but occupies one of the session's threads
     /// as long as it does.
     fn handle(&self, request: Request);
+
+    /// Called before the first request if the session has a [`Config::journal`].
+    fn inherit(&self, _: Inheritance) {}
+
+    /// Called when the parameters of the mount are known, before the first request.
+    fn agreed(&self, _: &Agreed) {}
+
+    /// How many unused journal slots keep their memory.
+    fn idle_slots(&self) -> usize {
+        WARM_MAX
+    }
+}
+
+/// What a filesystem needs to cache, and what its last daemon has left in the journal.
+#[derive(Debug)]
+pub struct Inheritance {
+    /// For this mount.
+    pub notifier: Notifier,
+    /// As the last daemon left it.
+    pub state: StateArea,
+    /// Writes that were retained and not finished.
+    pub writes: Vec<RetainedWrite>,
+    /// The requests that the last daemon had taken and not answered. They are delivered again.
+    pub unanswered: Vec<u64>,
 }
 
 /// The serving of one mount by one daemon.
@@ -109,9 +135,20 @@ impl Session {
         rustix::fs::fcntl_setfl(&device, flags | OFlags::NONBLOCK).map_err(call("fcntl"))?;
         let stop = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(call("eventfd"))?;
         let memory = config.journal.clone().map_or_else(|| new_journal().map(Arc::new), Ok);
+        let buffer_bytes = config.buffer_bytes(agreed.as_ref());
         let (journal, left) =
-            Journal::open(memory.map_err(Error::Journal)?, config.buffer_bytes(agreed.as_ref()))?;
-        let inherited = awaited(&device, left);
+            Journal::open(memory.map_err(Error::Journal)?, buffer_bytes, filesystem.idle_slots())?;
+        let (retained, left): (Vec<_>, Vec<_>) =
+            left.into_iter().partition(|lease| lease.trailer().is_retained());
+        // A write may have been retained and not answered. Then it is delivered again from a slot of its own.
+        let mut copies = Vec::new();
+        for (header, lease) in retained.iter().filter_map(|lease| Some((awaited_in(&device, lease)?, lease)))
+        {
+            let mut copy = journal.lease()?;
+            copy.as_mut()[..header.len as usize].copy_from_slice(lease.bytes(header.len as usize));
+            copies.push(copy);
+        }
+        let inherited = awaited(&device, left.into_iter().chain(copies));
         // The last session may have had no journal.
         if inherited.is_empty()
             && let Err(errno) = tell(&device, 0, NOTIFY_RESEND)
@@ -119,6 +156,15 @@ impl Session {
             tracing::debug!("the kernel does not resend FUSE requests: {errno}");
         }
         let (device, stop) = (Arc::new(device), Arc::new(stop));
+        if config.journal.is_some() {
+            filesystem.inherit(Inheritance {
+                notifier: Notifier(device.clone()),
+                state: StateArea::of(&journal)?,
+                writes: retained.into_iter().map(RetainedWrite::inherit).collect(),
+                unanswered: inherited.iter().map(|(header, _)| header.unique).collect(),
+            });
+        }
+        agreed.iter().for_each(|agreed| filesystem.agreed(agreed));
         Ok(Session { device, stop, filesystem, config, journal, inherited: Mutex::new(inherited) })
     }
 
@@ -234,6 +280,7 @@ impl Session {
                 if let Some(hear) = &self.config.on_agreed {
                     hear(&agreed);
                 }
+                self.filesystem.agreed(&agreed);
                 reply.initialised(&out);
                 Ok(())
             }
@@ -259,16 +306,20 @@ fn must_stop(poll: BorrowedFd<'_>) -> Result<bool, Error> {
     Ok(events[..count].iter().any(|event| event.data.u64() == STOP))
 }
 
-/// Those of the requests that the kernel still waits for, the oldest last. To answer the INTERRUPT of such a one changes nothing; of any other it is ENOENT.
-fn awaited(device: &OwnedFd, requests: Vec<Lease>) -> Vec<(abi::InHeader, Lease)> {
-    let is_awaited = |(header, lease): &(abi::InHeader, Lease)| {
+/// The header of the request in `lease`, if the kernel still waits for it. To answer the INTERRUPT of such a request changes
+/// nothing; for any other it is ENOENT.
+fn awaited_in(device: &OwnedFd, lease: &Lease) -> Option<abi::InHeader> {
+    decode::decode_header(lease.as_ref()).filter(|header| {
         header.len as usize <= lease.as_ref().len()
             && !decode::is_silent(header.opcode)
             && tell(device, header.unique | UNIQUE_INTERRUPT, 0).is_ok()
-    };
-    let headed =
-        requests.into_iter().filter_map(|lease| Some((decode::decode_header(lease.as_ref())?, lease)));
-    let mut awaited: Vec<_> = headed.filter(is_awaited).collect();
+    })
+}
+
+/// Those of the requests that the kernel still waits for, the oldest last.
+fn awaited(device: &OwnedFd, requests: impl Iterator<Item = Lease>) -> Vec<(abi::InHeader, Lease)> {
+    let mut awaited: Vec<_> =
+        requests.filter_map(|lease| Some((awaited_in(device, &lease)?, lease))).collect();
     awaited.sort_by_key(|(header, _)| std::cmp::Reverse(header.unique));
     awaited.dedup_by_key(|(header, _)| header.unique);
     awaited

@@ -1,0 +1,123 @@
+//! Notifications that make the kernel drop what it has cached.
+//!
+//! Dropping pages or a name waits, unkillably, for requests that the daemon has not answered yet. A daemon that was killed
+//! in such a call would never exit, and so get no successor to answer them. These calls run in a short-lived child process.
+#![allow(unsafe_code)]
+
+use crate::abi;
+use rustix::fd::{AsRawFd, OwnedFd};
+use rustix::io::Errno;
+use std::ffi::{c_int, c_void};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::sync::Arc;
+use zerocopy::IntoBytes;
+
+const CHILD_STACK_BYTES: usize = 64 << 10;
+
+/// Sends notifications to the kernel. All fail with ENOENT if the kernel does not have the inode or the name.
+#[derive(Clone, Debug)]
+pub struct Notifier(pub(crate) Arc<OwnedFd>);
+
+impl Notifier {
+    /// Drops an inode's attributes and ACLs, and voids the replies with its attributes that are under way. Never blocks.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn invalidate_attributes(&self, ino: u64) -> Result<(), Errno> {
+        self.send(&invalidation(ino, -1, 0))
+    }
+
+    /// Drops a directory's attributes and its cached listing. Waits for no request.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn invalidate_listing(&self, ino: u64) -> Result<(), Errno> {
+        self.send(&invalidation(ino, 0, 0))
+    }
+
+    /// Writes back and drops the pages that touch `range`, and drops the attributes. Blocks.
+    ///
+    /// # Errors
+    /// The kernel's, or no process can be created.
+    pub fn invalidate_pages(&self, ino: u64, range: Range<u64>) -> Result<(), Errno> {
+        // A length of 0 means up to the end.
+        let length = i64::try_from(range.end).map_or(0, |end| end - range.start.cast_signed());
+        self.send_from_child(&invalidation(ino, range.start.cast_signed(), length))
+    }
+
+    /// Drops a name, or the knowledge that there is no such name. Blocks while the kernel has the directory locked.
+    ///
+    /// # Errors
+    /// The kernel's, or no process can be created.
+    pub fn invalidate_name(&self, parent: u64, name: &[u8]) -> Result<(), Errno> {
+        let entry = abi::InvalEntryOut { parent, namelen: name.len() as u32, flags: 0 };
+        self.send_from_child(&message(abi::NOTIFY_INVAL_ENTRY, &[entry.as_bytes(), name, &[0]]))
+    }
+
+    /// Puts the last byte of a regular file into its page, which raises the kernel's size to `size`. Blocks.
+    ///
+    /// # Errors
+    /// The kernel's, or no process can be created.
+    pub fn extend(&self, ino: u64, size: NonZeroU64, last_byte: u8) -> Result<(), Errno> {
+        let store = abi::StoreOut { nodeid: ino, offset: size.get() - 1, size: 1, padding: 0 };
+        self.send_from_child(&message(abi::NOTIFY_STORE, &[store.as_bytes(), &[last_byte]]))
+    }
+
+    fn send(&self, message: &[u8]) -> Result<(), Errno> {
+        rustix::io::retry_on_intr(|| rustix::io::write(&*self.0, message)).map(drop)
+    }
+
+    /// The child shares our memory, but of our descriptors it keeps only the device. We wait for it killably.
+    fn send_from_child(&self, message: &[u8]) -> Result<(), Errno> {
+        let mut job = Job { notifier: self, message, result: Err(Errno::INTR) };
+        let mut stack = Vec::<u128>::with_capacity(CHILD_STACK_BYTES / size_of::<u128>());
+        let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
+        let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
+        // SAFETY: the stack is aligned and unused. CLONE_VFORK suspends this thread until the child has exited, so the child
+        // alone uses `job`, the stack and this thread's errno. It makes only system calls.
+        let child = unsafe { libc::clone(run_job, top.cast(), flags, (&raw mut job).cast()) };
+        if child < 0 {
+            return Err(last_errno());
+        }
+        // SAFETY: a null status pointer is allowed.
+        while unsafe { libc::waitpid(child, std::ptr::null_mut(), libc::__WCLONE) } < 0
+            && last_errno() == Errno::INTR
+        {}
+        job.result
+    }
+}
+
+struct Job<'a> {
+    notifier: &'a Notifier,
+    message: &'a [u8],
+    result: Result<(), Errno>,
+}
+
+extern "C" fn run_job(job: *mut c_void) -> c_int {
+    // SAFETY: `send_from_child` passes its job and does not touch it meanwhile.
+    let job = unsafe { &mut *job.cast::<Job<'_>>() };
+    let _ = rustix::thread::set_name(c"fuse-notify");
+    let device = job.notifier.0.as_raw_fd().cast_unsigned();
+    // SAFETY: the first call gives this process a descriptor table of its own; only then does the second run.
+    let closed = unsafe {
+        libc::syscall(libc::SYS_close_range, device + 1, u32::MAX, libc::CLOSE_RANGE_UNSHARE) == 0
+            && (device == 0 || libc::syscall(libc::SYS_close_range, 0, device - 1, 0) == 0)
+    };
+    job.result = if closed { job.notifier.send(job.message) } else { Err(last_errno()) };
+    0
+}
+
+fn last_errno() -> Errno {
+    Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO)
+}
+
+fn invalidation(ino: u64, off: i64, len: i64) -> Vec<u8> {
+    message(abi::NOTIFY_INVAL_INODE, &[abi::InvalInodeOut { ino, off, len }.as_bytes()])
+}
+
+fn message(code: i32, pieces: &[&[u8]]) -> Vec<u8> {
+    let body = pieces.concat();
+    let len = (size_of::<abi::OutHeader>() + body.len()) as u32;
+    [abi::OutHeader { len, error: code, unique: 0 }.as_bytes(), &body].concat()
+}

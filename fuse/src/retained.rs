@@ -1,0 +1,133 @@
+//! Write-back buffers. A WRITE that is answered before its data is stored stays in its journal slot, where the next daemon
+//! finds it. Later writes that continue it are copied behind it.
+//!
+//! ```text
+//!  slot:  | request header | data of the first write | data of further writes ... | trailer |
+//! ```
+#![allow(unsafe_code)]
+
+use crate::abi;
+use crate::journal::{Lease, Slot};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+
+const DATA_START: usize = size_of::<abi::InHeader>() + size_of::<abi::WriteIn>();
+
+/// The last bytes of a slot. No request reaches them: a slot has a page more than the longest WRITE.
+#[repr(C)]
+pub(crate) struct Trailer {
+    /// 0 unless the slot is retained.
+    ino: AtomicU64,
+    offset: AtomicU64,
+    length: AtomicU64,
+    /// The latest request that was added, and the length before it.
+    last_unique: AtomicU64,
+    length_before_last: AtomicU64,
+    time: AtomicU64,
+}
+
+impl Trailer {
+    pub(crate) fn is_retained(&self) -> bool {
+        self.ino.load(SeqCst) != 0
+    }
+}
+
+/// Data of one or more writes that outlives the daemon until [`RetainedWrite::finish`]. Dropping it keeps the data for the
+/// next session.
+#[derive(Debug)]
+pub struct RetainedWrite(Arc<Lease>);
+
+impl RetainedWrite {
+    /// Retains the `length` bytes of the WRITE `unique` in `slot`, for `offset` of the file `ino`.
+    ///
+    /// # Panics
+    /// The slot holds no WRITE of that length, or is retained already.
+    pub fn new(slot: &Slot, unique: u64, ino: u64, offset: u64, length: usize) -> RetainedWrite {
+        assert_eq!(slot.as_ref().len(), DATA_START + length, "the slot holds this write");
+        let trailer = slot.lease().trailer();
+        assert!(!trailer.is_retained(), "a slot is retained once");
+        trailer.offset.store(offset, SeqCst);
+        trailer.length.store(length as u64, SeqCst);
+        trailer.length_before_last.store(0, SeqCst);
+        trailer.last_unique.store(unique, SeqCst);
+        trailer.ino.store(ino, SeqCst);
+        RetainedWrite(slot.lease().clone())
+    }
+
+    pub(crate) fn inherit(lease: Lease) -> RetainedWrite {
+        RetainedWrite(Arc::new(lease))
+    }
+
+    /// The file.
+    pub fn ino(&self) -> u64 {
+        self.0.trailer().ino.load(SeqCst)
+    }
+
+    /// Where the data belongs in the file.
+    pub fn range(&self) -> std::ops::Range<u64> {
+        let trailer = self.0.trailer();
+        let offset = trailer.offset.load(SeqCst);
+        offset..offset + trailer.length.load(SeqCst)
+    }
+
+    /// What [`RetainedWrite::set_time`] was given last.
+    pub fn time(&self) -> i64 {
+        self.0.trailer().time.load(SeqCst).cast_signed()
+    }
+
+    /// Keeps the time of the latest write with the data.
+    pub fn set_time(&mut self, time: i64) {
+        self.0.trailer().time.store(time.cast_unsigned(), SeqCst);
+    }
+
+    /// The latest request whose data it holds.
+    pub fn last_unique(&self) -> u64 {
+        self.0.trailer().last_unique.load(SeqCst)
+    }
+
+    /// Bytes that can still be added.
+    pub fn room(&self) -> usize {
+        self.0.payload_bytes_max() - self.length()
+    }
+
+    /// Adds the data of the request `unique` at the end.
+    ///
+    /// # Panics
+    /// There is no room.
+    pub fn extend(&mut self, unique: u64, data: &[u8]) {
+        assert!(data.len() <= self.room(), "the data fits into the slot");
+        let (trailer, length) = (self.0.trailer(), self.length());
+        trailer.length_before_last.store(length as u64, SeqCst);
+        trailer.last_unique.store(unique, SeqCst);
+        // SAFETY: the range is inside the mapping. Every `Slot` of this lease ends before it, because the length only grows
+        // while such views exist, and a slot has one `RetainedWrite`.
+        unsafe {
+            self.0.start().add(DATA_START + length).copy_from_nonoverlapping(data.as_ptr(), data.len())
+        };
+        trailer.length.store((length + data.len()) as u64, SeqCst);
+    }
+
+    /// Takes the latest request's data back, because that request will be executed again.
+    pub fn roll_back(self) -> RetainedWrite {
+        let trailer = self.0.trailer();
+        trailer.length.store(trailer.length_before_last.load(SeqCst), SeqCst);
+        self
+    }
+
+    /// The data, and the slot whose last bytes it is.
+    pub fn data(&self) -> (Slot, Bytes) {
+        let slot = Slot::new(self.0.clone(), DATA_START + self.length());
+        (slot.clone(), Bytes::from_owner(slot).slice(DATA_START..))
+    }
+
+    /// The data is stored, or given up.
+    pub fn finish(self) {
+        self.0.trailer().ino.store(0, SeqCst);
+    }
+
+    fn length(&self) -> usize {
+        self.0.trailer().length.load(SeqCst) as usize
+    }
+}
