@@ -1,7 +1,7 @@
 //! The client: file operations as RPCs to the metadata server and the object servers.
 //!
-//! It caches only where a file's objects are, and checks that whenever a read comes back short. So it may be killed at any
-//! time and start again under the same mount.
+//! By itself it caches only where a file's objects are, and checks that whenever a read comes back short. The client of a
+//! mount sends its metadata calls through a [`Cache`].
 
 pub mod attributes;
 mod file;
@@ -11,21 +11,24 @@ pub mod stripes;
 mod write;
 
 use crate::buffers::Pool;
+use crate::cache::{Cache, Io};
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::layout::Layout;
 use crate::options::Options;
 use crate::peers::Peers;
-use crate::rpc::{MetadataCall, MetadataResponse};
+use crate::rpc::{Access, CACHING_HANDLE, MetadataCall, MetadataResponse};
 use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
-use base::Incarnation;
+use base::{Incarnation, NodeId};
 use fabric::Endpoint;
 use file::{File, FileCache};
 use membership::View;
+use parking_lot::Mutex;
 use rustix::io::Errno;
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// The pause between attempts at a release or an unlock, which must not be lost.
@@ -46,8 +49,11 @@ pub struct Caller {
 #[derive(Clone)]
 pub struct Client {
     pub(crate) peers: Arc<Peers>,
-    /// The size of each buffer pool.
-    pub(crate) buffers_per_pool: usize,
+    pub(crate) options: Arc<Options>,
+    /// Set for the client of a mount that has a journal.
+    pub(crate) cache: Arc<OnceLock<Arc<Cache>>>,
+    /// When each object server last said that it has room.
+    has_room: Arc<Mutex<HashMap<NodeId, Instant>>>,
     sequence: Arc<AtomicU64>,
     files: Arc<FileCache>,
     read_buffers: Arc<Pool>,
@@ -76,7 +82,9 @@ impl Client {
         Client {
             read_buffers: Arc::new(Pool::new(peers.endpoint.clone(), options.buffers_per_pool())),
             peers: Arc::new(peers),
-            buffers_per_pool: options.buffers_per_pool(),
+            options: Arc::new(options.clone()),
+            cache: Arc::default(),
+            has_room: Arc::default(),
             // An earlier daemon of the same incarnation used smaller numbers.
             sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs())),
             files: Arc::default(),
@@ -92,6 +100,40 @@ impl Client {
     /// What a FUSE session serves. Must be called inside the tokio runtime that shall do the work.
     pub fn filesystem(&self) -> Arc<dyn fuse::Filesystem> {
         Arc::new(crate::mount::Mount::new(self.clone(), tokio::runtime::Handle::current()))
+    }
+
+    /// A copy that can be given a cache of its own.
+    pub(crate) fn for_mount(&self) -> Client {
+        Client { cache: Arc::default(), ..self.clone() }
+    }
+
+    pub(crate) fn cache(&self) -> Option<&Arc<Cache>> {
+        self.cache.get()
+    }
+
+    /// The lock for I/O on a file; `None` without a cache.
+    pub(crate) async fn io(&self, ino: u64, access: Access) -> Result<Option<Io>, Error> {
+        match self.cache() {
+            Some(cache) => cache.io(ino, access, false).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns when the file's buffered writes have ended.
+    pub(crate) async fn drain(&self, ino: u64) {
+        if let Some(cache) = self.cache() {
+            cache.drain(self, ino).await;
+        }
+    }
+
+    /// After a change of the objects that did not go through the write-back buffers.
+    fn forget_size(&self, ino: u64) {
+        self.cache().inspect(|cache| cache.state().set_extent(ino, None));
+    }
+
+    /// The number under which a file is opened for this request.
+    pub(crate) fn handle_number(&self, caller: Caller) -> u64 {
+        caller.operation.sequence | if self.cache().is_some() { CACHING_HANDLE } else { 0 }
     }
 
     /// The caller of a request of the mount: the kernel's number of the request names the change, so a request that is
@@ -131,8 +173,11 @@ impl Client {
     }
 
     pub(crate) async fn call(&self, call: MetadataCall) -> Result<MetadataResponse, Error> {
-        let response = self.peers.metadata(call).await?;
-        if response.objects.is_some() {
+        let response = match self.cache().filter(|_| call.is_cacheable()) {
+            Some(cache) => cache.call(&call, false).await?,
+            None => Box::pin(self.peers.metadata(call)).await?,
+        };
+        if response.objects.is_some() && !response.is_local {
             self.files.insert(File::of(&response)?);
         }
         Ok(response)
@@ -140,7 +185,8 @@ impl Client {
 
     /// The regular file `ino` as it was last seen.
     async fn file(&self, ino: u64) -> Result<Arc<File>, Error> {
-        match self.files.get(ino) {
+        let is_cached = self.cache().is_some_and(|cache| cache.state().records.cached(ino).is_some());
+        match self.files.get(ino).filter(|_| !is_cached) {
             Some(file) => Ok(file),
             None => self.fetch(ino).await.map(Arc::new),
         }
@@ -159,18 +205,20 @@ impl Client {
         Ok(Arc::new(self.fetch(ino).await?.layout))
     }
 
-    /// Runs `work` with the file open for writing, under the number of the caller's operation.
+    /// Runs `work` with the file open and locked for writing, under the number of the caller's operation.
     async fn while_open<T>(
         &self,
         caller: Caller,
         ino: u64,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let handle = self.handle(ino, caller.operation.sequence);
+        let handle = self.handle(ino, self.handle_number(caller));
         let mut guard = ReleaseOnDrop { client: self, handle: Some(handle.clone()) };
         self.call(MetadataCall::OpenForWriting(handle.clone())).await?;
+        let lock = self.io(ino, Access::Write).await?;
         let result = work.await;
-        if self.ask(MetaVerb::Release(handle)).await.is_ok() {
+        drop(lock);
+        if self.call(MetadataCall::Close(handle)).await.is_ok() {
             guard.handle = None;
         }
         result
@@ -187,14 +235,14 @@ impl Drop for ReleaseOnDrop<'_> {
         if let Some(handle) = self.handle.take() {
             let client = self.client.clone();
             self.client.peers.endpoint.spawn(async move {
-                while must_retry(&client.ask(MetaVerb::Release(handle.clone())).await).await {}
+                while must_retry(&client.call(MetadataCall::Close(handle.clone())).await).await {}
             });
         }
     }
 }
 
 /// Whether the metadata server did not execute a request. If so, it returns after a pause.
-async fn must_retry<T>(result: &Result<T, Error>) -> bool {
+pub(crate) async fn must_retry<T>(result: &Result<T, Error>) -> bool {
     let failed =
         matches!(result, Err(Error::Down { .. } | Error::Unreachable { .. } | Error::Errno(Errno::IO)));
     if failed {

@@ -59,6 +59,10 @@ pub enum Error {
     /// This node has had no lease until the deadline: others may have given it up.
     #[error("this node has no lease: it does not know whether the others count on it still")]
     NoLease,
+    /// A client tried an operation on its cache, which lacks a record or a lock. Never returned to a caller.
+    #[doc(hidden)]
+    #[error("the record is not cached")]
+    Uncached,
     /// This daemon, or the server that was asked, is being stopped: its successor is to be asked.
     #[error("the daemon is being stopped")]
     Stopped,

@@ -5,11 +5,12 @@
 //!                                                    '---- names, locks --> metadata server -> fjall
 //! ```
 //!
-//! Start a node's [`Servers`], then use a [`Client`] directly or through a [`mount::Mount`]. Clients cache no names,
-//! attributes or data. Each change of the namespace is one atomic batch and happens once, however often it is sent.
+//! Start a node's [`Servers`], then use a [`Client`] directly or through a [`mount::Mount`]. A mount caches under
+//! locks that the server revokes, so all nodes agree at every moment. Each change of the namespace is one atomic batch and happens once, however often it is sent.
 //! docs/design/filesystem.md describes the protocols and the on-disk format.
 
 mod buffers;
+mod cache;
 mod checksum;
 pub mod client;
 mod clock;
@@ -26,6 +27,7 @@ mod rpc;
 pub mod servers;
 pub mod wire;
 
+pub use cache::CacheStats;
 pub use client::Client;
 pub use client::stripes::{Figures, ServerSpace, Striping};
 pub use error::Error;

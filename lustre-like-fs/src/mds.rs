@@ -1,11 +1,13 @@
 //! The metadata server: the namespace and the file locks of the whole cluster, on one node.
 //!
 //! [`Namespace`] is the core. It reads and changes records of a [`store::Store`], uses no clock, socket or thread, and makes
-//! each request one atomic batch. `server` runs requests one at a time, and `background` does the work that involves object
+//! each request one atomic batch. `coordinator` adds the clients' cache locks. `server` runs requests one at a time, and `background` does the work that involves object
 //! servers.
 
 pub(crate) mod background;
 pub(crate) mod change;
+pub(crate) mod coordinator;
+mod lock_table;
 pub mod namespace;
 mod queue;
 pub mod record;
@@ -14,15 +16,18 @@ pub mod store;
 mod upgrade;
 mod waiters;
 
-mod ops {
+pub(crate) mod ops {
+    pub mod acl;
     mod attributes;
     mod create;
+    mod execute;
+    mod inline;
     pub mod locks;
     mod lookup;
     mod objects;
     mod open;
     mod remove;
-    mod rename;
+    pub mod rename;
     mod xattr;
 }
 

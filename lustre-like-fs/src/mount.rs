@@ -1,10 +1,11 @@
 //! The mount: requests of the kernel become operations of the client.
 //!
 //! A node id is an inode number, a file handle is the number of the request that opened it, and both are all that the
-//! kernel brings back: a daemon that has just begun can answer any request. Each request runs as a task of its own.
-//! Attributes and names are valid for no time at all, files are open for direct
-//! I/O (which may be mapped), so the kernel asks every time.
+//! kernel brings back: a daemon that has just begun can answer any request. A request that has to wait becomes a task.
+//! With a journal the mount has a [`Cache`], under whose locks the kernel may cache too; without one the kernel asks every time.
 
+mod entries;
+mod io;
 mod locks;
 mod names;
 mod open;
@@ -14,6 +15,7 @@ mod processes;
 pub use processes::Processes;
 
 use crate::buffers::ONE_SIDED_BYTES_MIN;
+use crate::cache::{Cache, CacheStats};
 use crate::client::locks::Locks;
 use crate::client::{Caller, Client};
 use crate::error::Error;
@@ -23,11 +25,14 @@ use futures_util::future::BoxFuture;
 use pending::{Pending, Requests};
 use rustix::io::Errno;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 use tokio::runtime::Handle;
+use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
 
 const LOCK_FLAGS: u64 = init_flags::POSIX_LOCKS | init_flags::FLOCK_LOCKS;
@@ -35,8 +40,8 @@ const LOCK_FLAGS: u64 = init_flags::POSIX_LOCKS | init_flags::FLOCK_LOCKS;
 const KILL_CHECK: Duration = Duration::from_millis(200);
 /// After this, any signal interrupts a caller that cannot be seen. It is longer than a restart of a daemon.
 const UNSEEN_CALLER_WAIT: Duration = Duration::from_secs(3);
-/// Nothing may be believed without asking.
-const NO_TIME: Duration = Duration::ZERO;
+/// A revocation waits for read-ahead and write-back, so these must not queue behind requests that wait for locks.
+const BACKGROUND_MAX: u16 = 4_096;
 /// What reads and writes best have: one stripe.
 const BLOCK_BYTES: u32 = 1 << 20;
 const NANOS: i64 = 1_000_000_000;
@@ -44,11 +49,16 @@ const NANOS: i64 = 1_000_000_000;
 /// How a session of this filesystem must be set up.
 pub fn fuse_config() -> fuse::Config {
     fuse::Config {
-        // The kernel cuts a file opened with O_TRUNC by a request of its own, and takes the umask off itself.
-        flags: fuse::Config::FLAGS & !(init_flags::ATOMIC_O_TRUNC | init_flags::DONT_MASK)
+        // The kernel cuts a file opened with O_TRUNC by a request of its own.
+        flags: fuse::Config::FLAGS & !init_flags::ATOMIC_O_TRUNC
             | init_flags::AUTO_INVAL_DATA
+            | init_flags::CACHE_SYMLINKS
+            | init_flags::DO_READDIRPLUS
+            | init_flags::READDIRPLUS_AUTO
+            | init_flags::POSIX_ACL
             | LOCK_FLAGS,
         max_write: BLOCK_BYTES,
+        max_background: BACKGROUND_MAX,
         ..fuse::Config::default()
     }
 }
@@ -67,7 +77,8 @@ pub fn can_serve(agreed: &fuse::Agreed) -> bool {
 pub struct Mount {
     shared: Arc<Shared>,
     runtime: Handle,
-    reclaimer: JoinHandle<()>,
+    in_use: SetOnce<()>,
+    tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
 }
 
 struct Shared {
@@ -75,6 +86,8 @@ struct Shared {
     locks: Arc<Locks>,
     requests: Arc<Requests>,
     processes: Arc<dyn Processes>,
+    /// Files that are open for direct I/O can have shared mappings: Linux 6.6 and later.
+    maps_direct_files: AtomicBool,
 }
 
 impl Mount {
@@ -85,10 +98,33 @@ impl Mount {
 
     /// The same for a mount that was made in another pid namespace.
     pub fn with_processes(client: Client, runtime: Handle, processes: Arc<dyn Processes>) -> Mount {
+        let client = client.for_mount();
         let (locks, requests) =
-            (Arc::new(Locks::new(client.clone())), Requests::new(client.buffers_per_pool));
-        let reclaimer = runtime.spawn(locks.clone().follow_server());
-        Mount { shared: Arc::new(Shared { client, locks, requests, processes }), runtime, reclaimer }
+            (Arc::new(Locks::new(client.clone())), Requests::new(client.options.buffers_per_pool()));
+        let tasks = vec![runtime.spawn(locks.clone().follow_server())].into();
+        let shared = Shared { client, locks, requests, processes, maps_direct_files: AtomicBool::new(false) };
+        Mount { shared: Arc::new(shared), runtime, in_use: SetOnce::new(), tasks }
+    }
+
+    /// Returns once the mount is in use, and so the kernel has its parameters.
+    pub async fn in_use(&self) {
+        self.in_use.wait().await;
+    }
+
+    /// What the cache has done; zeros without one.
+    pub fn cache_stats(&self) -> CacheStats {
+        self.shared.client.cache().map(|cache| cache.stats()).unwrap_or_default()
+    }
+
+    /// For a node that is about to stop: sends all buffered changes and gives up the cache locks. Later requests wait.
+    ///
+    /// # Errors
+    /// The metadata server cannot be reached.
+    pub async fn leave(&self) -> Result<(), Error> {
+        match self.shared.client.cache() {
+            Some(cache) => cache.leave(&self.shared.client).await,
+            None => Ok(()),
+        }
     }
 
     /// Reads the requests of a session of this mount until it is unmounted; `device` is a copy of its descriptor. Unlike
@@ -120,24 +156,51 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        self.reclaimer.abort();
+        self.tasks.lock().iter().for_each(JoinHandle::abort);
     }
 }
 
 impl Filesystem for Mount {
+    fn inherit(&self, fuse::Inheritance { notifier, state, writes, unanswered }: fuse::Inheritance) {
+        let client = &self.shared.client;
+        let cache =
+            Arc::new(Cache::new((*client.peers).clone(), &client.options, notifier, state, &unanswered));
+        if client.cache.set(cache.clone()).is_ok() {
+            self.tasks.lock().push(self.runtime.spawn(cache.run(client.clone(), writes)));
+        }
+    }
+
+    fn agreed(&self, agreed: &fuse::Agreed) {
+        self.shared.maps_direct_files.store(agreed.flags & init_flags::DIRECT_IO_ALLOW_MMAP != 0, Relaxed);
+    }
+
+    fn idle_slots(&self) -> usize {
+        self.shared.client.options.writeback_buffers() + 8
+    }
+
     fn handle(&self, request: Request) {
+        let _ = self.in_use.set(());
         let clears_set_id = request.clears_set_id();
         let (Request { header, operation, reply }, mount) = (request, &self.shared);
         match operation {
-            Operation::Forget { .. } => reply.none(),
+            Operation::Forget { forgotten } => {
+                if let Some(mut state) = mount.client.cache().map(|cache| cache.state()) {
+                    forgotten.iter().for_each(|inode| state.forget(inode.nodeid, inode.nlookup));
+                }
+            }
             Operation::Interrupt { unique } => mount.requests.interrupt(unique),
-            Operation::Flush { .. } if !mount.locks.may_hold(header.nodeid) => reply.empty(),
-            // Directories need no opening.
+            Operation::Flush { fh, .. } if !mount.locks.may_hold(header.nodeid) => {
+                match mount.write_error(header.nodeid, fh) {
+                    Ok(()) => reply.empty(),
+                    Err(errno) => reply.error(errno),
+                }
+            }
             Operation::ReleaseDir { .. } | Operation::Destroy => reply.empty(),
-            Operation::OpenDir { .. } => reply.opened(0, 0),
+            Operation::OpenDir { .. } => reply.opened(0, mount.directory_flags(header.nodeid)),
             operation => {
                 let slot = reply.slot().clone();
-                let pending = mount.requests.add(header.unique, slot.as_ref().len() >= ONE_SIDED_BYTES_MIN);
+                let is_large = slot.as_ref().len() >= ONE_SIDED_BYTES_MIN;
+                let pending = mount.requests.add(header.unique, is_large);
                 let caller = mount.client.mounted(&header);
                 let task = Task {
                     mount: mount.clone(),
@@ -148,7 +211,14 @@ impl Filesystem for Mount {
                     clears_set_id,
                     opened: OnceLock::new(),
                 };
-                self.runtime.spawn(task.run(operation, Owed(Some(reply))));
+                // Most requests end without waiting. Large transfers are left to the other threads.
+                let is_quick = !is_large
+                    && !matches!(operation, Operation::Read { size, .. } if size as usize > 8 * ONE_SIDED_BYTES_MIN);
+                let (mut work, _inside) =
+                    (Box::pin(task.run(operation, Owed(Some(reply)))), self.runtime.enter());
+                if !is_quick || work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+                    self.runtime.spawn(work);
+                }
             }
         }
     }
@@ -180,8 +250,8 @@ struct Task {
     slot: fuse::Slot,
     pending: Pending,
     clears_set_id: bool,
-    /// The inode on which it has opened a handle.
-    opened: OnceLock<u64>,
+    /// The inode and number of the handle that it has opened.
+    opened: OnceLock<(u64, u64)>,
 }
 
 /// What an operation ends with: the answer is sent, or an error is to be.
@@ -200,7 +270,10 @@ impl Task {
         );
         let leaves_state = matches!(
             operation,
-            Operation::Open { .. } | Operation::Create { .. } | Operation::SetLock { .. }
+            Operation::Open { .. }
+                | Operation::Create { .. }
+                | Operation::TmpFile { .. }
+                | Operation::SetLock { .. }
         );
         let mut work = self.start(operation);
         let answer = tokio::select! {
@@ -225,9 +298,9 @@ impl Task {
                 // The kernel will not release a handle that it never got. A lock goes when its file is closed.
                 if leaves_state
                     && work.await.is_ok()
-                    && let Some(&ino) = self.opened.get()
+                    && let Some(&(ino, handle)) = self.opened.get()
                 {
-                    let _ = Box::pin(self.mount.locks.release(ino, self.caller.operation.sequence)).await;
+                    let _ = Box::pin(self.mount.locks.release(ino, handle)).await;
                 }
             }
         }
@@ -238,7 +311,7 @@ impl Task {
     async fn caller_gone(&self) {
         let started = Instant::now();
         tokio::time::sleep(KILL_CHECK).await;
-        if !self.pending.is_large {
+        if self.slot.as_ref().len() < ONE_SIDED_BYTES_MIN {
             self.slot.shrink();
         }
         loop {
@@ -255,13 +328,15 @@ impl Task {
 
     fn start(&self, operation: Operation) -> BoxFuture<'_, Answer> {
         match operation {
-            Operation::Read { offset, size, .. } => Box::pin(self.read(offset, size)),
-            Operation::Write { offset, data, flags, cached, .. } => {
-                Box::pin(self.write(offset, data, if cached { 0 } else { flags.cast_signed() }))
+            // Only direct reads name their process.
+            Operation::Read { offset, size, lock_owner, .. } => {
+                Box::pin(self.read(offset, size, lock_owner.is_none()))
             }
-            Operation::GetAttr { .. } => Box::pin(async {
-                attr_answer(&self.client().getattr(self.header.nodeid).await.map_err(stale_if_gone)?)
-            }),
+            Operation::Write { fh, offset, data, flags, cached, .. } => {
+                Box::pin(self.write(fh, offset, data, (!cached).then_some(flags.cast_signed())))
+            }
+            Operation::GetAttr { .. } => Box::pin(self.getattr()),
+            Operation::Lookup { name } => Box::pin(self.lookup(name)),
             Operation::SetAttr(set) => Box::pin(self.setattr(set)),
             Operation::StatFs => Box::pin(self.statfs()),
             Operation::GetLock { fh, owner, lock, flock } => {
@@ -302,7 +377,12 @@ impl Task {
             mtime: set.mtime.map(time),
             resized: false,
         };
-        attr_answer(&self.client().setattr(self.caller, change, set.size).await?)
+        let attr = fuse_attr(&self.client().setattr(self.caller, change, set.size).await?);
+        if set.size == Some(0) {
+            self.take_write_error().ok();
+        }
+        // Older kernels would take these attributes even after an invalidation.
+        Ok(Box::new(move |reply| reply.attr(&attr, Duration::ZERO)))
     }
 
     async fn statfs(&self) -> Answer {
@@ -327,11 +407,6 @@ fn stale_if_gone(error: Error) -> Error {
     if error.errno() == Errno::NOENT { Errno::STALE.into() } else { error }
 }
 
-fn attr_answer(attr: &Attr) -> Answer {
-    let attr = fuse_attr(attr);
-    Ok(Box::new(move |reply| reply.attr(&attr, NO_TIME)))
-}
-
 fn empty_answer() -> Answer {
     Ok(Box::new(Reply::empty))
 }
@@ -354,16 +429,6 @@ fn fuse_attr(attr: &Attr) -> fuse::Attr {
         gid: attr.gid,
         rdev: attr.rdev,
         blksize: BLOCK_BYTES,
-    }
-}
-
-fn fuse_entry(attr: &Attr) -> fuse::EntryOut {
-    fuse::EntryOut {
-        nodeid: attr.ino,
-        generation: 0,
-        entry_valid: NO_TIME,
-        attr_valid: NO_TIME,
-        attr: fuse_attr(attr),
     }
 }
 

@@ -8,10 +8,12 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// How long a request waits for a server whose node is not DOWN before it fails with EIO.
+    /// How long a request waits for a server whose node is not DOWN before it fails with EIO. Zero: the cluster's setting.
     pub io_timeout: Duration,
     /// The bound on I/O buffers, in MiB.
     pub buffer_mib: usize,
+    /// The bound on a mount's cached metadata and small files, in MiB. An inode with its lock counts about 1.5 KiB.
+    pub cache_mib: usize,
     /// Whether new objects may be placed on this node. If not, no object store is created.
     pub storage: bool,
     /// The file that records which stores this node has. It must exist, empty, before a new node's first start.
@@ -24,11 +26,17 @@ pub struct Options {
 impl Options {
     /// The default of [`Options::buffer_mib`].
     pub const BUFFER_MIB: usize = 256;
+    /// The default of [`Options::cache_mib`].
+    pub const CACHE_MIB: usize = 192;
 
-    /// Buffers of about 1 MiB in each of four pools: FUSE writes, reads, the object server, appends. The rest is for
-    /// idle journal slots and small requests.
+    /// Buffers of about 1 MiB in each of four pools: FUSE writes, reads, the object server, appends. A fifth share
+    /// is for write-back and idle journal slots, and the rest for small requests.
     pub(crate) fn buffers_per_pool(&self) -> usize {
         (self.buffer_mib.saturating_sub(16) / 5).max(2)
+    }
+
+    pub(crate) fn writeback_buffers(&self) -> usize {
+        self.buffers_per_pool().div_ceil(2)
     }
 }
 
@@ -37,6 +45,7 @@ impl Default for Options {
         Options {
             io_timeout: Duration::from_secs(60),
             buffer_mib: Options::BUFFER_MIB,
+            cache_mib: Options::CACHE_MIB,
             storage: true,
             store_registry: None,
             incarnation: None,

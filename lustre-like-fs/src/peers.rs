@@ -4,8 +4,9 @@
 use crate::buffers::Exposure;
 use crate::error::Error;
 use crate::rpc::{
-    self, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall, ObjectRef, ObjectRequest,
-    ObjectResponse, PROTOCOL, Response, Sender,
+    self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, LockAction,
+    MetadataCall, MetadataRequest, MetadataResponse, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse,
+    PROTOCOL, Response, Sender,
 };
 use base::{Incarnation, NodeId};
 use bytes::Bytes;
@@ -22,6 +23,8 @@ use tokio::time::Instant;
 
 /// The least timeout of a request that waits for a disk to write back its cache, or for a scan.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(120);
+/// One attempt of a request that waits without limit.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a retry doubles from the first to the second.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 
@@ -105,12 +108,46 @@ impl Peers {
 
     /// Calls the metadata server. An errno in the response is an error.
     pub async fn metadata(&self, call: MetadataCall) -> Result<MetadataResponse, Error> {
+        checked(self.send_metadata(call, None).await?)
+    }
+
+    /// The same for a caching client, which checks the errno.
+    pub async fn metadata_for_cache(
+        &self,
+        call: MetadataCall,
+        cache: CacheRequest,
+    ) -> Result<MetadataResponse, Error> {
+        self.send_metadata(call, Some(cache)).await
+    }
+
+    /// Calls a client's cache; with incarnation 0, whichever the node has.
+    pub async fn callback(
+        &self,
+        ClientId { node, incarnation }: ClientId,
+        call: Callback,
+    ) -> Result<(), Error> {
+        let head =
+            CallbackRequest { sender: self.sender, incarnation, call: Some(call) }.encode_to_vec().into();
+        let message = Message { head, bulk: Bytes::new() };
+        let call = Call { node, service: CALLBACKS, priority: Priority::Lock, message, slow: true };
+        checked::<CallbackResponse>(self.call(call, &Exposure::default()).await?.0).map(drop)
+    }
+
+    async fn send_metadata(
+        &self,
+        call: MetadataCall,
+        cache: Option<CacheRequest>,
+    ) -> Result<MetadataResponse, Error> {
         let node = NodeId(self.view.borrow().mds);
-        let slow = matches!(call, MetadataCall::SyncFile(_) | MetadataCall::FilesOn(_));
-        // Waiters must not use up the slots that an unlock needs.
-        let waits = matches!(&call, MetadataCall::Lock(request) if request.action() == LockAction::Wait);
-        let priority = if waits { Priority::Lock } else { Priority::Meta };
-        let head = MetadataRequest { sender: self.sender, call: Some(call) }.encode_to_vec().into();
+        let slow =
+            matches!(call, MetadataCall::SyncFile(_) | MetadataCall::FilesOn(_) | MetadataCall::Flush(_));
+        // Waiters must not use up the slots that an unlock or a flush needs.
+        let priority = match &call {
+            MetadataCall::Lock(request) if request.action() == LockAction::Wait => Priority::Lock,
+            MetadataCall::Flush(_) | MetadataCall::Resume(_) => Priority::Data,
+            _ => Priority::Meta,
+        };
+        let head = MetadataRequest { sender: self.sender, call: Some(call), cache }.encode_to_vec().into();
         let call = Call {
             node,
             service: service::METADATA,
@@ -118,7 +155,7 @@ impl Peers {
             message: Message { head, bulk: Bytes::new() },
             slow,
         };
-        checked(self.call(call, &Exposure::default()).await?.0)
+        Ok(self.call(call, &Exposure::default()).await?.0)
     }
 
     /// Calls an object server about a list of objects or its whole store. An errno in the response is an error.
@@ -153,8 +190,14 @@ impl Peers {
 
     async fn call<R: Response>(&self, call: Call, exposure: &Exposure<'_>) -> Result<(R, Bytes), Error> {
         let Call { node, priority, message, .. } = call;
-        let service = if call.service == service::METADATA { "metadata server" } else { "object server" };
-        let timeout = if call.slow { self.timeout.max(SLOW_TIMEOUT) } else { self.timeout };
+        let service = match call.service {
+            service::METADATA => "metadata server",
+            service::OBJECTS => "object server",
+            _ => "file cache",
+        };
+        let limit = self.limit();
+        let timeout =
+            limit.unwrap_or(ATTEMPT_TIMEOUT).max(if call.slow { SLOW_TIMEOUT } else { Duration::ZERO });
         let (mut deadline, mut backoff) = (Instant::now() + timeout, BACKOFF[0]);
         loop {
             while self.lacks_lease() {
@@ -194,14 +237,30 @@ impl Peers {
                 Err(source) if is_transient(&source) => Error::Unreachable { node, service, source },
                 Err(source) => return Err(Error::Unreachable { node, service, source }),
             };
-            if Instant::now() + backoff >= deadline && !self.lacks_lease() {
+            if limit.is_none() {
+                deadline = Instant::now() + timeout;
+            } else if Instant::now() + backoff >= deadline && !self.lacks_lease() {
                 return Err(failure);
             }
             self.pause(&mut backoff).await;
         }
     }
 
-    fn lacks_lease(&self) -> bool {
+    /// The I/O timeout, if there is one.
+    fn limit(&self) -> Option<Duration> {
+        let of_cluster = Duration::from_millis(self.view.borrow().timeouts().io_ms.into());
+        [self.timeout, of_cluster].into_iter().find(|timeout| !timeout.is_zero())
+    }
+
+    /// Returns when this node has its lease.
+    pub async fn lease(&self) {
+        let mut backoff = BACKOFF[0];
+        while self.lacks_lease() {
+            Box::pin(self.pause(&mut backoff)).await;
+        }
+    }
+
+    pub fn lacks_lease(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| !lease.is_held())
     }
 

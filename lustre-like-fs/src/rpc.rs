@@ -4,9 +4,11 @@
 //! The outer messages use tags from 32 on, which protocol 1 ignores, and the errno has tag 1 in both. So a daemon of either
 //! protocol refuses the other's requests without executing them.
 
+mod cache;
 mod metadata;
 mod objects;
 
+pub use cache::*;
 pub use metadata::*;
 pub use objects::*;
 

@@ -63,6 +63,9 @@ pub struct NodeConfig {
     /// The bound on the filesystem's I/O buffers, MiB, from 32 to 65536. Default 256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer_mib: Option<usize>,
+    /// The bound on the filesystem's cache of metadata and small files, MiB, from 1 to 4096. Default 192.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_mib: Option<usize>,
     /// Further addresses of this node, one for each further network that leads to it: its rails. The daemons listen there with the
     /// same ports, bulk goes over all of them, and one that fails loses nothing. At most 7. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -178,6 +181,9 @@ impl NodeConfig {
         }
         if !self.mount.is_absolute() || self.mount.parent() != Some(Path::new("/")) {
             return wrong(format!("mount = {:?}: a directory directly below / is needed", self.mount));
+        }
+        if let Some(mib) = self.cache_mib.filter(|mib| !(1..=4_096).contains(mib)) {
+            return wrong(format!("cache_mib = {mib}: must be from 1 to 4096"));
         }
         if let Some(mib) = self.buffer_mib.filter(|mib| !(32..=65_536).contains(mib)) {
             return wrong(format!("buffer_mib = {mib}: must be from 32 to 65536"));

@@ -179,7 +179,7 @@ impl Keeper {
             self.start_init()?;
             let end = self.live(signals);
             if matches!(end, End::Told) {
-                crate::admin::files::sync_node(&self.state);
+                crate::admin::files::sync_nodes(std::slice::from_ref(&self.state));
             }
             self.end_life();
             self.feed(Event::Ended);

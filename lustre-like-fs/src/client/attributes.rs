@@ -34,15 +34,39 @@ impl Client {
         self.attributes(&response).await.or_else(|error| response.reply.attr.ok_or(error))
     }
 
-    async fn attributes(&self, response: &MetadataResponse) -> Result<Attr, Error> {
-        match response.objects.as_ref().is_some_and(|map| map.stale) {
-            true => Ok(self.stat_objects(File::of(response)?).await?.attr),
-            false => Ok(response.reply.attr.clone().ok_or(Errno::IO)?),
+    pub(crate) async fn attributes(&self, response: &MetadataResponse) -> Result<Attr, Error> {
+        let attr = response.reply.attr.as_ref().ok_or(Errno::IO)?;
+        let Some(map) = &response.objects else { return Ok(attr.clone()) };
+        let Some(cache) = self.cache() else {
+            return Ok(if map.stale {
+                self.stat_objects(File::of(response)?).await?.attr
+            } else {
+                attr.clone()
+            });
+        };
+        // Until a buffer is sent the inode may not tell that the file has objects.
+        let has_buffers = cache.has_buffers(attr.ino);
+        let (known, version) = {
+            let state = cache.state();
+            (state.attributes(attr.ino), state.extent_version(attr.ino))
+        };
+        match known {
+            Some(known) => Ok(known),
+            None if version.is_none() && !map.stale && !has_buffers => Ok(attr.clone()),
+            None if version.is_none() && !response.is_local => {
+                Ok(self.stat_objects(File::of(response)?).await?.attr)
+            }
+            None => {
+                let attr = Box::pin(self.current(attr.ino)).await?.attr;
+                cache.state().remember_extent(&attr, version);
+                Ok(attr)
+            }
         }
     }
 
     /// The file with its current size and object lengths.
     pub(super) async fn current(&self, ino: u64) -> Result<File, Error> {
+        self.drain(ino).await;
         let file = self.fetch(ino).await?;
         if file.map.stale { self.stat_objects(file).await } else { Ok(file) }
     }
@@ -72,10 +96,13 @@ impl Client {
         set.resized = size.is_some();
         let Some(size) = size else { return self.set_attributes(set).await };
         let resize = self.while_open(caller, set.ino, async {
+            self.drain(set.ino).await;
             let before = self.call(idempotent(MetaVerb::Getattr(set.ino))).await?;
             // For other kinds of file the metadata server chooses the errno.
             if before.objects.is_some() {
-                self.truncate(File::of(&before)?, size).await?;
+                let truncated = self.truncate(File::of(&before)?, size).await;
+                self.forget_size(set.ino);
+                truncated?;
             }
             self.set_attributes(set.clone()).await
         });
@@ -90,7 +117,10 @@ impl Client {
             Err(Error::Errno(Errno::INVAL)) => Vec::new(),
             file => file?.map.objects.iter().map(|object| object.stat).collect(),
         };
-        Ok(self.call(MetadataCall::SetTimes(SetTimes { set, stats })).await?.reply.attr.ok_or(Errno::IO)?)
+        let ino = set.ino;
+        let response = self.call(MetadataCall::SetTimes(SetTimes { set, stats })).await;
+        self.forget_size(ino);
+        Ok(response?.reply.attr.ok_or(Errno::IO)?)
     }
 
     /// What a write by an unprivileged process does first.
@@ -111,6 +141,7 @@ impl Client {
         if cleared(mode) != mode {
             self.ask(MetaVerb::Setattr(Setattr { ino, mode: Some(cleared(mode)), ..Setattr::default() }))
                 .await?;
+            self.cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(ino));
         }
         Ok(())
     }

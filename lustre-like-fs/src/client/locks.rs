@@ -4,8 +4,9 @@
 use super::{Client, must_retry};
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
-use crate::rpc::{FileLock, LockAction, LockRequest, MetadataCall, MetadataResponse, Reclaim};
-use crate::wire::MetaVerb;
+use crate::rpc::{
+    FileLock, LockAction, LockOwner, LockRequest, MetadataCall, MetadataResponse, Reclaim, WRITING_HANDLE,
+};
 use base::NodeId;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -98,7 +99,7 @@ impl Locks {
         Ok(())
     }
 
-    /// `Unlock` or `Close`. It waits for as long as the server is away.
+    /// `Unlock`, `Close` or `Release`. It waits for as long as the server is away.
     pub async fn unlock(&self, action: LockAction, lock: FileLock) -> Result<(), Error> {
         let _turn = self.files.lock(lock.ino).await;
         loop {
@@ -111,14 +112,20 @@ impl Locks {
 
     /// Releases a handle with its locks. It waits for as long as the server is away.
     pub async fn release(&self, ino: u64, handle: u64) -> Result<(), Error> {
-        let _turn = if self.may_hold(ino) { Some(self.files.lock(ino).await) } else { None };
+        if self.may_hold(ino) {
+            let owner = LockOwner { node: self.client.peers.local().0, ..LockOwner::default() };
+            self.unlock(LockAction::Release, FileLock { ino, owner, handle, ..FileLock::default() }).await?;
+        }
+        // When the server sees no writer it takes the size from the objects.
+        self.client.drain(ino).await;
         loop {
-            let no_reclaim = self.reclaiming.read().await;
-            let result = self.client.ask(MetaVerb::Release(self.client.handle(ino, handle))).await;
-            self.update(ino, |held| held.retain(|lock| lock.handle != handle));
-            drop(no_reclaim);
+            let result = self.client.call(MetadataCall::Close(self.client.handle(ino, handle))).await;
             if !must_retry(&result).await {
-                return result.map(drop);
+                let readers = result?.servers;
+                if handle & WRITING_HANDLE != 0 {
+                    self.client.announce_size(ino, &readers).await;
+                }
+                return Ok(());
             }
         }
     }

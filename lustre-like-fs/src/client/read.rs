@@ -6,7 +6,9 @@ use crate::buffers::{Buffer, Exposure, ONE_SIDED_BYTES_MIN};
 use crate::checksum;
 use crate::error::Error;
 use crate::layout::Piece;
-use crate::rpc::{Extent, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX};
+use crate::rpc::{
+    Extent, InlineIo, MetadataCall, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
+};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -21,6 +23,8 @@ impl Client {
     /// # Errors
     /// EIO for corrupt or missing data; a server's errno, or it cannot be reached.
     pub async fn read(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
+        // Makes a mount that buffers writes to the file send them.
+        self.fetch(ino).await?;
         let mut all = Vec::new();
         for start in (0..size).step_by(TRANSFER_BYTES_MAX) {
             let wanted = (size - start).min(TRANSFER_BYTES_MAX as u32);
@@ -35,11 +39,26 @@ impl Client {
     }
 
     /// The same for one transfer, without a copy. The result holds pooled buffers, so it must be dropped soon.
-    ///
+    pub(crate) async fn read_pooled(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
+        let file = self.file(ino).await?;
+        if !file.map.inline.growable && offset >= file.map.inline.length {
+            return self.read_objects(file, offset, size).await;
+        }
+        let read = InlineIo { ino, offset, length: size.into(), ..InlineIo::default() };
+        let response = self.call(MetadataCall::ReadInline(read)).await?;
+        let (file, head) = (File::of(&response)?, response.reply.data);
+        let (offset, size) = (offset + head.len() as u64, size.saturating_sub(head.len() as u32));
+        let mut parts = vec![head.into()];
+        if !file.map.inline.growable && size > 0 {
+            parts.extend(Box::pin(self.read_objects(file.into(), offset, size)).await?);
+        }
+        Ok(parts)
+    }
+
     /// An object that ends early means the end of the file, a hole, or lost data. The size tells which, but only one that
     /// was known *before* the read proves a hole: a later one may include a concurrent append.
-    pub(crate) async fn read_pooled(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
-        let mut before = self.file(ino).await?;
+    async fn read_objects(&self, mut before: Arc<File>, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
+        let ino = before.attr.ino;
         let pieces = before.layout.pieces(offset, size.into());
         let mut round = 0;
         loop {
@@ -138,6 +157,10 @@ impl Client {
         if offset >= size {
             return Err(Errno::NXIO.into());
         }
+        if offset < file.map.inline.length && !hole {
+            return Ok(offset);
+        }
+        let offset = offset.max(file.map.inline.length);
         let call = if hole { ObjectCall::SeekHole } else { ObjectCall::SeekData };
         // Past its end an object is all hole.
         let mut found: Vec<Option<u64>> =

@@ -150,6 +150,7 @@ impl Client {
     /// # Errors
     /// A disk failed, or a server cannot be reached.
     pub async fn sync_all(&self) -> Result<(), Error> {
+        self.call(MetadataCall::FlushClients(())).await?;
         let nodes: Vec<NodeId> = self.peers.view().lives().map(|(node, ..)| node).collect();
         let results =
             join_all(nodes.into_iter().map(|node| self.peers.store(node, ObjectCall::SyncStore(())))).await;

@@ -9,14 +9,22 @@ use crate::checksum;
 use crate::error::Error;
 use crate::layout::{FILE_BYTES_MAX, Piece};
 use crate::rpc::{
-    Allocate, AllocateMode, Extent, MetadataCall, ObjectCall, ObjectRef, ObjectRequest, TRANSFER_BYTES_MAX,
+    Allocate, AllocateMode, Callback, ClientId, Extent, InlineIo, MetadataCall, ObjectCall, ObjectRef,
+    ObjectRequest, TRANSFER_BYTES_MAX,
 };
 use crate::wire::MetaVerb;
+use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// For how long an object server's word that it has room is trusted.
+const ROOM_VALID: Duration = Duration::from_secs(5);
+/// How long a writer waits for a reader's node to take note of a new size.
+const READERS_WAIT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Writes at `offset`; returns how many bytes were written, all of them unless a disk is full.
@@ -28,9 +36,24 @@ impl Client {
     }
 
     pub(crate) async fn write_open(&self, ino: u64, offset: u64, payload: &Payload) -> Result<u64, Error> {
+        self.write_at_time(ino, offset, payload, 0).await
+    }
+
+    /// `time` is when a buffered write happened, or 0.
+    pub(crate) async fn write_at_time(
+        &self,
+        ino: u64,
+        offset: u64,
+        payload: &Payload,
+        time: i64,
+    ) -> Result<u64, Error> {
         let end = end_of(offset, payload.bytes.len() as u64)?;
         let (mut file, mut pieces) = (self.file(ino).await?, Vec::<Piece>::new());
-        for start in (offset..end).step_by(TRANSFER_BYTES_MAX) {
+        let mut written = 0;
+        if file.map.inline.growable || offset < file.map.inline.length {
+            written = Box::pin(self.write_head(&mut file, offset..end, &payload.bytes, time)).await?;
+        }
+        for start in (offset + written..end).step_by(TRANSFER_BYTES_MAX) {
             pieces.extend(file.layout.pieces(start, (end - start).min(TRANSFER_BYTES_MAX as u64)));
         }
         for piece in &pieces {
@@ -43,13 +66,12 @@ impl Client {
             writes.push(self.send(
                 &file,
                 piece.stripe,
-                call,
+                (call, time),
                 payload,
                 start..start + piece.length as usize,
                 &exposure,
             ));
         }
-        let mut written = 0;
         for result in join_all(writes).await {
             match result {
                 Ok(length) => written += length,
@@ -58,6 +80,40 @@ impl Client {
             }
         }
         Ok(written)
+    }
+
+    /// Writes the part of `bytes` that is inline data, and returns its length. If more follows, the boundary is fixed first.
+    async fn write_head(
+        &self,
+        file: &mut Arc<File>,
+        range: Range<u64>,
+        bytes: &[u8],
+        time: i64,
+    ) -> Result<u64, Error> {
+        if file.map.inline.growable && !file.map.inline.fits(range.end) {
+            let stripe = file.layout.pieces(range.end - 1, 1)[0].stripe;
+            self.assign(file, stripe).await?;
+        }
+        let end = if file.map.inline.growable { range.end } else { range.end.min(file.map.inline.length) };
+        let data = bytes[..end.saturating_sub(range.start) as usize].to_vec();
+        if data.is_empty() {
+            return Ok(0);
+        }
+        let write = InlineIo { ino: file.attr.ino, offset: range.start, data, time, ..InlineIo::default() };
+        let response = self.call(MetadataCall::WriteInline(write)).await?;
+        *file = File::of(&response)?.into();
+        Ok(response.length)
+    }
+
+    /// Whether a write to `range` is unlikely to fail, so that it may be answered before it is stored.
+    pub(crate) async fn has_room_for(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
+        let (file, view) = (self.file(ino).await?, self.peers.view());
+        let has_room = |piece: &Piece| {
+            let server = file.layout.server(piece.stripe);
+            view.node(server).is_some_and(membership::Node::is_alive)
+                && self.has_room.lock().get(&server).is_some_and(|said| said.elapsed() < ROOM_VALID)
+        };
+        Ok(file.layout.pieces(range.start, range.end - range.start).iter().all(has_room))
     }
 
     /// Writes at the end of the file, wherever that is when its turn comes; returns how many bytes were written.
@@ -82,7 +138,7 @@ impl Client {
         self.send(
             &file,
             0,
-            ObjectCall::Append(caller.operation),
+            (ObjectCall::Append(caller.operation), 0),
             payload,
             0..payload.bytes.len(),
             &payload.expose(),
@@ -90,12 +146,23 @@ impl Client {
         .await
     }
 
+    /// Where an earlier [`Client::append_open`] of this caller was placed.
+    pub(crate) async fn recorded_append(&self, caller: Caller, ino: u64) -> Result<Option<u64>, Error> {
+        let call =
+            |object: ObjectRef| (object.stripe == 0).then_some(ObjectCall::FindAppend(caller.operation));
+        Ok(self
+            .call_objects(&self.fetch(ino).await?, call)
+            .await?
+            .pop()
+            .and_then(|(_, response)| response.offset))
+    }
+
     /// One write or append of `range` of the payload.
     async fn send(
         &self,
         file: &File,
         stripe: u32,
-        call: ObjectCall,
+        (call, time): (ObjectCall, i64),
         payload: &Payload,
         range: Range<usize>,
         exposure: &Exposure<'_>,
@@ -103,8 +170,11 @@ impl Client {
         let (node, bytes) = (file.layout.server(stripe), payload.bytes.slice(range.clone()));
         let checksums =
             checksum::of_range(if let ObjectCall::Write(offset) = call { offset } else { 0 }, &bytes);
-        let inline =
-            ObjectRequest { checksums, ..ObjectRequest::new(file.object(stripe).ok_or(Errno::IO)?, call) };
+        let inline = ObjectRequest {
+            checksums,
+            time,
+            ..ObjectRequest::new(file.object(stripe).ok_or(Errno::IO)?, call)
+        };
         let mut buffer = if node == self.peers.local() { None } else { exposure.grant(node, range) };
         loop {
             let bulk = if buffer.is_some() { Bytes::new() } else { bytes.clone() };
@@ -112,6 +182,12 @@ impl Client {
                 .call_object(file, ObjectRequest { buffer: buffer.take(), ..inline.clone() }, bulk, exposure)
                 .await?;
             if !response.transfer_failed {
+                let mut has_room = self.has_room.lock();
+                if response.has_room {
+                    has_room.insert(node, Instant::now())
+                } else {
+                    has_room.remove(&node)
+                };
                 return Ok(response.length);
             }
         }
@@ -128,6 +204,13 @@ impl Client {
 
     pub(super) async fn truncate(&self, file: File, size: u64) -> Result<(), Error> {
         let mut file = Arc::new(file);
+        if file.map.inline.growable || size < file.map.inline.length {
+            let resize = InlineIo { ino: file.attr.ino, length: size, ..InlineIo::default() };
+            file = File::of(&self.call(MetadataCall::ResizeInline(resize)).await?)?.into();
+        }
+        if file.map.inline.fits(size) {
+            return Ok(());
+        }
         if let Some(last) = end_of(0, size)?.checked_sub(1) {
             let stripe = file.layout.pieces(last, 1)[0].stripe;
             self.assign(&mut file, stripe).await?;
@@ -155,7 +238,12 @@ impl Client {
         length: u64,
     ) -> Result<(), Error> {
         let mode = AllocateMode::try_from(mode.cast_signed()).map_err(|_| Errno::OPNOTSUPP)?;
+        self.drain(ino).await;
         let (end, mut file) = (end_of(offset, length)?, Arc::new(self.fetch(ino).await?));
+        if mode == AllocateMode::PunchHole && offset < file.map.inline.length {
+            let zeros = vec![0; (end.min(file.map.inline.length) - offset) as usize];
+            self.write_head(&mut file, offset..offset + zeros.len() as u64, &zeros, 0).await?;
+        }
         for stripe in 0..file.layout.count() {
             if mode != AllocateMode::PunchHole && !file.layout.object_range(stripe, offset..end).is_empty() {
                 self.assign(&mut file, stripe).await?;
@@ -166,7 +254,9 @@ impl Client {
             let extent = Extent { offset: range.start, length: range.end - range.start };
             (extent.length > 0).then_some(ObjectCall::Allocate(Allocate { mode: mode.into(), extent }))
         };
-        self.call_objects(&file, call).await.map(drop)
+        let allocated = self.call_objects(&file, call).await;
+        self.forget_size(ino);
+        allocated.map(drop)
     }
 
     /// Returns when all that was written to the file, by anybody, and all metadata are on disk.
@@ -174,12 +264,15 @@ impl Client {
     /// # Errors
     /// Nothing is promised then.
     pub async fn sync(&self, ino: u64) -> Result<(), Error> {
+        self.drain(ino).await;
         let known = self.file(ino).await?;
         let (objects, metadata) = tokio::join!(
             self.call_objects(&known, |_| Some(ObjectCall::Sync(()))),
             self.call(MetadataCall::SyncFile(ino))
         );
-        let current = File::of(&objects.and(metadata)?)?;
+        let response = objects.and(metadata)?;
+        let current = File::of(&response)?;
+        self.announce_size(ino, &response.servers).await;
         // Other nodes may have added objects.
         let is_new = |stripe| {
             known.object(stripe).is_none() || known.layout.server(stripe) != current.layout.server(stripe)
@@ -189,12 +282,24 @@ impl Client {
             .map(drop)
     }
 
+    /// Tells the nodes that read a file to look at its size. Their kernels do not, before sendfile(2) or a page fault.
+    pub(super) async fn announce_size(&self, ino: u64, readers: &[u32]) {
+        if !readers.is_empty() {
+            let readers = readers.iter().map(|&node| ClientId { node: NodeId(node), incarnation: 0 });
+            let notices = readers.map(|reader| self.peers.callback(reader, Callback::Grown(ino)));
+            let _ = tokio::time::timeout(READERS_WAIT, join_all(notices)).await;
+        }
+    }
+
     /// Returns when all metadata are on disk.
     ///
     /// # Errors
     /// Nothing is promised then.
     pub async fn sync_metadata(&self) -> Result<(), Error> {
-        self.ask(MetaVerb::Sync(())).await.map(drop)
+        match self.cache() {
+            Some(cache) => cache.flush(true).await,
+            None => self.ask(MetaVerb::Sync(())).await.map(drop),
+        }
     }
 }
 

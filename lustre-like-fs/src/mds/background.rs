@@ -4,7 +4,7 @@ use super::record::Inode;
 use super::server::MetadataServer;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{ObjectCall, ObjectList, ObjectRef, ObjectStat};
+use crate::rpc::{self, ObjectCall, ObjectList, ObjectRef, ObjectStat};
 use base::NodeId;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -25,6 +25,8 @@ pub async fn run(server: Arc<MetadataServer>) {
     let server = &*server;
     tokio::join!(
         follow_views(server),
+        expire_clients(server),
+        close_handles(server),
         sync_metadata(server),
         purge(server),
         record_sizes(server),
@@ -48,7 +50,7 @@ async fn follow_views(server: &MetadataServer) {
             Ok(()) = views.changed() => logged(server.apply_view().await),
             () = sleep(RETRY_INTERVAL) => {
                 let retry = server.write(|core| {
-                    core.namespace.retry_background_work();
+                    core.coordinator.namespace.retry_background_work();
                     Ok(())
                 });
                 logged(retry.await);
@@ -57,10 +59,47 @@ async fn follow_views(server: &MetadataServer) {
     }
 }
 
+async fn expire_clients(server: &MetadataServer) {
+    loop {
+        let next = logged(server.expire_clients().await).unwrap_or(RETRY_INTERVAL);
+        let _ = tokio::time::timeout(next, server.view_changed.notified()).await;
+    }
+}
+
+/// Closes the files of nodes that have ended, and lets replaced files go.
+async fn close_handles(server: &MetadataServer) {
+    let (mut views, mut view_changed) = (server.peers.watch(), true);
+    loop {
+        let view = views.borrow_and_update().clone();
+        let handles = logged(server.read(|core| {
+            let mut handles = core.coordinator.namespace.expired_handles(now_ns());
+            if view_changed {
+                handles.extend(
+                    core.coordinator
+                        .namespace
+                        .ended_handles(|node, incarnation| rpc::has_ended(&view, node, incarnation)),
+                );
+            }
+            Ok(handles)
+        }));
+        for handles in handles.chunks(FILES_PER_ROUND) {
+            logged(
+                server
+                    .run(|change| handles.iter().try_for_each(|handle| change.close(handle).map(drop)))
+                    .await,
+            );
+        }
+        view_changed = tokio::select! {
+            Ok(()) = views.changed() => true,
+            // Whatever failed is tried again.
+            () = sleep(SYNC_INTERVAL) => !handles.is_empty(),
+        };
+    }
+}
+
 async fn sync_metadata(server: &MetadataServer) {
     loop {
         sleep(SYNC_INTERVAL).await;
-        logged(server.write(|core| core.namespace.expire_replaced_files(now_ns())).await);
         logged(server.sync().await);
     }
 }
@@ -75,7 +114,7 @@ async fn purge(server: &MetadataServer) {
 }
 
 async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
-    let files = server.read(|core| core.namespace.take_purges(FILES_PER_ROUND))?;
+    let files = server.read(|core| core.coordinator.namespace.take_purges(FILES_PER_ROUND))?;
     if files.is_empty() {
         return Ok(0);
     }
@@ -90,7 +129,7 @@ async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
     }
     let failed = call_servers(server, objects, ObjectCall::Destroy).await.failed;
     let gone: Vec<u64> = files.iter().map(|(ino, _)| *ino).filter(|ino| !failed.contains(ino)).collect();
-    server.write(|core| core.namespace.purged(&gone)).await?;
+    server.write(|core| core.coordinator.namespace.purged(&gone)).await?;
     Ok(files.len())
 }
 
@@ -98,7 +137,9 @@ async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
 async fn record_sizes(server: &MetadataServer) {
     loop {
         let inos = server.read(|core| {
-            Ok(std::iter::from_fn(|| core.namespace.index.closed.pop_first()).take(FILES_PER_ROUND).collect())
+            Ok(std::iter::from_fn(|| core.coordinator.namespace.index.closed.pop_first())
+                .take(FILES_PER_ROUND)
+                .collect())
         });
         let inos: Vec<u64> = logged(inos);
         if inos.is_empty() {
@@ -113,9 +154,11 @@ async fn record_sizes(server: &MetadataServer) {
 /// The same after the objects were synced. From then on their absence is an error, and not the result of a power cut.
 async fn confirm_objects(server: &MetadataServer) {
     loop {
-        let due = logged(server.read(|core| Ok(core.namespace.index.unsynced.len())));
+        let due = logged(server.read(|core| Ok(core.coordinator.namespace.index.unsynced.len())));
         for _ in 0..due.div_ceil(FILES_PER_ROUND) {
-            let inos = logged(server.read(|core| Ok(core.namespace.index.unsynced.take(FILES_PER_ROUND))));
+            let inos = logged(
+                server.read(|core| Ok(core.coordinator.namespace.index.unsynced.take(FILES_PER_ROUND))),
+            );
             logged(refresh(server, &inos, true).await);
             tokio::task::yield_now().await;
         }
@@ -124,23 +167,21 @@ async fn confirm_objects(server: &MetadataServer) {
 }
 
 async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<(), Error> {
-    let mut inodes = server.read(|core| core.namespace.inodes(inos))?;
+    let mut inodes = server.read(|core| core.coordinator.namespace.inodes(inos))?;
     inodes.retain(|inode| inode.writers == 0 || inode.placed_objects().any(|(_, object)| !object.must_exist));
     let objects = inodes.iter().flat_map(Inode::placed_objects).collect();
     let results =
         call_servers(server, objects, if sync { ObjectCall::SyncAndStat } else { ObjectCall::Stat }).await;
     inodes.retain(|inode| !results.failed.contains(&inode.ino));
-    let recorded = server.write(|core| {
-        core.namespace.change(now_ns(), |change| {
-            inodes.iter().try_for_each(|inode| {
-                let version = inode.objects.as_ref().map_or(0, |map| map.version);
-                change.record_stats(
-                    inode.ino,
-                    version,
-                    results.stats.get(&inode.ino).map_or(&[], Vec::as_slice),
-                    sync,
-                )
-            })
+    let recorded = server.run(|change| {
+        inodes.iter().try_for_each(|inode| {
+            let version = inode.objects.as_ref().map_or(0, |map| map.version);
+            change.record_stats(
+                inode.ino,
+                version,
+                results.stats.get(&inode.ino).map_or(&[], Vec::as_slice),
+                sync,
+            )
         })
     });
     recorded.await

@@ -8,14 +8,26 @@ use crate::wire::{MetaReply, Place};
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
+use std::cell::RefCell;
 
 /// The longest name of a directory entry or an extended attribute, in bytes (NAME_MAX).
 pub const NAME_BYTES_MAX: usize = 255;
+
+/// What a request has read from the store.
+#[derive(Default)]
+pub struct Reads {
+    /// The inodes whose cache locks cover it.
+    pub inos: Vec<u64>,
+    /// The single records.
+    pub keys: Vec<Vec<u8>>,
+}
 
 /// A request being carried out.
 pub struct Change<'a, S> {
     store: &'a S,
     writes: Batch,
+    /// Recorded if it is set.
+    pub(super) reads: Option<RefCell<Reads>>,
     /// The time that the request is stamped with, nanoseconds since 1970.
     pub now: i64,
     /// The caller's user.
@@ -34,6 +46,7 @@ impl<'a, S: Store> Change<'a, S> {
         Change {
             store,
             writes: Batch::new(),
+            reads: None,
             now,
             uid: caller.0,
             gid: caller.1,
@@ -50,12 +63,34 @@ impl<'a, S: Store> Change<'a, S> {
     pub(super) fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         match self.writes.get(key) {
             Some(written) => Ok(written.clone()),
-            None => self.store.read(key),
+            None => {
+                self.note_read(key, true);
+                self.store.read(key)
+            }
         }
+    }
+
+    fn note_read(&self, key: &[u8], is_single: bool) {
+        if let Some((reads, ino)) = self.reads.as_ref().zip(record::lock_of(key)) {
+            let reads = &mut *reads.borrow_mut();
+            if !reads.inos.contains(&ino) {
+                reads.inos.push(ino);
+            }
+            reads.keys.extend(is_single.then(|| key.to_vec()));
+        }
+    }
+
+    /// Whether any handle keeps the inode alive, counting this request's changes.
+    pub(super) fn is_open(&self, ino: u64) -> Result<bool, Error> {
+        let prefix = record::opens_prefix(ino);
+        let mut written = self.writes.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
+        Ok(written.any(|(_, value)| value.is_some())
+            || self.scan(&prefix, &prefix, usize::MAX)?.iter().any(|(key, _)| !self.writes.contains_key(key)))
     }
 
     /// Rows of the store as it was before this request.
     pub(super) fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
+        self.note_read(prefix, false);
         self.store.scan(prefix, from, limit)
     }
 
@@ -127,6 +162,8 @@ impl<'a, S: Store> Change<'a, S> {
 
     /// Lets an existing name stand for another inode; its place in the order stays.
     pub(super) fn turn_name(&mut self, directory: &mut Inode, name: &[u8], link: &Link, ino: u64, kind: u32) {
+        // `next_cookie - entries` counts the names that were removed or replaced.
+        directory.next_cookie += 1;
         self.stamp(directory);
         let turned = Link { ino, kind, cookie: link.cookie };
         self.write(record::name_key(directory.ino, name), turned.encode_to_vec());
@@ -143,7 +180,7 @@ impl<'a, S: Store> Change<'a, S> {
     pub(super) fn drop_link(&mut self, mut inode: Inode) -> Result<(), Error> {
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = self.now;
-        if inode.nlink > 0 || inode.handles > 0 {
+        if inode.nlink > 0 || self.is_open(inode.ino)? {
             self.put(&inode);
             return Ok(());
         }
@@ -153,11 +190,13 @@ impl<'a, S: Store> Change<'a, S> {
     /// Removes the inode with all that hangs on it; its objects are noted for the purge.
     pub(super) fn destroy(&mut self, inode: &Inode) -> Result<(), Error> {
         self.erase(record::inode_key(inode.ino));
-        let prefix = record::xattr_key(inode.ino, &[]);
-        for (key, _) in self.scan(&prefix, &prefix, usize::MAX)? {
+        for (key, _) in self.xattrs(inode)? {
             self.erase(key);
         }
-        if let Some(layout) = &inode.layout {
+        if inode.inline().length > 0 {
+            self.erase(record::inline_key(inode.ino));
+        }
+        if let Some(layout) = inode.layout.as_ref().filter(|_| !inode.inline().growable) {
             let mut used = Layout { osts: vec![0; layout.osts.len()], ..*layout };
             inode.placed_objects().for_each(|(server, object)| used.osts[object.stripe as usize] = server.0);
             if used.osts.iter().any(|&server| server != 0) {

@@ -5,22 +5,26 @@
 
 mod index;
 
-use super::change::Change;
-use super::record::{self, DIRECTORY, Inode, NodeRecord, ROOT};
+use super::change::{Change, Reads};
+use super::record::{self, DIRECTORY, Inode, NodeRecord, ROOT, Versions};
 use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::layout::Layout;
-use crate::rpc::{FileLock, LockOwner, MetadataResponse, Reclaim};
+use crate::rpc::{Extent, FileLock, LockOwner, MetadataCall, MetadataResponse, Reclaim};
 use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
 use base::{Incarnation, NodeId};
 use index::Index;
 use prost::Message;
-use rustix::io::Errno;
 use std::collections::{HashMap, VecDeque};
 
 /// Replies kept for each source of changes. A mount has far fewer requests under way.
 pub const REPLIES_PER_SOURCE_MAX: usize = 4_096;
 const INOS_RESERVED: u64 = 1 << 16;
+/// A client gets so many at a time.
+const INOS_PER_CLIENT: u64 = 4_096;
+const COMMIT_BITS: u32 = 44;
+/// Starts after which a client's old changes are still accepted.
+const STARTS_KEPT: usize = 8;
 const REPLACED_KEPT_NS: u64 = 3_000_000_000;
 
 /// The namespace of the filesystem.
@@ -30,7 +34,7 @@ pub struct Namespace<S> {
     /// The kept replies of each source, oldest first.
     kept: HashMap<(u32, u64), VecDeque<u64>>,
     pub(super) index: Index,
-    commits: u64,
+    versions: Versions,
     keeps_replaced: bool,
 }
 
@@ -68,8 +72,13 @@ impl<S: Store> Namespace<S> {
                 .iter()
                 .for_each(|(key, value)| index.follow(key, Some(value)));
         }
+        let mut versions: Versions =
+            super::change::decode(record::VERSIONS, &store.read(record::VERSIONS)?.unwrap_or_default())?;
+        versions.recovered.truncate(STARTS_KEPT - 1);
+        versions.recovered.insert(0, versions.current);
+        versions.current = ((versions.current >> COMMIT_BITS) + 1) << COMMIT_BITS;
         let mut namespace =
-            Namespace { store, servers: Vec::new(), kept, index, commits: 0, keeps_replaced: false };
+            Namespace { store, servers: Vec::new(), kept, index, versions, keeps_replaced: false };
         namespace.reserve_inos()?;
         Ok(namespace)
     }
@@ -93,26 +102,51 @@ impl<S: Store> Namespace<S> {
         self.store.sync().inspect_err(|_| self.index.inos_left = 0)
     }
 
+    /// Inode numbers for a client's own use.
+    pub(super) fn take_inos(&mut self) -> Result<Extent, Error> {
+        if self.index.inos_left < INOS_PER_CLIENT {
+            self.reserve_inos()?;
+        }
+        self.change(0, |change| {
+            let mut counters = change.counters()?;
+            let inos = Extent { offset: counters.next_ino, length: INOS_PER_CLIENT };
+            counters.next_ino += INOS_PER_CLIENT;
+            change.write(record::COUNTERS.to_vec(), counters.encode_to_vec());
+            Ok(inos)
+        })
+    }
+
     /// From now on a file that a rename replaces stays for a few seconds, without a name. The kernel opens a path in several
     /// requests, and one that has looked the name up must still find the inode.
-    pub(super) fn keep_replaced_files(&mut self) {
+    pub(crate) fn keep_replaced_files(&mut self) {
         self.keeps_replaced = true;
     }
 
-    pub(super) fn expire_replaced_files(&mut self, now: i64) -> Result<(), Error> {
-        let expired = self
-            .index
-            .replaced
-            .iter()
-            .filter(|(time, _)| time.abs_diff(now.unsigned_abs()) >= REPLACED_KEPT_NS);
-        let handles: Vec<Handle> =
-            expired.map(|&(handle, ino)| Handle { ino, node: 0, incarnation: 0, handle }).collect();
-        self.change(now, |change| handles.iter().try_for_each(|handle| change.release(handle).map(drop)))
+    /// The handles that have kept replaced files for long enough.
+    pub(super) fn expired_handles(&self, now: i64) -> Vec<Handle> {
+        let replaced = self.index.replaced.iter();
+        let expired = replaced.filter(|(time, _)| time.abs_diff(now.unsigned_abs()) >= REPLACED_KEPT_NS);
+        expired.map(|&(handle, ino)| Handle { ino, node: 0, incarnation: 0, handle }).collect()
     }
 
-    /// Batches committed since it was opened.
-    pub(super) fn commits(&self) -> u64 {
-        self.commits
+    /// Grows with every commit.
+    pub(super) fn version(&self) -> u64 {
+        self.versions.current
+    }
+
+    /// Whether a power cut may have undone the store's state at `version`.
+    pub(super) fn has_lost(&self, version: u64) -> bool {
+        let mut ends = self.versions.recovered.iter().chain([&self.versions.current]);
+        version != 0 && !ends.any(|&end| end >> COMMIT_BITS == version >> COMMIT_BITS && version <= end)
+    }
+
+    pub(crate) fn store(&self) -> &S {
+        &self.store
+    }
+
+    /// Blocks.
+    pub(super) fn sync(&mut self) -> Result<(), Error> {
+        self.store.sync()
     }
 
     pub(super) fn servers(&self) -> &[NodeId] {
@@ -134,24 +168,52 @@ impl<S: Store> Namespace<S> {
         })
     }
 
-    pub(super) fn try_handle(&mut self, now: i64, request: MetaRequest) -> Result<MetaReply, Error> {
-        if let Some(reply) = self.remembered(request.operation.as_ref())? {
-            return Ok(reply);
+    fn try_handle(&mut self, now: i64, request: MetaRequest) -> Result<MetaReply, Error> {
+        let call = MetadataCall::Namespace(request);
+        if let Some(response) = self.prepare(&call)? {
+            return Ok(response.reply);
         }
-        if self.index.inos_left == 0 && matches!(request.verb, Some(MetaVerb::Create(_))) {
+        let (result, _, writes) = self.attempt(now, |change| change.execute(&call));
+        let reply = result?.reply;
+        self.finish(&call, &reply, writes).map(|()| reply)
+    }
+
+    /// To be called before a request is attempted. Returns the response if it has been executed already.
+    pub(super) fn prepare(&mut self, call: &MetadataCall) -> Result<Option<MetadataResponse>, Error> {
+        if let Some(reply) = self.remembered(call.operation())? {
+            return self.change(0, |change| change.respond(reply)).map(Some);
+        }
+        if self.index.inos_left == 0 && matches!(call.verb(), Some(MetaVerb::Create(_))) {
             self.reserve_inos()?;
         }
-        let mut change = Change::new(&self.store, now, (request.uid, request.gid), &self.servers);
-        change.keeps_replaced = self.keeps_replaced;
-        let reply = answer(&mut change, request.verb.ok_or(Errno::NOSYS)?)?;
-        let mut batch = change.into_batch();
-        if !batch.is_empty() {
-            if let Some(operation) = &request.operation {
-                self.keep(operation, &reply, &mut batch);
-            }
-            self.commit(batch)?;
+        Ok(None)
+    }
+
+    /// Runs `work` without committing it. Returns its result, what it read, and what it wrote if it succeeded.
+    pub(super) fn attempt<T>(
+        &self,
+        now: i64,
+        work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
+    ) -> (Result<T, Error>, Reads, Batch) {
+        let mut change = Change::new(&self.store, now, (0, 0), &self.servers);
+        (change.keeps_replaced, change.reads) = (self.keeps_replaced, Some(Default::default()));
+        let result = work(&mut change);
+        let reads = change.reads.take().unwrap_or_default().into_inner();
+        let writes = if result.is_ok() { change.into_batch() } else { Batch::new() };
+        (result, reads, writes)
+    }
+
+    /// Commits an attempt at `call`.
+    pub(super) fn finish(
+        &mut self,
+        call: &MetadataCall,
+        reply: &MetaReply,
+        mut writes: Batch,
+    ) -> Result<(), Error> {
+        if let Some(operation) = call.operation().filter(|_| !writes.is_empty()) {
+            self.keep(operation, reply, &mut writes);
         }
-        Ok(reply)
+        self.commit(writes)
     }
 
     /// Runs an idempotent operation as one batch.
@@ -166,24 +228,14 @@ impl<S: Store> Namespace<S> {
         self.commit(batch).map(|()| result)
     }
 
-    /// Adds the object map to a reply about a regular file. A stored reply is brought up to date, to match it.
-    pub(super) fn respond(&mut self, reply: MetaReply) -> Result<MetadataResponse, Error> {
-        let ino = reply.layout.as_ref().and(reply.attr.as_ref()).map(|attr| attr.ino);
-        Ok(match self.inodes(ino.as_slice())?.pop() {
-            Some(inode) => MetadataResponse {
-                reply: Change::<S>::reply(&inode),
-                objects: inode.objects,
-                ..MetadataResponse::default()
-            },
-            None => reply.into(),
-        })
+    pub(super) fn inode(&self, ino: u64) -> Result<Option<Inode>, Error> {
+        let key = record::inode_key(ino);
+        self.store.read(&key)?.map(|value| super::change::decode(&key, &value)).transpose()
     }
 
     /// Those of them that exist.
-    pub(super) fn inodes(&mut self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
-        self.change(0, |change| {
-            inos.iter().filter_map(|&ino| change.record(&record::inode_key(ino)).transpose()).collect()
-        })
+    pub(super) fn inodes(&self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
+        inos.iter().filter_map(|&ino| self.inode(ino).transpose()).collect()
     }
 
     /// Some inodes from this number on, in order.
@@ -192,16 +244,36 @@ impl<S: Store> Namespace<S> {
         rows.iter().map(|(key, value)| super::change::decode(key, value)).collect()
     }
 
-    fn commit(&mut self, batch: Batch) -> Result<(), Error> {
+    pub(super) fn commit(&mut self, mut batch: Batch) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
         let indexed = batch.iter().filter(|(key, _)| Index::PREFIXES.contains(&&key[..1]));
         let indexed: Vec<_> = indexed.map(|(key, value)| (key.clone(), value.clone())).collect();
+        self.versions.current += 1;
+        batch.insert(record::VERSIONS.to_vec(), Some(self.versions.encode_to_vec()));
         self.store.commit(batch)?;
-        self.commits += 1;
         indexed.iter().for_each(|(key, value)| self.index.follow(key, value.as_deref()));
         Ok(())
+    }
+
+    /// Commits a client's rows together with its node's record. Returns the inodes that were created (true) or destroyed.
+    pub(super) fn commit_flush(
+        &mut self,
+        mut rows: Batch,
+        node: NodeId,
+        record: NodeRecord,
+    ) -> Result<Vec<(u64, bool)>, Error> {
+        let (mut counters, mut changed) = (self.change(0, |change| change.counters())?, Vec::new());
+        for (key, value) in rows.range(record::inode_key(0)..=record::inode_key(u64::MAX)) {
+            if self.store.read(key)?.is_some() != value.is_some() {
+                counters.inodes = counters.inodes.saturating_add_signed(if value.is_some() { 1 } else { -1 });
+                changed.extend(record::lock_of(key).map(|ino| (ino, value.is_some())));
+            }
+        }
+        rows.insert(record::COUNTERS.to_vec(), Some(counters.encode_to_vec()));
+        rows.insert(record::node_key(node), Some(record.encode_to_vec()));
+        self.commit(rows).map(|()| changed)
     }
 
     fn remembered(&self, operation: Option<&Operation>) -> Result<Option<MetaReply>, Error> {
@@ -229,6 +301,20 @@ impl<S: Store> Namespace<S> {
     /// # Errors
     /// The store cannot be read or written.
     pub fn drop_lives(&mut self, now: i64, is_over: impl Fn(NodeId, u64) -> bool) -> Result<(), Error> {
+        let ended = self.ended_handles(&is_over);
+        self.change(now, |change| ended.iter().try_for_each(|handle| change.close(handle).map(drop)))?;
+        self.forget_ended(is_over)
+    }
+
+    pub(super) fn ended_handles(&self, is_over: impl Fn(NodeId, u64) -> bool) -> Vec<Handle> {
+        let handles = self.index.handles.keys().filter_map(|key| record::open_of_key(key));
+        handles
+            .filter(|handle| handle.node != 0 && is_over(NodeId(handle.node), handle.incarnation))
+            .collect()
+    }
+
+    /// Drops the file locks and stored replies of incarnations that have ended.
+    pub(super) fn forget_ended(&mut self, is_over: impl Fn(NodeId, u64) -> bool) -> Result<(), Error> {
         let mut batch = Batch::new();
         self.kept.retain(|&(node, source), sequences| {
             let over = is_over(NodeId(node), incarnation_of(source));
@@ -238,10 +324,6 @@ impl<S: Store> Namespace<S> {
             !over
         });
         self.commit(batch)?;
-        let handles = self.index.handles.iter().filter_map(|key| record::open_of_key(key));
-        let ended: Vec<Handle> =
-            handles.filter(|handle| is_over(NodeId(handle.node), handle.incarnation)).collect();
-        self.change(now, |change| ended.iter().try_for_each(|handle| change.release(handle).map(drop)))?;
         for (node, record) in self.index.nodes.clone() {
             if record.lock_user.is_some_and(|incarnation| is_over(node, incarnation)) {
                 self.put_node(node, NodeRecord { lock_user: None, ..record })?;
@@ -334,29 +416,4 @@ impl<S: Store> Namespace<S> {
 /// A mount's source of changes is its node's incarnation, and the daemon's own source is the complement.
 fn incarnation_of(source: u64) -> u64 {
     if source >> 63 == 1 { !source } else { source }
-}
-
-/// One verb, one method; see `ops/`.
-fn answer<S: Store>(change: &mut Change<'_, S>, verb: MetaVerb) -> Result<MetaReply, Error> {
-    match verb {
-        MetaVerb::Lookup(place) => change.lookup(&place),
-        MetaVerb::Getattr(ino) => change.getattr(ino),
-        MetaVerb::Setattr(setattr) => change.setattr(&setattr),
-        MetaVerb::Readlink(ino) => change.readlink(ino),
-        MetaVerb::Create(create) => change.create(create),
-        MetaVerb::Unlink(place) => change.unlink(&place),
-        MetaVerb::Rmdir(place) => change.rmdir(&place),
-        MetaVerb::Rename(rename) => change.rename(&rename),
-        MetaVerb::Link(link) => change.link(&link),
-        MetaVerb::Open(handle) => change.open(&handle, false),
-        MetaVerb::Release(handle) => change.release(&handle),
-        MetaVerb::Readdir(readdir) => change.readdir(&readdir),
-        MetaVerb::Setxattr(setxattr) => change.setxattr(setxattr),
-        MetaVerb::Getxattr(place) => change.getxattr(&place),
-        MetaVerb::Listxattr(ino) => change.listxattr(ino),
-        MetaVerb::Removexattr(place) => change.removexattr(&place),
-        MetaVerb::Sync(()) => Ok(MetaReply::default()),
-        MetaVerb::SetPattern(set) => change.set_pattern(set),
-        MetaVerb::Statfs(()) => change.statfs(),
-    }
 }

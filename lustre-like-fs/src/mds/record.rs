@@ -5,6 +5,7 @@
 //!  'd' directory:8 name                               -> Link           a name
 //!  'c' directory:8 cookie:8                           -> Listed         the same name, in the directory's order
 //!  'x' ino:8 name                                     -> value          an extended attribute
+//!  'b' ino:8                                          -> data crc32c:4  inline data
 //!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty   an open file; node 0: replaced at time `handle`
 //!  'q' ino:8                                          -> Layout         objects of a file that is gone, to be destroyed; node 0: none
 //!  'u' ino:8                                          -> "c" or empty   written and not yet seen on disk; c: closed
@@ -12,10 +13,11 @@
 //!  'n' node:8                                         -> NodeRecord
 //!  'r' node:4 source:8 sequence:8                     -> MetaReply      what a change was answered with
 //!  'm'                                                -> Counters
+//!  'v'                                                -> Versions
 //! ```
 
 use crate::layout::{Layout, Pattern};
-use crate::rpc::{FileLock, ObjectMap, ObjectRef};
+use crate::rpc::{FileLock, Inline, NamesVersion, ObjectMap, ObjectRef};
 use crate::wire::{Attr, Operation, Place};
 use base::NodeId;
 
@@ -87,15 +89,29 @@ pub struct Inode {
     /// Which objects of the layout may exist.
     #[prost(message, optional, tag = "16")]
     pub(crate) objects: Option<ObjectMap>,
-    /// Open handles.
-    #[prost(uint32, tag = "17")]
-    pub handles: u32,
-    /// Of those, the ones that may write.
+    /// Open handles that may write.
     #[prost(uint32, tag = "18")]
     pub writers: u32,
     /// The name that it was given last, for messages.
     #[prost(message, optional, tag = "19")]
     pub last_name: Option<Place>,
+    /// Spares the search for them.
+    #[prost(bool, tag = "20")]
+    pub never_had_xattrs: bool,
+    /// Made with O_TMPFILE and not linked yet.
+    #[prost(bool, tag = "21")]
+    pub awaits_name: bool,
+}
+
+/// The version of the store, by which a client learns whether a power cut has undone what it saw.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Versions {
+    /// The number of the server's start in the upper bits, and of the commit in the lower ones.
+    #[prost(uint64, tag = "1")]
+    pub current: u64,
+    /// What was found at the latest starts.
+    #[prost(uint64, repeated, tag = "2")]
+    pub recovered: Vec<u64>,
 }
 
 /// The locks on one file.
@@ -116,6 +132,12 @@ pub(crate) struct NodeRecord {
     /// The incarnation of the server's node in which the records of those locks are known to be complete.
     #[prost(uint64, tag = "3")]
     pub locks_known_in: u64,
+    /// Its incarnation, if that may hold cache locks.
+    #[prost(uint64, optional, tag = "4")]
+    pub cache_user: Option<u64>,
+    /// The number of that client's latest flush.
+    #[prost(uint64, tag = "5")]
+    pub flushed: u64,
 }
 
 /// What a name stands for.
@@ -176,6 +198,14 @@ impl Inode {
         self.kind() == REGULAR
     }
 
+    pub(crate) fn names_version(&self) -> NamesVersion {
+        NamesVersion { added: self.next_cookie, removed: self.next_cookie.saturating_sub(self.entries) }
+    }
+
+    pub(crate) fn inline(&self) -> Inline {
+        self.objects.as_ref().map(|map| map.inline).unwrap_or_default()
+    }
+
     /// Its objects that may exist, with their servers.
     pub(crate) fn placed_objects(&self) -> impl Iterator<Item = (NodeId, ObjectRef)> {
         self.objects.iter().zip(&self.layout).flat_map(|(map, layout)| {
@@ -224,11 +254,42 @@ pub const PURGES: &[u8] = b"q";
 pub const REPLIES: &[u8] = b"r";
 pub(crate) const INODES: &[u8] = b"i";
 pub(crate) const NAMES: &[u8] = b"d";
+pub(crate) const LISTINGS: &[u8] = b"c";
+pub(crate) const XATTRS: &[u8] = b"x";
+pub(crate) const INLINE: &[u8] = b"b";
+pub(crate) const VERSIONS: &[u8] = b"v";
 pub(crate) const LOCKS: &[u8] = b"l";
 pub(crate) const NODES: &[u8] = b"n";
 pub(crate) const REFRESHES: &[u8] = b"u";
 /// The value at a [`refresh_key`] when the file has no writer.
 pub(crate) const CLOSED: &[u8] = b"c";
+
+/// The value in the record of a handle that is open for writing.
+pub(crate) const WRITER: &[u8] = b"w";
+
+pub(crate) fn handle_value(writes: bool) -> Vec<u8> {
+    if writes { WRITER.to_vec() } else { Vec::new() }
+}
+
+/// The inode whose cache lock covers the records with this key or prefix.
+pub(crate) fn lock_of(key: &[u8]) -> Option<u64> {
+    let (prefix, rest) = key.split_at_checked(1)?;
+    let ino = u64::from_be_bytes(*rest.first_chunk()?);
+    [INODES, NAMES, LISTINGS, XATTRS, INLINE, OPENS].contains(&prefix).then_some(ino)
+}
+
+pub(crate) fn inline_key(ino: u64) -> Vec<u8> {
+    key(INLINE[0], ino, &[])
+}
+
+pub(crate) fn opens_prefix(ino: u64) -> Vec<u8> {
+    key(OPENS[0], ino, &[])
+}
+
+/// The cookie in a [`listing_key`].
+pub(crate) fn cookie_of(key: &[u8]) -> u64 {
+    key.last_chunk().copied().map_or(0, u64::from_be_bytes)
+}
 
 pub(crate) fn refresh_key(ino: u64) -> Vec<u8> {
     key(REFRESHES[0], ino, &[])

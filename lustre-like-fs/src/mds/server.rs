@@ -1,5 +1,7 @@
 //! The metadata server's RPC handler: it runs one request at a time on the namespace, and makes changes durable.
 
+use super::change::Change;
+use super::coordinator::{Coordinator, Now};
 use super::namespace::Namespace;
 use super::record::NodeRecord;
 use super::store::{Disk, Persist};
@@ -10,16 +12,21 @@ use crate::error::Error;
 use crate::identity::Stage;
 use crate::ost::space;
 use crate::peers::Peers;
-use crate::rpc::{self, LockAction, LockRequest, MetadataCall, MetadataRequest, MetadataResponse, PROTOCOL};
-use crate::wire::{MetaReply, MetaRequest, MetaVerb};
+use crate::rpc::{
+    self, CacheRequest, CacheResponse, Callback, ClientId, LockAction, LockRequest, MetadataCall,
+    MetadataRequest, MetadataResponse, PROTOCOL,
+};
+use crate::wire::{MetaReply, MetaVerb};
 use base::{Incarnation, NodeId};
 use fabric::{Message, Peer, Reply, Service};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock};
 
@@ -27,11 +34,19 @@ use tokio::sync::{Notify, RwLock};
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 /// The kernel releases a file in the background, at most so long after close(2) has returned.
 const CLOSING: Duration = Duration::from_millis(200);
+/// The most that a client holds back before it has to flush.
+const CREDIT_MAX: u64 = 1 << 20;
+const CALLBACK_RETRY: Duration = Duration::from_millis(100);
 
 pub struct MetadataServer {
+    this: Weak<MetadataServer>,
+    started: Instant,
+    /// Cache locks have been given up, or the server is stopping.
+    locks_freed: Notify,
+    pub(super) view_changed: Notify,
     /// `None` once stopped.
     core: Mutex<Option<Core>>,
-    /// The number of commits that are durable. fjall blocks commits while it syncs, so changes wait here instead.
+    /// The version of the store that is durable. fjall blocks commits while it syncs, so changes wait here instead.
     synced: RwLock<u64>,
     pub(super) peers: Peers,
     incarnation: Incarnation,
@@ -42,7 +57,7 @@ pub struct MetadataServer {
 }
 
 pub(super) struct Core {
-    pub namespace: Namespace<Disk>,
+    pub coordinator: Coordinator<Disk>,
     persist: Persist,
     waiters: Waiters,
     /// When a descriptor of a handle (node, number) that may hold locks was closed.
@@ -52,7 +67,7 @@ pub(super) struct Core {
 impl Core {
     fn wake_waiters(&mut self, ino: u64) -> Result<(), Error> {
         if self.waiters.any_on(ino) {
-            self.waiters.wake(ino, &self.namespace.change(0, |change| change.locks(ino))?);
+            self.waiters.wake(ino, &self.coordinator.namespace.change(0, |change| change.locks(ino))?);
         }
         Ok(())
     }
@@ -79,10 +94,14 @@ impl MetadataServer {
         let persist = disk.persist();
         let mut namespace = Namespace::open(disk, now_ns())?;
         namespace.keep_replaced_files();
-        Ok(Arc::new(MetadataServer {
-            synced: RwLock::new(namespace.commits()),
+        Ok(Arc::new_cyclic(|this| MetadataServer {
+            this: this.clone(),
+            started: Instant::now(),
+            locks_freed: Notify::new(),
+            view_changed: Notify::new(),
+            synced: RwLock::new(namespace.version()),
             core: Mutex::new(Some(Core {
-                namespace,
+                coordinator: Coordinator::new(namespace),
                 persist,
                 waiters: Waiters::default(),
                 closing: HashMap::new(),
@@ -100,6 +119,7 @@ impl MetadataServer {
     pub async fn stop(&self) {
         let _no_sync = self.synced.write().await;
         let core = self.core.lock().take();
+        self.locks_freed.notify_waiters();
         let _ = tokio::task::spawn_blocking(move || drop(core)).await;
     }
 
@@ -115,23 +135,80 @@ impl MetadataServer {
         let _no_sync = self.synced.read().await;
         self.read(|core| {
             let result = work(core);
-            if core.namespace.index.purges.len() > 0 {
+            if core.coordinator.namespace.index.purges.len() > 0 {
                 self.purges_due.notify_one();
             }
-            if !core.namespace.index.closed.is_empty() {
+            if !core.coordinator.namespace.index.closed.is_empty() {
                 self.files_closed.notify_one();
             }
             result
         })
     }
 
+    pub(super) fn now(&self) -> Now {
+        Now { wall: now_ns(), steady: self.started.elapsed() }
+    }
+
+    /// Repeats `work` until no cache lock stands in its way, and sends the revocations that it asks for.
+    async fn when_clear<T>(
+        &self,
+        mut work: impl FnMut(&mut Coordinator<Disk>, Now) -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
+        loop {
+            let mut freed = pin!(self.locks_freed.notified());
+            freed.as_mut().enable();
+            let attempt = self.write(|core| {
+                let result = work(&mut core.coordinator, self.now());
+                for (client, callback) in core.coordinator.take_callbacks() {
+                    tokio::spawn(self.this.upgrade().ok_or(Error::Stopped)?.call_back(client, callback));
+                }
+                result
+            });
+            match attempt.await? {
+                Some(result) => return Ok(result),
+                None => freed.await,
+            }
+        }
+    }
+
+    /// An idempotent change of the server's own.
+    pub(super) async fn run<T>(
+        &self,
+        work: impl Fn(&mut Change<'_, Disk>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.when_clear(|coordinator, now| coordinator.run(now, &work)).await
+    }
+
+    /// A client keeps its locks until it has confirmed, however long that takes, or its node is DOWN.
+    async fn call_back(self: Arc<Self>, client: ClientId, callback: Callback) {
+        while self.read(|core| Ok(core.coordinator.has_client(client))).unwrap_or(false) {
+            if self.peers.callback(client, callback.clone()).await.is_ok() {
+                let _ = self.read(|core| {
+                    core.coordinator.confirmed(client, &callback);
+                    Ok(())
+                });
+                return self.locks_freed.notify_waiters();
+            }
+            tokio::time::sleep(CALLBACK_RETRY).await;
+        }
+    }
+
+    /// Removes the caching clients whose nodes have ended. Returns how long it is until the next is due.
+    pub(super) async fn expire_clients(&self) -> Result<Option<Duration>, Error> {
+        let (now, view) = (self.now(), self.peers.view());
+        let has_ended = |client: ClientId| rpc::has_ended(&view, client.node, client.incarnation);
+        let next = self.write(|core| core.coordinator.expire(now, has_ended)).await;
+        self.locks_freed.notify_waiters();
+        Ok(next?.map(|at| at.saturating_sub(now.steady)))
+    }
+
     /// Makes all commits so far durable. Concurrent callers share one sync.
     pub async fn sync(&self) -> Result<(), Error> {
-        let wanted = self.read(|core| Ok(core.namespace.commits()))?;
+        let wanted = self.read(|core| Ok(core.coordinator.namespace.version()))?;
         let mut synced = self.synced.write().await;
         if *synced < wanted {
             let (commits, persist) =
-                self.read(|core| Ok((core.namespace.commits(), core.persist.clone())))?;
+                self.read(|core| Ok((core.coordinator.namespace.version(), core.persist.clone())))?;
             match self.in_memory {
                 true => persist.all()?,
                 false => {
@@ -143,17 +220,20 @@ impl MetadataServer {
         Ok(())
     }
 
-    /// Applies the membership view: new objects go to live nodes, and ended nodes lose their handles and locks.
+    /// Applies the membership view: new objects go to live nodes, and ended nodes lose their file locks.
     pub async fn apply_view(&self) -> Result<(), Error> {
         self.write(|core| {
             let view = self.peers.view();
-            let accepts = |node: &NodeId| core.namespace.node(*node).accepts_objects;
+            let accepts = |node: &NodeId| core.coordinator.namespace.node(*node).accepts_objects;
             let mut servers: Vec<NodeId> = view.lives().map(|(node, ..)| node).filter(accepts).collect();
             servers.sort_unstable();
-            core.namespace.set_servers(servers);
-            core.namespace.retry_background_work();
+            core.coordinator.namespace.set_servers(servers);
+            core.coordinator.namespace.retry_background_work();
             core.waiters = Waiters::default();
-            core.namespace.drop_lives(now_ns(), |node, incarnation| rpc::has_ended(&view, node, incarnation))
+            self.view_changed.notify_one();
+            core.coordinator
+                .namespace
+                .forget_ended(|node, incarnation| rpc::has_ended(&view, node, incarnation))
         })
         .await
     }
@@ -161,73 +241,129 @@ impl MetadataServer {
     async fn execute(&self, from: NodeId, message: Message) -> Result<MetadataResponse, Error> {
         let request = MetadataRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
         self.peers.admit(from, request.sender)?;
-        // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
-        let change = async |work: &(dyn Fn(&mut Namespace<Disk>) -> Result<MetaReply, Error> + Sync)| {
-            self.write(|core| {
-                self.peers.admit(from, request.sender)?;
-                let reply = work(&mut core.namespace)?;
-                core.namespace.respond(reply)
-            })
-            .await
-        };
-        match request.call.ok_or(Errno::NOSYS)? {
-            MetadataCall::Namespace(request) => match request.verb.as_ref().ok_or(Errno::NOSYS)? {
-                MetaVerb::Sync(()) => self.sync().await.map(|()| MetadataResponse::default()),
-                verb if is_read_only(verb) => self.read(|core| {
-                    let reply =
-                        core.namespace.try_handle(now_ns(), MetaRequest { operation: None, ..request })?;
-                    core.namespace.respond(reply)
-                }),
-                verb if grows(verb) && self.is_nearly_full() => Err(Errno::NOSPC.into()),
-                verb => {
-                    let response =
-                        change(&|namespace| namespace.try_handle(now_ns(), request.clone())).await?;
-                    if let MetaVerb::Release(handle) = verb {
-                        self.read(|core| core.wake_waiters(handle.ino))?;
-                    }
-                    Ok(response)
-                }
-            },
-            MetadataCall::OpenForWriting(handle) => {
-                change(&|namespace| namespace.change(now_ns(), |c| c.open(&handle, true))).await
+        let MetadataRequest { sender, cache, call } = request;
+        let client = ClientId { node: from, incarnation: sender.incarnation };
+        match call.ok_or(Errno::NOSYS)? {
+            call if call.verb() == Some(&MetaVerb::Sync(())) => {
+                self.sync().await.map(|()| MetadataResponse::default())
             }
-            MetadataCall::SetTimes(times) => {
-                change(&|namespace| namespace.change(now_ns(), |c| c.set_times(&times))).await
+            call @ (MetadataCall::Flush(_)
+            | MetadataCall::Resume(_)
+            | MetadataCall::ReleaseAll(())
+            | MetadataCall::Leave(())) => {
+                self.manage_cache(client, sender, cache.ok_or(Errno::PROTO)?, call).await
             }
-            MetadataCall::Assign(object) => {
-                let response =
-                    change(&|namespace| namespace.change(now_ns(), |c| c.assign(object.ino, object.stripe)))
-                        .await?;
-                self.sync().await.map(|()| response)
+            MetadataCall::FlushClients(()) => {
+                let mut clients: Vec<ClientId> =
+                    self.read(|core| Ok(core.coordinator.clients().collect()))?;
+                clients.retain(|client| !rpc::has_ended(&self.peers.view(), client.node, client.incarnation));
+                let flushes =
+                    clients.into_iter().map(|client| self.peers.callback(client, Callback::Flush(())));
+                join_all(flushes)
+                    .await
+                    .into_iter()
+                    .collect::<Result<(), _>>()
+                    .map(|()| MetadataResponse::default())
             }
-            MetadataCall::SyncFile(ino) => {
-                let response = change(&|namespace| namespace.change(now_ns(), |c| c.sync_file(ino))).await?;
-                self.sync().await.map(|()| response)
-            }
-            MetadataCall::Lock(lock) => self.lock(from, request.sender, lock).await,
+            MetadataCall::Lock(lock) => self.lock(from, sender, lock).await,
             MetadataCall::Reclaim(reclaim) => {
-                let held =
-                    self.write(|core| core.namespace.reclaim(from, self.incarnation, &reclaim)).await?;
+                let held = self
+                    .write(|core| core.coordinator.namespace.reclaim(from, self.incarnation, &reclaim))
+                    .await?;
                 Ok(MetadataResponse { held, ..MetadataResponse::default() })
             }
             MetadataCall::Register(accepts_objects) => {
                 self.write(|core| {
-                    core.namespace.put_node(from, NodeRecord { accepts_objects, ..core.namespace.node(from) })
+                    core.coordinator.namespace.put_node(
+                        from,
+                        NodeRecord { accepts_objects, ..core.coordinator.namespace.node(from) },
+                    )
                 })
                 .await?;
                 self.apply_view().await?;
                 self.sync().await.map(|()| MetadataResponse::default())
             }
             MetadataCall::Servers(()) => {
-                let servers =
-                    self.read(|core| Ok(core.namespace.servers().iter().map(|node| node.0).collect()))?;
+                let servers = self.read(|core| {
+                    Ok(core.coordinator.namespace.servers().iter().map(|node| node.0).collect())
+                })?;
                 Ok(MetadataResponse { servers, ..MetadataResponse::default() })
             }
             MetadataCall::FilesOn(node) => self.files_on(NodeId(node)).await,
-            MetadataCall::Path(ino) => {
-                self.read(|core| core.namespace.change(0, |change| change.path(ino))).map(Into::into)
-            }
+            MetadataCall::Path(ino) => self
+                .read(|core| core.coordinator.namespace.change(0, |change| change.path(ino)))
+                .map(Into::into),
+            call => self.serve(client, sender, cache, call).await,
         }
+    }
+
+    /// An operation of the namespace.
+    async fn serve(
+        &self,
+        client: ClientId,
+        sender: rpc::Sender,
+        cache: Option<CacheRequest>,
+        call: MetadataCall,
+    ) -> Result<MetadataResponse, Error> {
+        if call.grows() && self.spare_bytes() == 0 {
+            return Err(Errno::NOSPC.into());
+        }
+        let served = self.when_clear(|coordinator, now| {
+            // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
+            self.peers.admit(client.node, sender)?;
+            cache.iter().try_for_each(|_| coordinator.admit(client))?;
+            let mut response = coordinator.serve(now, client, cache.as_ref(), &call)?;
+            response
+                .iter_mut()
+                .flat_map(|response| &mut response.cache)
+                .for_each(|cache| self.add_credit(coordinator, cache));
+            Ok(response)
+        });
+        let response = served.await?;
+        if let Some(MetaVerb::Release(handle)) = call.verb() {
+            self.read(|core| core.wake_waiters(handle.ino))?;
+        }
+        if call.is_durable() && !response.cache.as_ref().is_some_and(|cache| cache.delegated) {
+            self.sync().await?;
+        }
+        Ok(response)
+    }
+
+    /// The requests that never wait for a lock.
+    async fn manage_cache(
+        &self,
+        client: ClientId,
+        sender: rpc::Sender,
+        request: CacheRequest,
+        call: MetadataCall,
+    ) -> Result<MetadataResponse, Error> {
+        let durable = matches!(&call, MetadataCall::Flush(flush) if flush.durable);
+        let cache = self.write(|Core { coordinator, .. }| {
+            self.peers.admit(client.node, sender)?;
+            let mut response = CacheResponse::default();
+            match call {
+                MetadataCall::Flush(flush) => response = coordinator.flush(client, &request, flush)?,
+                MetadataCall::Resume(resume) => {
+                    response = coordinator.resume(client, request.number, &resume)?
+                }
+                MetadataCall::Leave(()) => coordinator.remove(client)?,
+                _ => coordinator.release_all(client, request.number),
+            }
+            self.add_credit(coordinator, &mut response);
+            Ok(response)
+        });
+        let cache = Some(cache.await?);
+        self.locks_freed.notify_waiters();
+        if durable {
+            self.sync().await?;
+        }
+        Ok(MetadataResponse { cache, ..MetadataResponse::default() })
+    }
+
+    /// Flushes are never refused, so all clients together hold back much less than the disk has left.
+    fn add_credit(&self, coordinator: &Coordinator<Disk>, response: &mut CacheResponse) {
+        response.credit =
+            self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(CREDIT_MAX);
     }
 
     async fn lock(
@@ -238,16 +374,18 @@ impl MetadataServer {
     ) -> Result<MetadataResponse, Error> {
         let (wanted, action) = (request.lock, request.action());
         if action == LockAction::Try
-            && self.write(|core| core.namespace.note_lock_user(wanted.owner, self.incarnation)).await?
+            && self
+                .write(|core| core.coordinator.namespace.note_lock_user(wanted.owner, self.incarnation))
+                .await?
         {
             self.sync().await?;
         }
         let decided = self.write(|core| {
             self.peers.admit(from, sender)?;
-            if core.namespace.awaits_reclaims(self.incarnation) {
+            if core.coordinator.namespace.awaits_reclaims(self.incarnation) {
                 return Err(Errno::BUSY.into());
             }
-            let mut response = core.namespace.change(now_ns(), |change| change.lock(&request))?;
+            let mut response = core.coordinator.namespace.change(now_ns(), |change| change.lock(&request))?;
             core.closing.retain(|_, closed| closed.elapsed() < CLOSING);
             let mut woken = None;
             match (action, response.conflict) {
@@ -274,7 +412,7 @@ impl MetadataServer {
     async fn files_on(&self, node: NodeId) -> Result<MetadataResponse, Error> {
         let (mut next, mut files) = (0, 0);
         loop {
-            let inodes = self.read(|core| core.namespace.inodes_from(next))?;
+            let inodes = self.read(|core| core.coordinator.namespace.inodes_from(next))?;
             let Some(last) = inodes.last() else {
                 return Ok(MetaReply { inodes: files, ..MetaReply::default() }.into());
             };
@@ -287,9 +425,10 @@ impl MetadataServer {
         }
     }
 
-    /// The limit is half of what objects leave free, so they stop first.
-    fn is_nearly_full(&self) -> bool {
-        space::of(&self.directory).is_ok_and(|disk| disk.available < space::reserve(disk.total) / 2)
+    /// What the store may still grow by. It leaves half of what objects leave free, so they stop first.
+    fn spare_bytes(&self) -> u64 {
+        let disk = space::of(&self.directory).ok().filter(|disk| disk.total > 0);
+        disk.map_or(u64::MAX, |disk| disk.available.saturating_sub(space::reserve(disk.total) / 2))
     }
 }
 
@@ -319,17 +458,4 @@ fn encode(result: Result<MetadataResponse, Error>) -> Message {
         head: MetadataResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into(),
         ..Message::default()
     }
-}
-
-fn is_read_only(verb: &MetaVerb) -> bool {
-    use MetaVerb::{Getattr, Getxattr, Listxattr, Lookup, Readdir, Readlink, Statfs};
-    matches!(
-        verb,
-        Lookup(_) | Getattr(_) | Readlink(_) | Readdir(_) | Getxattr(_) | Listxattr(_) | Statfs(())
-    )
-}
-
-/// Whether a request adds something that stays. Removing must go on when the disk is full.
-fn grows(verb: &MetaVerb) -> bool {
-    matches!(verb, MetaVerb::Create(_) | MetaVerb::Link(_) | MetaVerb::Setxattr(_) | MetaVerb::Rename(_))
 }

@@ -64,6 +64,7 @@ impl Task {
         if let Ok(ended) = tokio::time::timeout(CLOSE_WAIT, unlock).await {
             ended.map_err(|_| Error::Stopped)??;
         }
+        self.mount.write_error(self.header.nodeid, handle)?;
         empty_answer()
     }
 }

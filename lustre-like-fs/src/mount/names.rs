@@ -1,64 +1,59 @@
-//! Names: lookup, making, removing, renaming, reading directories; extended attributes.
+//! Names: making, removing, renaming; extended attributes.
 
-use super::open::OPEN_FLAGS;
-use super::{Answer, Task, empty_answer, fuse_entry, unknown};
+use super::{Answer, Task, empty_answer, unknown};
 use crate::client::once;
 use crate::error::Error;
+use crate::mds::ops::rename::EXCHANGE;
 use crate::mds::record::{DIRECTORY, REGULAR, SYMLINK};
-use crate::wire::{Create, Link, MetaVerb, Place, Readdir, Rename, Setxattr};
-use fuse::{DirBuffer, FileType, Operation};
+use crate::rpc::{Make, MetadataCall, WRITING_HANDLE};
+use crate::wire::{Create, Link, MetaRequest, MetaVerb, Place, Rename, Setxattr};
+use fuse::Operation;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-
-/// Cookies of the two names that every directory has.
-const SELF_COOKIE: u64 = 1;
-const PARENT_COOKIE: u64 = 2;
-/// The shortest entry in the kernel's buffer: how many names one READDIR can take at most.
-const ENTRY_BYTES_MIN: u32 = 32;
-/// Names asked of the server at once.
-const NAMES_MAX: u32 = 1_024;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 
 impl Task {
     pub(super) async fn name(&self, operation: Operation) -> Answer {
         match operation {
-            Operation::Lookup { name } => {
-                let entry = fuse_entry(&self.client().lookup(self.place(name)).await?);
-                Ok(Box::new(move |reply| reply.entry(&entry)))
-            }
             Operation::ReadLink => {
                 let reply = self.client().ask(MetaVerb::Readlink(self.header.nodeid)).await?;
                 Ok(Box::new(move |to| to.data(&reply.data)))
             }
             Operation::SymLink { name, target } => {
                 let target = target.into_vec();
-                self.make(name, Create { mode: SYMLINK | 0o777, target, ..Create::default() }).await
+                self.make(name, Create { mode: SYMLINK | 0o777, target, ..Create::default() }, 0).await
             }
-            Operation::MkNod { name, mode, rdev, .. } => {
-                self.make(name, Create { mode, rdev, ..Create::default() }).await
+            Operation::MkNod { name, mode, rdev, umask } => {
+                self.make(name, Create { mode, rdev, ..Create::default() }, umask).await
             }
-            Operation::MkDir { name, mode, .. } => {
-                self.make(name, Create { mode: DIRECTORY | mode & 0o7777, ..Create::default() }).await
+            Operation::MkDir { name, mode, umask } => {
+                self.make(name, Create { mode: DIRECTORY | mode & 0o7777, ..Create::default() }, umask).await
             }
-            Operation::Create { name, mode, flags, .. } => self.create(name, mode, flags).await,
-            Operation::Unlink { name } => self.done(MetaVerb::Unlink(self.place(name))).await,
-            Operation::RmDir { name } => self.done(MetaVerb::Rmdir(self.place(name))).await,
+            Operation::Create { name, mode, umask, flags } => {
+                self.create(Some(name), mode, umask, flags).await
+            }
+            Operation::TmpFile { mode, umask, flags } => self.create(None, mode, umask, flags).await,
+            Operation::Unlink { name } => self.remove(name, MetaVerb::Unlink).await,
+            Operation::RmDir { name } => self.remove(name, MetaVerb::Rmdir).await,
             Operation::Rename { name, new_parent, new_name, flags } => {
-                let from = Some(self.place(name));
-                let to = Some(Place { parent: new_parent, name: new_name.into_vec() });
-                self.done(MetaVerb::Rename(Rename { from, to, flags })).await
+                self.rename(self.place(name), Place { parent: new_parent, name: new_name.into_vec() }, flags)
+                    .await
             }
             Operation::Link { existing, new_name } => {
                 let link = Link { ino: existing, to: Some(self.place(new_name)) };
-                self.entry(MetaVerb::Link(link)).await
+                let attr = self.client().entry(once(self.caller, MetaVerb::Link(link))).await?;
+                // The kernel would take these attributes even after an invalidation.
+                let entry = self.uncached_entry(&attr);
+                Ok(Box::new(move |reply| reply.entry(&entry)))
             }
-            Operation::ReadDir { offset, size, .. } => self.read_directory(offset, size).await,
+            Operation::ReadDir { offset, size, .. } => self.read_directory(offset, size, false).await,
+            Operation::ReadDirPlus { offset, size, .. } => self.read_directory(offset, size, true).await,
             _ => unknown(),
         }
     }
 
-    fn place(&self, name: OsString) -> Place {
+    pub(super) fn place(&self, name: OsString) -> Place {
         Place { parent: self.header.nodeid, name: name.into_vec() }
     }
 
@@ -67,55 +62,64 @@ impl Task {
         empty_answer()
     }
 
-    async fn entry(&self, verb: MetaVerb) -> Answer {
-        let entry = fuse_entry(&self.client().entry(once(self.caller, verb)).await?);
-        Ok(Box::new(move |reply| reply.entry(&entry)))
+    async fn remove(&self, name: OsString, verb: fn(Place) -> MetaVerb) -> Answer {
+        let place = self.place(name);
+        let answer = self.done(verb(place.clone())).await?;
+        self.client().cache().inspect(|cache| _ = cache.state().names.take(place.parent, &place.name));
+        Ok(answer)
     }
 
-    async fn make(&self, name: OsString, create: Create) -> Answer {
-        let create = Create { place: Some(self.place(name)), ..create };
-        self.entry(MetaVerb::Create(create)).await
+    async fn rename(&self, from: Place, to: Place, flags: u32) -> Answer {
+        let answer = self
+            .done(MetaVerb::Rename(Rename { from: Some(from.clone()), to: Some(to.clone()), flags }))
+            .await?;
+        if let Some(cache) = self.client().cache() {
+            let moves = [(&from, &to), (&to, &from)];
+            let doubtful = cache.state().move_names(&moves[..if flags == EXCHANGE { 2 } else { 1 }]);
+            doubtful.into_iter().for_each(|directory| _ = cache.notifier().invalidate_attributes(directory));
+        }
+        Ok(answer)
+    }
+
+    fn make_call(&self, create: Create, umask: u32, unnamed: bool) -> MetadataCall {
+        let (uid, gid, operation) = (self.caller.uid, self.caller.gid, Some(self.caller.operation));
+        let request = MetaRequest { operation, uid, gid, verb: Some(MetaVerb::Create(create)) };
+        MetadataCall::Make(Make { request, umask, unnamed })
+    }
+
+    async fn make(&self, name: OsString, create: Create, umask: u32) -> Answer {
+        let place = self.place(name);
+        let call = self.make_call(Create { place: Some(place.clone()), ..create }, umask, false);
+        let entry = self.entry(&place, &self.client().entry(call).await?);
+        Ok(Box::new(move |reply| reply.entry(&entry)))
     }
 
     /// The kernel asks this where it found no such name. If another node was quicker and the caller does not insist on a
     /// new file, ESTALE makes the kernel look again: it then opens what is there, with its checks of permission.
-    async fn create(&self, name: OsString, mode: u32, flags: u32) -> Answer {
-        let handle = self.client().handle(0, self.caller.operation.sequence);
+    async fn create(&self, name: Option<OsString>, mode: u32, umask: u32, flags: u32) -> Answer {
+        let (unnamed, number) = (name.is_none(), self.handle_number(flags.cast_signed()) | WRITING_HANDLE);
+        let place = self.place(name.unwrap_or_else(|| "(O_TMPFILE)".into()));
         let create = Create {
-            place: Some(self.place(name)),
+            place: Some(place.clone()),
             mode: REGULAR | mode & 0o7777,
-            handle: Some(handle.clone()),
+            handle: Some(self.client().handle(0, number)),
             ..Create::default()
         };
         let exclusive = OFlags::from_bits_retain(flags).contains(OFlags::EXCL);
-        let reply = match self.client().change(self.caller, MetaVerb::Create(create)).await {
+        let reply = match self.client().call(self.make_call(create, umask, unnamed)).await {
             Err(Error::Errno(Errno::EXIST)) if !exclusive => return Err(Errno::STALE.into()),
-            other => other?,
+            other => other?.reply,
         };
         // Nobody has written to it: what the metadata server says is all there is.
-        let entry = fuse_entry(reply.attr.as_ref().ok_or(Errno::IO)?);
-        let _ = self.opened.set(entry.nodeid);
-        Ok(Box::new(move |reply| reply.created(&entry, handle.handle, OPEN_FLAGS)))
-    }
-
-    async fn read_directory(&self, offset: u64, size: u32) -> Answer {
-        let ino = self.header.nodeid;
-        let after = if offset < PARENT_COOKIE { 0 } else { offset };
-        let limit = (size / ENTRY_BYTES_MIN).clamp(1, NAMES_MAX);
-        let listing = self.client().ask(MetaVerb::Readdir(Readdir { ino, after, limit })).await?;
-        let mut buffer = DirBuffer::new(size);
-        let own = [(ino, SELF_COOKIE, "."), (listing.parent, PARENT_COOKIE, "..")];
-        let own = own.into_iter().filter(|(_, cookie, _)| *cookie > offset);
-        let fits = own
-            .into_iter()
-            .all(|(ino, cookie, name)| buffer.add(ino, cookie, FileType::Directory, OsStr::new(name)));
-        for entry in listing.entries.iter().filter(|_| fits) {
-            let name = OsStr::from_bytes(&entry.name);
-            if !buffer.add(entry.ino, entry.cookie, FileType::of_mode(entry.kind), name) {
-                break;
-            }
-        }
-        Ok(Box::new(move |reply| reply.directory(&buffer)))
+        let attr = reply.attr.ok_or(Errno::IO)?;
+        let entry = match unnamed {
+            // The kernel takes the link away itself.
+            true => self.uncached_entry(&crate::wire::Attr { nlink: 1, ..attr }),
+            false => self.entry(&place, &attr),
+        };
+        let _ = self.opened.set((entry.nodeid, number));
+        let flags = self.open_flags(entry.nodeid, number);
+        Ok(Box::new(move |reply| reply.created(&entry, number, flags)))
     }
 
     pub(super) async fn xattr(&self, operation: Operation) -> Answer {

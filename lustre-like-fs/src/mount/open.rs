@@ -1,73 +1,87 @@
-//! Open files: open, release, read, write, fsync, fallocate, lseek.
+//! Open files: open, release, fsync, fallocate, lseek.
 
-use super::{Answer, Task, empty_answer, stale_if_gone, unknown};
-use crate::buffers::Payload;
+use super::{Answer, Shared, Task, empty_answer, stale_if_gone, unknown};
 use crate::client::idempotent;
-use crate::rpc::{MetadataCall, TRANSFER_BYTES_MAX};
+use crate::rpc::{Access, MetadataCall, WRITING_HANDLE};
 use crate::wire::MetaVerb;
-use bytes::Bytes;
 use fuse::{Operation, open_flags};
 use rustix::io::Errno;
+use std::sync::atomic::Ordering::Relaxed;
 
-/// Direct, so that every read and write reaches the daemon; several writers of one file at once.
-pub(super) const OPEN_FLAGS: u32 = open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES;
+/// Set in the number of a handle whose reads and writes go through the page cache, whoever else uses the file.
+pub(super) const BUFFERED: u64 = 1 << 62;
+
+impl Shared {
+    /// What close(2) reports: the error of a buffered write, if one is known.
+    pub(super) fn write_error(&self, ino: u64, handle: u64) -> Result<(), Errno> {
+        let cache = self.client.cache().filter(|_| handle & WRITING_HANDLE != 0);
+        cache.and_then(|cache| cache.state().failure(ino)).map_or(Ok(()), Err)
+    }
+}
 
 impl Task {
     pub(super) async fn file(&self, operation: Operation) -> Answer {
         let (client, ino) = (self.client(), self.header.nodeid);
         match operation {
             Operation::Open { flags } => return self.open(flags.cast_signed()).await,
-            Operation::Lseek { offset, whence, .. } => return self.seek(offset, whence.cast_signed()).await,
+            Operation::Lseek { offset, whence, .. } => {
+                return Box::pin(self.seek(offset, whence.cast_signed())).await;
+            }
             Operation::Release { fh, .. } => self.mount.locks.release(ino, fh).await?,
-            Operation::Fsync { .. } => client.sync(ino).await?,
-            Operation::FsyncDir { .. } => client.sync_metadata().await?,
+            Operation::Fsync { .. } => {
+                Box::pin(client.sync(ino)).await?;
+                self.take_write_error()?;
+            }
+            Operation::FsyncDir { .. } => Box::pin(client.sync_metadata()).await?,
             Operation::Fallocate { offset, length, mode, .. } => {
-                client.allocate_open(ino, mode, offset, length).await?
+                let _lock = client.io(ino, Access::Write).await?;
+                Box::pin(client.allocate_open(ino, mode, offset, length)).await?
             }
             _ => return unknown(),
         }
         empty_answer()
     }
 
+    /// Reports the error of a buffered write for the last time.
+    pub(super) fn take_write_error(&self) -> Result<(), Errno> {
+        let Some(mut state) = self.client().cache().map(|cache| cache.state()) else { return Ok(()) };
+        let Some(errno) = state.failure(self.header.nodeid) else { return Ok(()) };
+        state.set_failure(self.header.nodeid, None);
+        Err(errno)
+    }
+
+    /// Before Linux 6.6 only a file that uses the page cache can have shared mappings.
+    pub(super) fn handle_number(&self, flags: i32) -> u64 {
+        let may_be_mapped =
+            flags & libc::O_ACCMODE != libc::O_WRONLY && flags & (libc::O_APPEND | libc::O_DIRECT) == 0;
+        let is_buffered =
+            may_be_mapped && self.client().cache().is_some() && !self.mount.maps_direct_files.load(Relaxed);
+        let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
+        self.client().handle_number(self.caller)
+            | if is_buffered { BUFFERED } else { 0 }
+            | if writes { WRITING_HANDLE } else { 0 }
+    }
+
+    /// A file that somebody writes is open for direct I/O, so that every read and write reaches the daemon.
+    pub(super) fn open_flags(&self, ino: u64, handle: u64) -> u32 {
+        let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
+        let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
+        let is_direct = handle & BUFFERED == 0 && (handle & WRITING_HANDLE != 0 || !cacheable.now);
+        (if is_direct { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES } else { 0 })
+            | (if cacheable.keep { open_flags::KEEP_CACHE } else { 0 })
+    }
+
     async fn open(&self, flags: i32) -> Answer {
-        let number = self.caller.operation.sequence;
-        let handle = self.client().handle(self.header.nodeid, number);
-        let call = match flags & libc::O_ACCMODE {
-            libc::O_RDONLY => idempotent(MetaVerb::Open(handle)),
+        let (ino, number) = (self.header.nodeid, self.handle_number(flags));
+        let handle = self.client().handle(ino, number);
+        let call = match number & WRITING_HANDLE {
+            0 => idempotent(MetaVerb::Open(handle)),
             _ => MetadataCall::OpenForWriting(handle),
         };
         self.client().call(call).await.map_err(stale_if_gone)?;
-        let _ = self.opened.set(self.header.nodeid);
-        Ok(Box::new(move |reply| reply.opened(number, OPEN_FLAGS)))
-    }
-
-    pub(super) async fn read(&self, offset: u64, size: u32) -> Answer {
-        let pieces = match size as usize <= TRANSFER_BYTES_MAX {
-            true => self.client().read_pooled(self.header.nodeid, offset, size).await?,
-            false => Box::pin(self.client().read(self.header.nodeid, offset, size)).await?,
-        };
-        Ok(Box::new(move |reply| {
-            let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece[..]).collect();
-            reply.data_vectored(&pieces);
-        }))
-    }
-
-    /// `flags` are those of the open file, with those of pwritev2(2). They do not apply to the write-back of a mapping.
-    pub(super) async fn write(&self, offset: u64, data: Bytes, flags: i32) -> Answer {
-        let (client, ino) = (self.client(), self.header.nodeid);
-        if self.clears_set_id {
-            Box::pin(client.clear_set_id(ino)).await?;
-        }
-        let payload = Payload::in_slot(&client.peers.endpoint, &self.slot, data);
-        let written = match flags & libc::O_APPEND {
-            0 => client.write_open(ino, offset, &payload).await?,
-            _ => Box::pin(client.append_open(self.caller, ino, &payload)).await?,
-        };
-        // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
-        if flags & libc::O_DSYNC != 0 {
-            Box::pin(client.sync(ino)).await?;
-        }
-        Ok(Box::new(move |reply| reply.written(written as u32)))
+        let _ = self.opened.set((ino, number));
+        let flags = self.open_flags(ino, number);
+        Ok(Box::new(move |reply| reply.opened(number, flags)))
     }
 
     async fn seek(&self, offset: u64, whence: i32) -> Answer {

@@ -30,7 +30,7 @@ pub struct Pending {
     unique: u64,
     signal: Arc<SetOnce<()>>,
     /// It uses its journal slot as an I/O buffer.
-    pub is_large: bool,
+    is_large: bool,
 }
 
 impl Requests {
@@ -70,7 +70,23 @@ impl Requests {
     }
 }
 
+/// While it exists, its request does not count against the bound on buffers.
+pub struct Parked<'a>(&'a Pending);
+
+impl Drop for Parked<'_> {
+    fn drop(&mut self) {
+        self.0.requests.table.lock().large += usize::from(self.0.is_large);
+    }
+}
+
 impl Pending {
+    /// For a wait that may depend on further requests being read.
+    pub fn park(&self) -> Parked<'_> {
+        self.requests.table.lock().large -= usize::from(self.is_large);
+        self.requests.ended.notify_one();
+        Parked(self)
+    }
+
     pub fn is_interrupted(&self) -> bool {
         self.signal.initialized()
     }

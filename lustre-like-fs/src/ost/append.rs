@@ -84,6 +84,14 @@ impl History {
     }
 }
 
+pub async fn recorded_offset(
+    store: &Store,
+    first: &Open,
+    operation: Operation,
+) -> Result<Option<u64>, Fault> {
+    Ok(History::load(store, first).await?.offset_of(operation))
+}
+
 pub struct Appends {
     client: Client,
     files: FileMutex,

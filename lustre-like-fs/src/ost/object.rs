@@ -130,10 +130,22 @@ impl Object {
     }
 
     /// Writes `bytes`, which are not empty and have these `checksums` (see [`checksum::of_range`]).
-    pub async fn write(&self, offset: u64, bytes: Bytes, checksums: Vec<u32>) -> Result<(), Fault> {
+    /// `time` is when the client buffered them, or 0. Returns the space that objects may still use.
+    pub async fn write(
+        &self,
+        offset: u64,
+        bytes: Bytes,
+        checksums: Vec<u32>,
+        time: i64,
+    ) -> Result<u64, Fault> {
         let mut state = self.state.write().await;
-        self.check_space(offset..offset + bytes.len() as u64).await?;
-        self.write_locked(&mut state, offset, bytes, checksums).await
+        let (usable, earlier) =
+            (self.check_space(offset..offset + bytes.len() as u64).await?, state.changed_at);
+        self.write_locked(&mut state, offset, bytes, checksums).await?;
+        if time != 0 {
+            state.changed_at = earlier.max(Some(time));
+        }
+        Ok(usable)
     }
 
     async fn write_locked(
@@ -368,18 +380,22 @@ impl Object {
         Ok(())
     }
 
-    /// ENOSPC if filling `range` could use up the disk's reserve. Holes before it need no space.
-    async fn check_space(&self, range: Range<u64>) -> Result<(), Fault> {
+    /// ENOSPC if filling `range` could use up the disk's reserve. Holes before it need no space. Returns the usable bytes.
+    async fn check_space(&self, range: Range<u64>) -> Result<u64, Fault> {
         let disk = space::from_statvfs(&rustix::fs::fstatvfs(&self.data)?);
         let usable = disk.available.saturating_sub(space::reserve(disk.total));
         if disk.total == 0 || range.end - range.start <= usable {
-            return Ok(());
+            return Ok(usable);
         }
         let hole = self.seek_in(&self.data, SeekFrom::Hole(range.start)).await?.unwrap_or(range.start);
         // Space from fallocate(2) looks like a hole until it is written.
         let stat = self.data.metadata()?;
         let allocated = stat.blocks() * 512 >= stat.len().max(range.end);
-        if allocated || range.end.saturating_sub(hole) <= usable { Ok(()) } else { Err(Errno::NOSPC.into()) }
+        if allocated || range.end.saturating_sub(hole) <= usable {
+            Ok(usable)
+        } else {
+            Err(Errno::NOSPC.into())
+        }
     }
 
     /// A block's contents, padded with zeros.

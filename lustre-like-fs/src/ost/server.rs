@@ -25,6 +25,9 @@ use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// With less space than this, clients wait for their writes, so that `write` itself reports ENOSPC.
+const ROOM_BYTES: u64 = 1 << 30;
+
 /// What an object server has served since its daemon started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -92,11 +95,10 @@ impl ObjectServer {
                     Some(payload) => {
                         response.length = payload.bytes.len() as u64;
                         range_of(Extent { offset, length: response.length })?;
-                        store
-                            .get_or_create(request.object)
-                            .await?
-                            .write(offset, payload.bytes, request.checksums)
-                            .await?;
+                        let object = store.get_or_create(request.object).await?;
+                        let usable =
+                            object.write(offset, payload.bytes, request.checksums, request.time).await?;
+                        response.has_room = usable >= ROOM_BYTES;
                     }
                 }
             }
@@ -210,6 +212,11 @@ impl ObjectServer {
             }
             ObjectCall::SeekData(offset) => response.offset = seek(SeekFrom::Data(offset)).await?,
             ObjectCall::SeekHole(offset) => response.offset = seek(SeekFrom::Hole(offset)).await?,
+            ObjectCall::FindAppend(operation) => {
+                if let Some(first) = store.get(object).await? {
+                    response.offset = super::append::recorded_offset(store, &first, operation).await?;
+                }
+            }
             ObjectCall::Sync(()) => store.sync(store.get(object).await?.as_slice(), |_| false).await?,
             ObjectCall::Stat(list) => response.stats = stat(store, &list.objects, false).await?,
             ObjectCall::SyncAndStat(list) => response.stats = stat(store, &list.objects, true).await?,

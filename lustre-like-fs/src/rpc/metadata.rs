@@ -1,15 +1,27 @@
 //! To and from the metadata server.
 
-use super::{ObjectRef, ObjectStat, Response, Sender};
+use super::{
+    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, Make, ObjectRef, ObjectStat, Response, Resume,
+    Sender,
+};
 use crate::layout::Layout;
-use crate::wire::{Handle, MetaReply, MetaRequest, Setattr};
+use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation, Setattr};
+
+/// The most that is stored with an inode.
+pub const INLINE_BYTES_MAX: u64 = 32 << 10;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MetadataRequest {
     #[prost(message, required, tag = "32")]
     pub sender: Sender,
-    #[prost(oneof = "MetadataCall", tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43")]
+    #[prost(
+        oneof = "MetadataCall",
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54"
+    )]
     pub call: Option<MetadataCall>,
+    /// From a caching client.
+    #[prost(message, optional, tag = "64")]
+    pub cache: Option<CacheRequest>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -44,6 +56,123 @@ pub enum MetadataCall {
     /// A path of an inode, for messages.
     #[prost(uint64, tag = "43")]
     Path(u64),
+    #[prost(message, tag = "44")]
+    Make(Make),
+    /// `Release` without the file locks.
+    #[prost(message, tag = "45")]
+    Close(Handle),
+    #[prost(message, tag = "46")]
+    ReadInline(InlineIo),
+    #[prost(message, tag = "47")]
+    WriteInline(InlineIo),
+    #[prost(message, tag = "48")]
+    ResizeInline(InlineIo),
+    #[prost(message, tag = "49")]
+    Acquire(Acquire),
+    #[prost(message, tag = "50")]
+    Flush(Flush),
+    #[prost(message, tag = "51")]
+    Resume(Resume),
+    /// The client holds no cache lock of an earlier request.
+    #[prost(message, tag = "52")]
+    ReleaseAll(()),
+    /// The client holds no cache lock and is stopping.
+    #[prost(message, tag = "53")]
+    Leave(()),
+    /// Have all clients send what they hold back.
+    #[prost(message, tag = "54")]
+    FlushClients(()),
+}
+
+impl MetadataCall {
+    pub fn request(&self) -> Option<&MetaRequest> {
+        match self {
+            MetadataCall::Namespace(request) | MetadataCall::Make(Make { request, .. }) => Some(request),
+            _ => None,
+        }
+    }
+
+    pub fn verb(&self) -> Option<&MetaVerb> {
+        self.request()?.verb.as_ref()
+    }
+
+    /// Of a change that must happen once.
+    pub fn operation(&self) -> Option<&Operation> {
+        match self {
+            MetadataCall::WriteInline(write) => write.operation.as_ref(),
+            _ => self.request()?.operation.as_ref(),
+        }
+    }
+
+    /// The inode, or the directory of the name, that it is about; 0 unless it is an operation on cached records.
+    pub fn subject(&self) -> u64 {
+        use MetaVerb::*;
+        match (self, self.verb()) {
+            (MetadataCall::OpenForWriting(handle) | MetadataCall::Close(handle), _)
+            | (_, Some(Open(handle))) => handle.ino,
+            (
+                MetadataCall::ReadInline(io) | MetadataCall::WriteInline(io) | MetadataCall::ResizeInline(io),
+                _,
+            ) => io.ino,
+            (MetadataCall::SetTimes(SetTimes { set, .. }), _) | (_, Some(Setattr(set))) => set.ino,
+            (MetadataCall::Assign(ObjectRef { ino, .. }) | MetadataCall::SyncFile(ino), _)
+            | (MetadataCall::Acquire(Acquire { ino, .. }), _)
+            | (_, Some(Getattr(ino) | Readlink(ino) | Listxattr(ino))) => *ino,
+            (_, Some(Readdir(readdir))) => readdir.ino,
+            (_, Some(SetPattern(set))) => set.ino,
+            (
+                _,
+                Some(Lookup(place) | Unlink(place) | Rmdir(place) | Getxattr(place) | Removexattr(place)),
+            ) => place.parent,
+            (
+                _,
+                Some(
+                    Create(crate::wire::Create { place, .. }) | Setxattr(crate::wire::Setxattr { place, .. }),
+                ),
+            )
+            | (
+                _,
+                Some(
+                    Rename(crate::wire::Rename { from: place, .. })
+                    | Link(crate::wire::Link { to: place, .. }),
+                ),
+            ) => place.as_ref().map_or(0, |place| place.parent),
+            _ => 0,
+        }
+    }
+
+    pub fn is_cacheable(&self) -> bool {
+        self.subject() != 0
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        use MetaVerb::{Getattr, Getxattr, Listxattr, Lookup, Readdir, Readlink, Statfs};
+        matches!(self, MetadataCall::ReadInline(_) | MetadataCall::Acquire(_))
+            || matches!(
+                self.verb(),
+                Some(
+                    Lookup(_)
+                        | Getattr(_)
+                        | Readlink(_)
+                        | Readdir(_)
+                        | Getxattr(_)
+                        | Listxattr(_)
+                        | Statfs(())
+                )
+            )
+    }
+
+    /// Whether it adds something that stays. Removing must go on when the disk is full.
+    pub fn grows(&self) -> bool {
+        use MetaVerb::{Create, Link, Rename, Setxattr};
+        matches!(self, MetadataCall::WriteInline(_))
+            || matches!(self.verb(), Some(Create(_) | Link(_) | Setxattr(_) | Rename(_)))
+    }
+
+    /// Whether it is answered only when all metadata are on disk.
+    pub fn is_durable(&self) -> bool {
+        matches!(self, MetadataCall::Assign(_) | MetadataCall::SyncFile(_))
+    }
 }
 
 /// A setattr that sets mtime, with the objects as they were before: only later writes override that time.
@@ -75,8 +204,29 @@ pub struct MetadataResponse {
     /// What the sender's node holds now: on this file, or after `Reclaim` on all.
     #[prost(message, repeated, tag = "37")]
     pub held: Vec<FileLock>,
+    /// After `SyncFile` and `Close`: the other nodes that have the file open for reading.
     #[prost(uint32, repeated, tag = "38")]
     pub servers: Vec<u32>,
+    /// Bytes that `WriteInline` took.
+    #[prost(uint64, tag = "39")]
+    pub length: u64,
+    #[prost(message, optional, tag = "40")]
+    pub cache: Option<CacheResponse>,
+    /// After `Getattr` of a directory.
+    #[prost(message, required, tag = "41")]
+    pub names: NamesVersion,
+    /// It comes from the client's own cache.
+    #[prost(bool, tag = "42")]
+    pub is_local: bool,
+}
+
+/// How many names a directory has gained and lost. Replacing one counts as both.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct NamesVersion {
+    #[prost(uint64, tag = "1")]
+    pub added: u64,
+    #[prost(uint64, tag = "2")]
+    pub removed: u64,
 }
 
 impl From<MetaReply> for MetadataResponse {
@@ -106,6 +256,28 @@ pub struct ObjectMap {
     /// The recorded lengths and times may be out of date: the object servers know.
     #[prost(bool, tag = "3")]
     pub stale: bool,
+    #[prost(message, required, tag = "4")]
+    pub inline: Inline,
+}
+
+/// The bytes at the start of a file that are stored with its inode.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Inline {
+    #[prost(uint64, tag = "1")]
+    pub length: u64,
+    /// The file has never had an object.
+    #[prost(bool, tag = "2")]
+    pub growable: bool,
+    /// When they were last written, unless mtime was set since.
+    #[prost(sint64, tag = "3")]
+    pub written: i64,
+}
+
+impl Inline {
+    /// Whether a file of this size needs no object.
+    pub fn fits(&self, size: u64) -> bool {
+        self.growable && size <= INLINE_BYTES_MAX
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -140,17 +312,21 @@ impl ObjectMap {
         self.objects.iter_mut().find(|object| object.stat.stripe == stripe)
     }
 
-    /// The furthest end of an object.
+    /// Gives it a new version. With the time in it, one that a power cut has lost is not used again.
+    pub fn advance(&mut self, now: i64) {
+        self.version = (self.version + 1).max(now.unsigned_abs());
+    }
+
+    /// The furthest end of the inline data or an object.
     pub fn size(&self, layout: &Layout) -> u64 {
         self.objects
             .iter()
             .map(|object| layout.file_end(object.stat.stripe, object.stat.length))
-            .max()
-            .unwrap_or(0)
+            .fold(self.inline.length, u64::max)
     }
 
     pub fn blocks(&self) -> u64 {
-        self.objects.iter().map(|object| object.stat.blocks).sum()
+        self.objects.iter().map(|object| object.stat.blocks).sum::<u64>() + self.inline.length.div_ceil(512)
     }
 
     /// Records the objects that are present, and returns the time of the latest write since they were last recorded. An
@@ -164,7 +340,7 @@ impl ObjectMap {
                 written = written.max(Some(stat.mtime));
             }
         }
-        written
+        written.map(|written| written.max(self.inline.written))
     }
 }
 
@@ -223,6 +399,8 @@ pub enum LockAction {
     /// Reply when another `Try` is worthwhile. It grants nothing, so it can be abandoned at any time.
     Wait = 4,
     CancelWait = 5,
+    /// Unlock all that was taken through the handle.
+    Release = 6,
 }
 
 /// Sent when a mount starts, and after the metadata server's node has restarted and may have lost recent changes.

@@ -19,7 +19,10 @@ pub struct ObjectRequest {
     /// Of the payload: see [`crate::checksum::of_range`].
     #[prost(fixed32, repeated, tag = "35")]
     pub checksums: Vec<u32>,
-    #[prost(oneof = "ObjectCall", tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48")]
+    /// When a buffered write happened, in nanoseconds since 1970; 0: now.
+    #[prost(sint64, tag = "64")]
+    pub time: i64,
+    #[prost(oneof = "ObjectCall", tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49")]
     pub call: Option<ObjectCall>,
 }
 
@@ -62,6 +65,9 @@ pub enum ObjectCall {
     Statfs(()),
     #[prost(message, tag = "48")]
     SyncStore(()),
+    /// The offset that this append was given, if it is recorded.
+    #[prost(message, tag = "49")]
+    FindAppend(Operation),
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -142,6 +148,9 @@ pub struct ObjectResponse {
     pub offset: Option<u64>,
     #[prost(message, optional, tag = "39")]
     pub space: Option<Space>,
+    /// After a write: there is so much space that further writes may be buffered.
+    #[prost(bool, tag = "40")]
+    pub has_room: bool,
 }
 
 impl Response for ObjectResponse {

@@ -341,7 +341,8 @@ async fn extended_attributes_are_kept() {
     set("user.a", b"1", 0).await.unwrap();
     assert_eq!(errno(set("user.a", b"2", 1).await), Errno::EXIST);
     assert_eq!(errno(set("user.b", b"2", 2).await), Errno::NODATA);
-    assert_eq!(errno(set("system.posix_acl_access", b"2", 0).await), Errno::OPNOTSUPP);
+    assert_eq!(errno(set("system.nfs4_acl", b"2", 0).await), Errno::OPNOTSUPP);
+    assert_eq!(errno(set("system.posix_acl_access", b"2", 0).await), Errno::INVAL);
     set("security.x", b"", 0).await.unwrap();
     assert_eq!(client.ask(MetaVerb::Getxattr(place("user.a"))).await.unwrap().data, b"1");
     assert_eq!(client.ask(MetaVerb::Listxattr(ino)).await.unwrap().data, b"security.x\0user.a\0");

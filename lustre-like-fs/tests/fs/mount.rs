@@ -106,7 +106,9 @@ impl Mounted {
         let device = fuse::mount(&target, "ssi", lustre_like_fs::mount_options()).unwrap();
         let _inside = self.runtime.enter();
         let client = self.cluster.as_ref().unwrap().client(node);
-        self.sessions.push(Session::adopt(&device, None, &client, lustre_like_fs::fuse_config()));
+        let journal = Some(Arc::new(fuse::new_journal().unwrap()));
+        let config = fuse::Config { journal, ..lustre_like_fs::fuse_config() };
+        self.sessions.push(Session::adopt(&device, None, &client, config));
     }
 
     /// Runs a script with the first mount as its directory, `$TWO` being the second; it must succeed.
@@ -229,7 +231,7 @@ fn compilers_archives_and_git_work() {
 #[test]
 fn a_program_does_not_see_the_daemon_being_replaced() {
     run("a_program_does_not_see_the_daemon_being_replaced", |mounted| {
-        // A third mount whose session and client end and begin again under a writing program.
+        // A third mount, without a journal and so without a cache, whose session and client end and begin again under a writing program.
         let target = mounted.one.with_file_name("three");
         std::fs::create_dir(&target).unwrap();
         let device = fuse::mount(&target, "ssi", lustre_like_fs::mount_options()).unwrap();

@@ -14,7 +14,7 @@ const STOP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5")]
     pub call: Option<Call>,
 }
 
@@ -28,6 +28,9 @@ pub enum Call {
     Stats(()),
     #[prost(uint32, tag = "4")]
     FilesOn(u32),
+    /// The node is about to stop.
+    #[prost(message, tag = "5")]
+    Leave(()),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -41,7 +44,7 @@ pub struct Response {
     pub files: u64,
 }
 
-/// See [`lustre_like_fs::Traffic`].
+/// See [`lustre_like_fs::Traffic`] and [`lustre_like_fs::CacheStats`].
 #[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct Stats {
     #[prost(uint32, tag = "1")]
@@ -59,6 +62,22 @@ pub struct Stats {
     /// Why stores of this node are out of service.
     #[prost(string, repeated, tag = "7")]
     pub errors: Vec<String>,
+    #[prost(uint64, tag = "8")]
+    pub cache_hits: u64,
+    #[prost(uint64, tag = "9")]
+    pub cache_misses: u64,
+    #[prost(uint64, tag = "10")]
+    pub revocations: u64,
+    #[prost(uint64, tag = "11")]
+    pub flushes: u64,
+    #[prost(uint64, tag = "12")]
+    pub cache_locks: u64,
+    #[prost(uint64, tag = "13")]
+    pub cache_bytes: u64,
+    #[prost(uint64, tag = "14")]
+    pub dirty_bytes: u64,
+    #[prost(uint64, tag = "15")]
+    pub uptime_ms: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +104,10 @@ pub fn call(socket: &Path, call: Call, timeout: Option<Duration>) -> Result<Resp
     if response.error.is_empty() { Ok(response) } else { Err(CallError::Failed(response.error)) }
 }
 
-/// Syncs the stores of a node that is about to stop. If that fails, its next start recovers as after a crash.
-pub fn sync_node(state: &StateDir) {
-    let _ = call(&state.data_socket(), Call::SyncNode(()), Some(STOP_SYNC_TIMEOUT));
+/// Empties the caches of nodes that are about to stop, then syncs their stores. If that fails, the next start recovers as
+/// after a crash.
+pub fn sync_nodes(states: &[StateDir]) {
+    for step in [Call::Leave(()), Call::SyncNode(())] {
+        states.iter().for_each(|state| _ = call(&state.data_socket(), step.clone(), Some(STOP_SYNC_TIMEOUT)));
+    }
 }

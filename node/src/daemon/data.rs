@@ -19,6 +19,7 @@ use tokio::io::AsyncReadExt;
 
 /// Worker threads at most. Half of the cores are used, to leave the rest to the programs that do the I/O.
 const WORKERS_MAX: u32 = 16;
+const READ_AHEAD_KIB: &str = "4096";
 /// The pause between two tries to reach `ssid`.
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -51,6 +52,8 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let mut options = lustre_like_fs::Options::default();
     options.storage = config.storage.unwrap_or(true);
     options.buffer_mib = config.buffer_mib.unwrap_or(options.buffer_mib);
+    options.cache_mib = config.cache_mib.unwrap_or(options.cache_mib);
+    options.io_timeout = Duration::ZERO;
     options.store_registry = Some(state.stores_file());
     options.incarnation = Some(incarnation);
     let servers =
@@ -61,11 +64,12 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let client = lustre_like_fs::Client::with_options(endpoint, incarnation, views, &options);
     let client = client.under(lease);
     let mut fds = fds.into_iter();
-    if let Some(device) = fds.next() {
-        serve_mount(&state, Mount { device, journal: fds.next() }, &welcome.fuse_state, &client, link)?;
-    }
+    let mount = fds.next().map(|device| Mount { device, journal: fds.next() });
+    let mount = mount
+        .map(|mount| serve_mount(&state, &config, mount, &welcome.fuse_state, &client, link))
+        .transpose()?;
     let listener = server::listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
-    let files = Arc::new(Files { node: config.node_id(), client, servers });
+    let files = Arc::new(Files { node: config.node_id(), started: began, client, servers, mount });
     server::run(listener, Arc::new(DataDesk { files, keyholder, began })).await;
     Ok(())
 }
@@ -82,11 +86,12 @@ fn server_config(state: &StateDir, config: &NodeConfig, view: &View) -> lustre_l
 /// Takes the mount at /ssi over, from the kernel or from this daemon's last life.
 fn serve_mount(
     state: &StateDir,
+    config: &NodeConfig,
     mount: Mount,
     agreed: &[u8],
     client: &lustre_like_fs::Client,
     link: pm::link::Link,
-) -> Result<(), Error> {
+) -> Result<Arc<lustre_like_fs::mount::Mount>, Error> {
     let link = Mutex::new(link);
     let store = move |state| {
         let sent = link.lock().expect("nobody panics with it").send(Request::FuseState(state));
@@ -101,8 +106,28 @@ fn serve_mount(
         Arc::new(lustre_like_fs::mount::Mount::with_processes(client.clone(), runtime, processes));
     let device = mount.device.try_clone().map_err(Error::step("duplicate the FUSE device"))?;
     let session = mount.adopt(agreed, filesystem.clone(), lustre_like_fs::fuse_config(), store)?;
-    tokio::spawn(async move { super::exit_with_mount(filesystem.serve(&session, device).await) });
-    Ok(())
+    tokio::spawn(raise_read_ahead(filesystem.clone(), init, config.mount.clone()));
+    let served = filesystem.clone();
+    tokio::spawn(async move { super::exit_with_mount(served.serve(&session, device).await) });
+    Ok(filesystem)
+}
+
+/// The kernel's default of 128 KiB keeps one object server busy at most. Only root can raise it.
+async fn raise_read_ahead(
+    mount: Arc<lustre_like_fs::mount::Mount>,
+    init: rustix::process::Pid,
+    point: PathBuf,
+) {
+    mount.in_use().await;
+    let mounts =
+        std::fs::read_to_string(format!("/proc/{}/mountinfo", init.as_raw_pid())).unwrap_or_default();
+    let is_ours = |mount: &&str| mount.split(' ').nth(4) == point.to_str() && mount.contains(" - fuse ssi ");
+    let device = mounts.lines().rfind(is_ours).and_then(|mount| mount.split(' ').nth(2));
+    if let Some(device) = device
+        && let Err(error) = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB)
+    {
+        tracing::debug!(%error, "the filesystem keeps the kernel's default read-ahead");
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -3,10 +3,11 @@
 use crate::admin::files::{Call, Request, Response, Stats};
 use crate::admin::server::{Connection, is_owner, next_frame};
 use base::{NodeId, encode_frame};
+use lustre_like_fs::mount::Mount;
 use lustre_like_fs::{Client, Error, Servers};
 use rustix::io::Errno;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 
 /// A client sends its request together with its hello.
@@ -14,8 +15,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Files {
     pub node: NodeId,
+    pub started: Instant,
     pub client: Client,
     pub servers: Servers,
+    pub mount: Option<Arc<Mount>>,
 }
 
 impl Files {
@@ -36,10 +39,24 @@ impl Files {
             Call::SyncCluster(()) => self.client.sync_all().await?,
             Call::SyncNode(()) => self.servers.sync().await?,
             Call::FilesOn(node) if is_owner => response.files = self.client.files_on(NodeId(node)).await?,
-            Call::FilesOn(_) => return Err(Errno::PERM.into()),
+            Call::Leave(()) if is_owner => {
+                if let Some(mount) = &self.mount {
+                    mount.leave().await?;
+                }
+            }
+            Call::FilesOn(_) | Call::Leave(()) => return Err(Errno::PERM.into()),
             Call::Stats(()) => {
                 let traffic = self.servers.traffic();
+                let cache = self.mount.as_ref().map(|mount| mount.cache_stats()).unwrap_or_default();
                 response.stats = Stats {
+                    cache_hits: cache.hits,
+                    cache_misses: cache.misses,
+                    revocations: cache.revocations,
+                    flushes: cache.flushes,
+                    cache_locks: cache.locks,
+                    cache_bytes: cache.bytes,
+                    dirty_bytes: cache.dirty_bytes,
+                    uptime_ms: self.started.elapsed().as_millis() as u64,
                     node: self.node.0,
                     requests: traffic.requests,
                     local_bytes: traffic.local_bytes,

@@ -39,6 +39,7 @@ pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
         mdt_dir: None,
         storage: None,
         buffer_mib: None,
+        cache_mib: None,
         rails: Vec::new(),
         security: plan.security,
         providers: all_providers()

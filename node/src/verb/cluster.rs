@@ -164,6 +164,7 @@ impl Machine {
             mdt_dir: None,
             storage: self.no_storage.then_some(false),
             buffer_mib: None,
+            cache_mib: None,
             rails: self.rails.clone(),
             security: self.security,
             providers: config::all_providers(),

@@ -1,5 +1,7 @@
 //! `ssi fs`: layouts and space of the parallel filesystem, as users of lfs(1) know them.
 
+mod stats;
+
 use super::{Outcome, human, print_json, print_table};
 use crate::admin::files::{self, Call};
 use crate::{Error, say};
@@ -51,8 +53,14 @@ pub enum Fs {
     ///
     /// `sync` and `sync -f` do not reach a FUSE filesystem. Without this command or fsync, writing to disk starts within two seconds.
     Sync,
-    /// Show what this node's object server has served since its daemon started, and how the data travelled.
+    /// Show what this node's object server and cache have done, and at what rates.
+    ///
+    /// The counts and rates cover the time since the data daemon started, or the interval. Cache hits are the metadata
+    /// operations that needed no server; those that the kernel answered by itself are not counted.
     Stats {
+        /// Measure for so many seconds.
+        #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3_600))]
+        interval: Option<u64>,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -90,7 +98,7 @@ impl Fs {
             }
             Fs::Df { json } => df(&place, json),
             Fs::Sync => call(&place, Call::SyncCluster(()), "waiting for the disks").map(|_| 0),
-            Fs::Stats { json } => stats(&place, json),
+            Fs::Stats { interval, json } => stats::show(&place, interval.map(Duration::from_secs), json),
         }
     }
 }
@@ -136,7 +144,7 @@ fn call(place: &Place, call: Call, waiting: &str) -> Result<files::Response, Err
     // This waits for a daemon that is restarting.
     admin::Client::connect(&place.data_socket())?;
     let (socket, (done, result), started) = (place.data_socket(), std::sync::mpsc::channel(), Instant::now());
-    std::thread::spawn(move || done.send(files::call(&socket, call, None)));
+    std::thread::spawn(move || drop(done.send(files::call(&socket, call, None))));
     loop {
         match result.recv_timeout(PROGRESS_INTERVAL) {
             Err(RecvTimeoutError::Timeout) if std::io::stderr().is_terminal() => {
@@ -154,17 +162,6 @@ fn call(place: &Place, call: Call, waiting: &str) -> Result<files::Response, Err
 /// The caller is not the node's owner, or the metadata server cannot be reached.
 pub fn stored_on(place: &Place, node: u32) -> Result<u64, Error> {
     Ok(call(place, Call::FilesOn(node), "counting the node's files")?.files)
-}
-
-fn stats(place: &Place, json: bool) -> Outcome {
-    let stats = call(place, Call::Stats(()), "waiting for the data daemon")?.stats;
-    if json {
-        return print_json(&serde_json::to_value(stats).map_err(Error::said)?);
-    }
-    let mut row = vec![stats.node.to_string(), stats.disk_io, stats.requests.to_string()];
-    row.extend([stats.local_bytes, stats.inline_bytes, stats.one_sided_bytes].map(human));
-    print_table(&["NODE", "DISK-IO", "REQUESTS", "LOCAL", "INLINE", "ONE-SIDED"], &[row])?;
-    stats.errors.iter().try_for_each(|error| say!("error: {error}")).map(|()| 0)
 }
 
 fn df(place: &Place, json: bool) -> Outcome {

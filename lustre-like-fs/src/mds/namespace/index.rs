@@ -17,8 +17,8 @@ pub struct Index {
     pub closed: BTreeSet<u64>,
     /// Files with locks.
     pub locked: BTreeSet<u64>,
-    /// The keys of all handles.
-    pub handles: BTreeSet<Vec<u8>>,
+    /// The keys of all handles, and whether they may write.
+    pub handles: BTreeMap<Vec<u8>, bool>,
     /// Time and inode of the files that a rename has replaced.
     pub replaced: BTreeSet<(u64, u64)>,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
@@ -29,6 +29,18 @@ pub struct Index {
 impl Index {
     pub const PREFIXES: [&[u8]; 6] =
         [record::PURGES, record::REFRESHES, record::LOCKS, record::OPENS, record::NODES, record::COUNTERS];
+
+    /// The handles of a file, and whether they may write, including the one that keeps a replaced file.
+    pub fn all_handles_of(&self, ino: u64) -> impl Iterator<Item = (Handle, bool)> {
+        let handles =
+            self.handles.range(record::opens_prefix(ino)..record::opens_prefix(ino.saturating_add(1)));
+        handles.filter_map(|(key, writes)| Some((record::open_of_key(key)?, *writes)))
+    }
+
+    /// Those of clients.
+    pub fn handles_of(&self, ino: u64) -> impl Iterator<Item = (Handle, bool)> {
+        self.all_handles_of(ino).filter(|(handle, _)| handle.node != 0)
+    }
 
     /// A record was written, or removed (`None`).
     pub fn follow(&mut self, key: &[u8], value: Option<&[u8]>) {
@@ -41,12 +53,15 @@ impl Index {
                 set(&mut self.closed, number, value == Some(record::CLOSED));
             }
             record::LOCKS => set(&mut self.locked, number, value.is_some()),
-            record::OPENS => match record::open_of_key(key) {
-                Some(Handle { node: 0, handle, ino, .. }) => {
-                    set(&mut self.replaced, (handle, ino), value.is_some())
+            record::OPENS => {
+                if let Some(Handle { node: 0, handle, ino, .. }) = record::open_of_key(key) {
+                    set(&mut self.replaced, (handle, ino), value.is_some());
                 }
-                _ => set(&mut self.handles, key.to_vec(), value.is_some()),
-            },
+                match value {
+                    Some(value) => self.handles.insert(key.to_vec(), value == record::WRITER),
+                    None => self.handles.remove(key),
+                };
+            }
             record::NODES => {
                 self.nodes.insert(
                     NodeId(number as u32),

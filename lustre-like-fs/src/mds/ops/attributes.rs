@@ -21,6 +21,7 @@ impl<S: Store> Change<'_, S> {
         }
         if let Some(mode) = set.mode {
             inode.mode = (inode.mode & KIND_MASK) | (mode & 0o7777);
+            self.follow_mode(&mut inode)?;
         }
         inode.uid = set.uid.unwrap_or(inode.uid);
         inode.gid = set.gid.unwrap_or(inode.gid);
@@ -30,13 +31,16 @@ impl<S: Store> Change<'_, S> {
         let time = |set: SetTime| if set.now { self.now } else { set.at };
         inode.atime = set.atime.map_or(inode.atime, time);
         inode.mtime = set.mtime.map_or(inode.mtime, time);
+        if let Some(map) = inode.objects.as_mut().filter(|_| set.mtime.is_some()) {
+            map.inline.written = 0;
+        }
         inode.ctime = self.now;
         self.put(&inode);
         Ok(Self::reply(&inode))
     }
 
     /// Gives a directory its pattern: the owner's and root's to do.
-    pub(crate) fn set_pattern(&mut self, set: SetPattern) -> Result<MetaReply, Error> {
+    pub(crate) fn set_pattern(&mut self, set: &SetPattern) -> Result<MetaReply, Error> {
         let mut inode = self.directory(set.ino)?;
         if self.uid != 0 && self.uid != inode.uid {
             return Err(Errno::PERM.into());
@@ -44,7 +48,7 @@ impl<S: Store> Change<'_, S> {
         if !set.pattern.as_ref().is_none_or(|pattern| pattern.is_valid()) {
             return Err(Errno::INVAL.into());
         }
-        inode.pattern = set.pattern;
+        inode.pattern = set.pattern.clone();
         inode.ctime = self.now;
         self.put(&inode);
         Ok(Self::reply(&inode))

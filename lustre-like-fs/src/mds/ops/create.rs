@@ -4,8 +4,8 @@ use crate::error::Error;
 use crate::mds::change::{Change, named};
 use crate::mds::record::{self, DIRECTORY, Inode, KIND_MASK, REGULAR, SETGID, SYMLINK};
 use crate::mds::store::Store;
-use crate::rpc::{ObjectMap, ObjectRecord};
-use crate::wire::{self, Create, MetaReply};
+use crate::rpc::{Make, ObjectMap, ObjectRecord};
+use crate::wire::{self, Create, MetaReply, MetaVerb};
 use rustix::io::Errno;
 
 /// The longest target of a symbolic link (PATH_MAX without its end).
@@ -17,26 +17,45 @@ const SPECIAL: [u32; 4] = [0o020_000, 0o060_000, 0o010_000, 0o140_000];
 
 impl<S: Store> Change<'_, S> {
     /// Makes an inode under a new name; EEXIST if the name is there.
-    pub(crate) fn create(&mut self, create: Create) -> Result<MetaReply, Error> {
-        let place = named(create.place.as_ref())?;
+    pub(crate) fn create(&mut self, create: &Create) -> Result<MetaReply, Error> {
+        self.create_with(create, None)
+    }
+
+    /// The same for a mount: with a umask, inline data, and perhaps no name.
+    pub(crate) fn make(&mut self, make: &Make) -> Result<MetaReply, Error> {
+        let Some(MetaVerb::Create(create)) = &make.request.verb else { return Err(Errno::INVAL.into()) };
+        self.create_with(create, Some(make))
+    }
+
+    fn create_with(&mut self, create: &Create, make: Option<&Make>) -> Result<MetaReply, Error> {
+        let (place, unnamed) = (named(create.place.as_ref())?, make.is_some_and(|make| make.unnamed));
         let mut directory = self.directory(place.parent)?;
-        if self.link_at(directory.ino, &place.name)?.is_some() {
+        if !unnamed && self.link_at(directory.ino, &place.name)?.is_some() {
             return Err(Errno::EXIST.into());
         }
-        let mut inode = self.new_inode(&create, &directory)?;
+        let mut inode = self.new_inode(create, &directory)?;
+        self.inherit_acl(&mut inode, &directory, make.map_or(0, |make| make.umask))?;
         if inode.is_directory() {
             if directory.nlink >= LINKS_MAX {
                 return Err(Errno::MLINK.into());
             }
             directory.nlink += 1;
         }
-        self.add_name(&mut directory, &place.name, inode.ino, inode.kind());
-        self.put(&directory);
-        if let Some((handle, map)) = create.handle.zip(inode.objects.as_mut()) {
-            // Saves the first write an RPC.
-            map.objects.push(ObjectRecord::new(0));
-            let handle = wire::Handle { ino: inode.ino, ..handle };
-            self.add_handle(&mut inode, &handle, true);
+        if unnamed {
+            (inode.nlink, inode.awaits_name) = (0, true);
+        } else {
+            self.add_name(&mut directory, &place.name, inode.ino, inode.kind());
+            self.put(&directory);
+        }
+        if let Some(map) = &mut inode.objects {
+            // A chosen pattern places all of the data.
+            map.inline.growable = make.is_some() && create.pattern.is_none() && directory.pattern.is_none();
+            if let Some(handle) = &create.handle {
+                // Saves the first write an RPC.
+                map.objects.extend((!map.inline.growable).then(|| ObjectRecord::new(0)));
+                let handle = wire::Handle { ino: inode.ino, ..*handle };
+                self.add_handle(&mut inode, &handle, true);
+            }
         }
         self.put(&inode);
         Ok(Self::reply(&inode))
@@ -66,6 +85,7 @@ impl<S: Store> Change<'_, S> {
             ctime: self.now,
             target: create.target.clone(),
             last_name: create.place.clone(),
+            never_had_xattrs: true,
             ..Inode::default()
         };
         let pattern = create.pattern.as_ref().or(directory.pattern.as_ref());
@@ -97,7 +117,7 @@ impl<S: Store> Change<'_, S> {
         if inode.is_directory() {
             return Err(Errno::PERM.into());
         }
-        if inode.nlink == 0 {
+        if inode.nlink == 0 && !std::mem::take(&mut inode.awaits_name) {
             return Err(Errno::NOENT.into());
         }
         if inode.nlink >= LINKS_MAX {

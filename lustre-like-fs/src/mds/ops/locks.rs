@@ -55,6 +55,14 @@ impl<S: Store> Change<'_, S> {
                 conflict = table.conflict(&to_dlm(&wanted))
             }
             LockAction::Unlock | LockAction::Close => table.unlock(wanted.owner, wanted.first, wanted.last),
+            LockAction::Release => {
+                let is_kept =
+                    |held: &FileLock| (held.owner.node, held.handle) != (wanted.owner.node, wanted.handle);
+                self.drop_locks(wanted.ino, |held| !is_kept(held))?;
+                let held =
+                    self.locks(wanted.ino)?.into_iter().filter(|held| held.owner.node == wanted.owner.node);
+                return Ok(MetadataResponse { held: held.collect(), ..MetadataResponse::default() });
+            }
             LockAction::Try if same_kind.len() >= LOCKS_MAX => return Err(Errno::NOLCK.into()),
             LockAction::Try => {
                 conflict = table.lock(to_dlm(&wanted)).err();

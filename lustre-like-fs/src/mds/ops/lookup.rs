@@ -31,9 +31,12 @@ impl<S: Store> Change<'_, S> {
         let rows = self.scan(&record::listing_prefix(directory.ino), &from, limit)?;
         let entries = rows.iter().map(|(key, value)| {
             let listed: Listed = decode(key, value)?;
-            let cookie = key[9..].try_into().map(u64::from_be_bytes);
-            let cookie = cookie.map_err(|_| Error::Record { key: key.clone(), what: "no cookie".into() })?;
-            Ok(Entry { ino: listed.ino, kind: listed.kind, cookie, name: listed.name })
+            Ok(Entry {
+                ino: listed.ino,
+                kind: listed.kind,
+                cookie: record::cookie_of(key),
+                name: listed.name,
+            })
         });
         let entries = entries.collect::<Result<Vec<Entry>, Error>>()?;
         Ok(MetaReply { entries, ..Self::reply(&directory) })

@@ -14,10 +14,9 @@ const GROWTH: u32 = 4;
 impl<S: Store> Change<'_, S> {
     /// Size and mtime have to be fetched from the objects. The caller puts the inode.
     pub(crate) fn mark_stale(&mut self, inode: &mut Inode) {
-        let Some(map) = &mut inode.objects else { return };
+        let Some(map) = inode.objects.as_mut().filter(|map| !map.inline.growable) else { return };
         map.stale = true;
-        // With the time in it, a version that a power cut has lost is not used again.
-        map.version = (map.version + 1).max(self.now.unsigned_abs());
+        map.advance(self.now);
         self.write(
             record::refresh_key(inode.ino),
             if inode.writers == 0 { record::CLOSED.to_vec() } else { Vec::new() },
@@ -32,6 +31,7 @@ impl<S: Store> Change<'_, S> {
         if map.get(stripe).is_some() {
             return Ok(Self::reply(&inode));
         }
+        map.inline.growable = false;
         for stripe in stripe..(stripe * GROWTH).clamp(1, layout.count()) {
             if map.get(stripe).is_some() {
                 continue;
@@ -61,7 +61,7 @@ impl<S: Store> Change<'_, S> {
     /// The metadata's part of fsync. The caller may be a writer whose handle a power cut has lost.
     pub(crate) fn sync_file(&mut self, ino: u64) -> Result<MetaReply, Error> {
         let mut inode = self.inode(ino)?;
-        if inode.objects.as_ref().is_some_and(|map| !map.stale) {
+        if inode.objects.as_ref().is_some_and(|map| !map.stale && !map.inline.growable) {
             self.mark_stale(&mut inode);
             self.put(&inode);
         }
@@ -77,6 +77,7 @@ impl<S: Store> Change<'_, S> {
         synced: bool,
     ) -> Result<(), Error> {
         let Some(mut inode) = self.record::<Inode>(&record::inode_key(ino))? else { return Ok(()) };
+        let before = inode.clone();
         let Some(map) = &mut inode.objects else { return Ok(()) };
         let is_final = inode.writers == 0 && map.version == version;
         for stat in stats {
@@ -99,7 +100,10 @@ impl<S: Store> Change<'_, S> {
                 self.erase(record::refresh_key(ino));
             }
         }
-        self.put(&inode);
+        // Any write revokes the readers' caches.
+        if inode != before {
+            self.put(&inode);
+        }
         Ok(())
     }
 }

@@ -6,24 +6,22 @@ use crate::mds::record::{self, Inode};
 use crate::mds::store::Store;
 use crate::wire::{Handle, MetaReply};
 
-/// The value in the record of a handle that is open for writing.
-const WRITER: &[u8] = b"w";
-
 impl<S: Store> Change<'_, S> {
-    /// Records a handle. Idempotent.
+    /// Records a handle. Idempotent. A reader leaves the inode as it is, so a client can do this under a shared lock.
     pub(crate) fn open(&mut self, handle: &Handle, writes: bool) -> Result<MetaReply, Error> {
         let mut inode = self.inode(handle.ino)?;
         if inode.is_regular() && self.read(&record::open_key(handle))?.is_none() {
             self.add_handle(&mut inode, handle, writes);
-            self.put(&inode);
+            if writes {
+                self.put(&inode);
+            }
         }
         Ok(Self::reply(&inode))
     }
 
-    /// The caller puts the inode.
+    /// The caller puts the inode if it `writes`.
     pub(crate) fn add_handle(&mut self, inode: &mut Inode, handle: &Handle, writes: bool) {
-        self.write(record::open_key(handle), if writes { WRITER.to_vec() } else { Vec::new() });
-        inode.handles += 1;
+        self.write(record::open_key(handle), record::handle_value(writes));
         if writes {
             inode.writers += 1;
             self.mark_stale(inode);
@@ -36,25 +34,27 @@ impl<S: Store> Change<'_, S> {
         self.drop_locks(ino, |lock| {
             (lock.owner.node, lock.owner.incarnation, lock.handle) == (node, incarnation, handle.handle)
         })?;
-        let Some(mut inode) = self.record::<Inode>(&record::inode_key(ino))? else {
+        self.close(handle)
+    }
+
+    /// Drops a handle. Idempotent.
+    pub(crate) fn close(&mut self, handle: &Handle) -> Result<MetaReply, Error> {
+        let Some(mut inode) = self.record::<Inode>(&record::inode_key(handle.ino))? else {
             return Ok(MetaReply::default());
         };
         let key = record::open_key(handle);
         let recorded = self.read(&key)?;
         if let Some(kind) = &recorded {
             self.erase(key);
-            inode.handles = inode.handles.saturating_sub(1);
-            inode.writers = inode.writers.saturating_sub((kind == WRITER).into());
+            inode.writers = inode.writers.saturating_sub((kind == record::WRITER).into());
         }
-        if inode.nlink == 0 && inode.handles == 0 {
+        if inode.nlink == 0 && !self.is_open(inode.ino)? {
             self.destroy(&inode)?;
-            return Ok(MetaReply::default());
-        }
-        // An unknown handle may be a writer's whose record a power cut has lost.
-        if recorded.is_none_or(|kind| kind == WRITER) {
+        } else if recorded.is_none_or(|kind| kind == record::WRITER) {
+            // An unknown handle may be a writer's whose record a power cut has lost.
             self.mark_stale(&mut inode);
+            self.put(&inode);
         }
-        self.put(&inode);
         Ok(MetaReply::default())
     }
 }

@@ -1,9 +1,10 @@
-//! Extended attributes: stored as given, except the `system.` ones, which would have a meaning that is not enforced.
+//! Extended attributes: stored as given, except the `system.` ones other than ACLs, which would have a meaning that is not enforced.
 
+use super::acl;
 use crate::error::Error;
 use crate::mds::change::{Change, check_name, named};
-use crate::mds::record;
-use crate::mds::store::Store;
+use crate::mds::record::{self, Inode};
+use crate::mds::store::{Row, Store};
 use crate::wire::{MetaReply, Place, Setxattr};
 use rustix::io::Errno;
 
@@ -18,28 +19,31 @@ const REPLACE: u32 = 2;
 
 impl<S: Store> Change<'_, S> {
     /// Sets one.
-    pub(crate) fn setxattr(&mut self, set: Setxattr) -> Result<MetaReply, Error> {
+    pub(crate) fn setxattr(&mut self, set: &Setxattr) -> Result<MetaReply, Error> {
         let place = named(set.place.as_ref())?;
-        if place.name.starts_with(b"system.") {
+        let is_acl = [acl::ACCESS, acl::DEFAULT].contains(&&place.name[..]);
+        if place.name.starts_with(b"system.") && !is_acl {
             return Err(Errno::OPNOTSUPP.into());
         }
         if set.value.len() > VALUE_BYTES_MAX {
             return Err(Errno::TOOBIG.into());
         }
         let mut inode = self.inode(place.parent)?;
-        let key = record::xattr_key(inode.ino, &place.name);
-        match (set.flags, self.read(&key)?.is_some()) {
+        match (set.flags, self.xattr(&inode, &place.name)?.is_some()) {
             (CREATE, true) => return Err(Errno::EXIST.into()),
             (REPLACE, false) => return Err(Errno::NODATA.into()),
             (0 | CREATE | REPLACE, there) => {
-                let names = self.names(inode.ino)?.len() + place.name.len() + 1;
+                let names = self.names(&inode)?.len() + place.name.len() + 1;
                 if !there && names > LIST_BYTES_MAX {
                     return Err(Errno::NOSPC.into());
                 }
             }
             _ => return Err(Errno::INVAL.into()),
         }
-        self.write(key, set.value);
+        match is_acl {
+            true => self.set_acl(&mut inode, &place.name, set.value.clone())?,
+            false => self.put_xattr(&mut inode, &place.name, set.value.clone()),
+        }
         inode.ctime = self.now;
         self.put(&inode);
         Ok(MetaReply::default())
@@ -49,31 +53,49 @@ impl<S: Store> Change<'_, S> {
     pub(crate) fn getxattr(&mut self, place: &Place) -> Result<MetaReply, Error> {
         check_name(&place.name)?;
         let inode = self.inode(place.parent)?;
-        let value = self.read(&record::xattr_key(inode.ino, &place.name))?.ok_or(Errno::NODATA)?;
+        let value = self.xattr(&inode, &place.name)?.ok_or(Errno::NODATA)?;
         Ok(MetaReply { data: value, ..MetaReply::default() })
     }
 
     /// Lists the names.
     pub(crate) fn listxattr(&mut self, ino: u64) -> Result<MetaReply, Error> {
         let inode = self.inode(ino)?;
-        Ok(MetaReply { data: self.names(inode.ino)?, ..MetaReply::default() })
+        Ok(MetaReply { data: self.names(&inode)?, ..MetaReply::default() })
     }
 
     /// Removes one.
     pub(crate) fn removexattr(&mut self, place: &Place) -> Result<MetaReply, Error> {
         check_name(&place.name)?;
         let mut inode = self.inode(place.parent)?;
-        let key = record::xattr_key(inode.ino, &place.name);
-        self.read(&key)?.ok_or(Errno::NODATA)?;
-        self.erase(key);
+        // Removing an ACL that is not there is no error.
+        if self.xattr(&inode, &place.name)?.is_none()
+            && ![acl::ACCESS, acl::DEFAULT].contains(&&place.name[..])
+        {
+            return Err(Errno::NODATA.into());
+        }
+        self.erase(record::xattr_key(inode.ino, &place.name));
         inode.ctime = self.now;
         self.put(&inode);
         Ok(MetaReply::default())
     }
 
-    fn names(&self, ino: u64) -> Result<Vec<u8>, Error> {
-        let prefix = record::xattr_key(ino, &[]);
-        let rows = self.scan(&prefix, &prefix, usize::MAX)?;
-        Ok(rows.iter().flat_map(|(key, _)| key[prefix.len()..].iter().copied().chain([0])).collect())
+    pub(crate) fn xattr(&self, inode: &Inode, name: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        if inode.never_had_xattrs { Ok(None) } else { self.read(&record::xattr_key(inode.ino, name)) }
+    }
+
+    pub(crate) fn xattrs(&self, inode: &Inode) -> Result<Vec<Row>, Error> {
+        let prefix = record::xattr_key(inode.ino, &[]);
+        if inode.never_had_xattrs { Ok(Vec::new()) } else { self.scan(&prefix, &prefix, usize::MAX) }
+    }
+
+    /// The caller puts the inode.
+    pub(crate) fn put_xattr(&mut self, inode: &mut Inode, name: &[u8], value: Vec<u8>) {
+        inode.never_had_xattrs = false;
+        self.write(record::xattr_key(inode.ino, name), value);
+    }
+
+    fn names(&self, inode: &Inode) -> Result<Vec<u8>, Error> {
+        let start = record::xattr_key(inode.ino, &[]).len();
+        Ok(self.xattrs(inode)?.iter().flat_map(|(key, _)| key[start..].iter().copied().chain([0])).collect())
     }
 }

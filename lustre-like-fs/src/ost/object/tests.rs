@@ -28,7 +28,7 @@ async fn read(object: &Object, range: Range<u64>) -> Option<Vec<u8>> {
 }
 
 async fn write(object: &Object, offset: u64, bytes: Vec<u8>) -> Result<(), Fault> {
-    object.write(offset, bytes.clone().into(), checksum::of_range(offset, &bytes)).await
+    object.write(offset, bytes.clone().into(), checksum::of_range(offset, &bytes), 0).await.map(drop)
 }
 
 /// A file after a power cut: its length and each unit come from any state since its last sync.

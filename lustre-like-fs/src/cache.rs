@@ -1,0 +1,363 @@
+//! A mount's coherent cache. It holds metadata records under the server's locks, runs the server's operations on them, and
+//! sends the changed records back in batches.
+//!
+//! `state` is the protocol's pure core, over `records`, `names` and `log`. This file runs it against the server. `io` holds
+//! locks for reads and writes, `writeback` buffers writes, `revoke` gives locks up, and `background` does the rest.
+
+mod background;
+mod io;
+mod log;
+mod names;
+mod records;
+mod revoke;
+#[cfg(test)]
+mod sim;
+mod state;
+mod writeback;
+
+pub use io::Io;
+pub use writeback::Write;
+
+use crate::clock::now_ns;
+use crate::error::Error;
+use crate::mds::coordinator::Now;
+use crate::options::Options;
+use crate::peers::Peers;
+use crate::rpc::{self, CacheRequest, LockRef, MetadataCall, MetadataResponse, RequestNumber};
+use crate::wire::MetaVerb;
+use parking_lot::{Mutex, MutexGuard};
+use rustix::io::Errno;
+use state::{Attempt, State};
+use std::collections::HashSet;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::{Notify, SetOnce};
+use writeback::WriteBack;
+
+/// With so many bytes of changes a flush starts at once.
+const FLUSH_BYTES: usize = 128 << 10;
+/// After so many delegations that were lost before their use, the server executes the change.
+const DELEGATIONS_MAX: u32 = 2;
+
+/// What a node's cache has done since its daemon started, and what it holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CacheStats {
+    /// Metadata operations that needed no server. Those that the kernel answered by itself are not counted.
+    pub hits: u64,
+    /// Those that did.
+    pub misses: u64,
+    /// Locks that the server has called back.
+    pub revocations: u64,
+    /// Batches of changes sent.
+    pub flushes: u64,
+    /// Inodes locked now.
+    pub locks: u64,
+    /// Their memory.
+    pub bytes: u64,
+    /// Metadata and file data that the servers do not have yet.
+    pub dirty_bytes: u64,
+}
+
+#[derive(Default)]
+struct Counters {
+    hits: AtomicU64,
+    misses: AtomicU64,
+    revocations: AtomicU64,
+    flushes: AtomicU64,
+}
+
+pub struct Cache {
+    state: Mutex<State>,
+    peers: Peers,
+    notifier: fuse::Notifier,
+    writeback: WriteBack,
+    bytes_max: usize,
+    /// Set when the last daemon's changes and locks have been taken over.
+    resumed: SetOnce<()>,
+    /// The kernel may use what the last daemon told it until then.
+    inherited_until: Duration,
+    /// The requests that the last daemon may have executed.
+    unanswered: HashSet<u64>,
+    /// The node is stopping, so no lock is requested any more.
+    is_leaving: AtomicBool,
+    /// A request, a use of a lock that is being revoked, or a step of a revocation has ended.
+    changed: Notify,
+    flush_turn: tokio::sync::Mutex<()>,
+    /// There is work for the background: soon, or at once.
+    work_due: Notify,
+    work_urgent: Notify,
+    too_large: Notify,
+    counters: Counters,
+}
+
+pub fn now() -> Now {
+    Now { wall: now_ns(), steady: Duration::from_nanos(membership::now().0) }
+}
+
+/// A request whose reply has not been taken.
+struct UnderWay<'a> {
+    cache: &'a Cache,
+    number: RequestNumber,
+}
+
+impl Drop for UnderWay<'_> {
+    fn drop(&mut self) {
+        self.cache.state().end_request(Duration::ZERO, self.number, None);
+        self.cache.changed.notify_waiters();
+    }
+}
+
+/// A reply whose grants have been installed.
+struct Exchanged {
+    response: MetadataResponse,
+    delegated: bool,
+    ignored: Vec<LockRef>,
+}
+
+impl Cache {
+    pub fn new(
+        peers: Peers,
+        options: &Options,
+        notifier: fuse::Notifier,
+        area: fuse::StateArea,
+        unanswered: &[u64],
+    ) -> Cache {
+        let mut state = State::new(peers.local(), Box::new(area));
+        Cache {
+            inherited_until: state.log.valid_until(),
+            state: Mutex::new(state),
+            peers,
+            notifier,
+            writeback: WriteBack::new(options.writeback_buffers()),
+            bytes_max: options.cache_mib << 20,
+            resumed: SetOnce::new(),
+            unanswered: unanswered.iter().map(|unique| unique & !fuse::abi::UNIQUE_RESEND).collect(),
+            is_leaving: AtomicBool::new(false),
+            changed: Notify::new(),
+            flush_turn: tokio::sync::Mutex::new(()),
+            work_due: Notify::new(),
+            work_urgent: Notify::new(),
+            too_large: Notify::new(),
+            counters: Counters::default(),
+        }
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// The state, if the kernel may be told to cache from it: a node without its lease may be about to lose its locks.
+    pub fn state_for_kernel(&self) -> Option<MutexGuard<'_, State>> {
+        self.work_due.notify_one();
+        self.is_serving().then(|| self.state())
+    }
+
+    /// Whether what is cached is complete and may be used.
+    pub fn is_serving(&self) -> bool {
+        self.resumed.initialized() && !self.peers.lacks_lease()
+    }
+
+    pub fn notifier(&self) -> &fuse::Notifier {
+        &self.notifier
+    }
+
+    pub fn stats(&self) -> CacheStats {
+        let (Counters { hits, misses, revocations, flushes }, buffered) =
+            (&self.counters, self.writeback.bytes());
+        let state = self.state();
+        CacheStats {
+            hits: hits.load(Relaxed),
+            misses: misses.load(Relaxed),
+            revocations: revocations.load(Relaxed),
+            flushes: flushes.load(Relaxed),
+            locks: state.records.entries.len() as u64,
+            bytes: state.bytes as u64,
+            dirty_bytes: state.dirty_bytes as u64 + buffered,
+        }
+    }
+
+    /// Whether the last daemon had taken this request.
+    pub fn is_repeated(&self, sequence: u64) -> bool {
+        self.unanswered.contains(&sequence)
+    }
+
+    /// Whether the last daemon executed this request and died before it answered.
+    pub fn was_executed(&self, sequence: u64) -> bool {
+        self.is_repeated(sequence) && self.state().stored_reply(sequence).is_some()
+    }
+
+    /// Executes a cacheable call, here if possible. `plus`: see [`CacheRequest::plus`].
+    pub async fn call(&self, call: &MetadataCall, plus: bool) -> Result<MetadataResponse, Error> {
+        self.resumed.wait().await;
+        let repeated =
+            call.request().and_then(|request| request.operation).map(|operation| operation.sequence);
+        let repeated = repeated.filter(|sequence| self.is_repeated(*sequence));
+        if let Some(reply) = repeated.and_then(|sequence| self.state().stored_reply(sequence)) {
+            return Ok(reply.into());
+        }
+        // Only the server knows whether it has executed a repeated request.
+        let mut delegations = if repeated.is_some() { DELEGATIONS_MAX } else { 0 };
+        loop {
+            if repeated.is_none()
+                && let Some(response) = self.execute_here(call, plus).await?
+            {
+                self.counters.hits.fetch_add((delegations == 0).into(), Relaxed);
+                return Ok(response);
+            }
+            self.counters.misses.fetch_add((delegations == 0).into(), Relaxed);
+            let execute = delegations >= DELEGATIONS_MAX;
+            let finish = |state: &mut State, exchanged| state.conclude(now(), call, exchanged);
+            match Box::pin(self.exchange(call, execute, plus, finish)).await? {
+                Some(result) => return result,
+                None => delegations += 1,
+            }
+        }
+    }
+
+    async fn execute_here(&self, call: &MetadataCall, plus: bool) -> Result<Option<MetadataResponse>, Error> {
+        let mut has_flushed = false;
+        loop {
+            self.peers.lease().await;
+            let mut changed = pin!(self.changed.notified());
+            changed.as_mut().enable();
+            let attempt = {
+                let mut state = self.state();
+                if matches!(call, MetadataCall::Make(_) | MetadataCall::Assign(_)) {
+                    let view = self.peers.view();
+                    state.servers.retain(|server| view.node(*server).is_some_and(membership::Node::is_alive));
+                }
+                let attempt = state.execute(now(), call);
+                self.check_bounds(&state);
+                match attempt {
+                    Attempt::Done(Ok(listing)) if plus && !state.has_inodes_of(&listing) => Attempt::Miss,
+                    attempt => attempt,
+                }
+            };
+            match attempt {
+                Attempt::Done(result) => {
+                    if !call.is_read_only() {
+                        self.work_due.notify_one();
+                    }
+                    let response = result?;
+                    if call.is_durable() {
+                        Box::pin(self.flush(true)).await?;
+                    }
+                    return Ok(Some(MetadataResponse { is_local: true, ..*response }));
+                }
+                Attempt::Miss => return Ok(None),
+                Attempt::Blocked => changed.await,
+                Attempt::NoCredit if has_flushed && call.grows() && !self.state().has_credit() => {
+                    return Err(Errno::NOSPC.into());
+                }
+                Attempt::NoCredit => {
+                    Box::pin(self.send_changes(false, true)).await?;
+                    has_flushed = true;
+                }
+            }
+        }
+    }
+
+    /// One request. `finish` runs before a revocation can take its grants away.
+    async fn exchange<T>(
+        &self,
+        call: &MetadataCall,
+        execute: bool,
+        plus: bool,
+        finish: impl FnOnce(&mut State, Exchanged) -> T,
+    ) -> Result<T, Error> {
+        if call.is_cacheable() && self.is_leaving.load(Relaxed) {
+            return Err(Error::Stopped);
+        }
+        if call.is_cacheable() && self.state().must_flush_before(call) {
+            Box::pin(self.flush(false)).await?;
+        }
+        let request = CacheRequest { execute, plus, ..self.state().begin_request(now().steady, call) };
+        let under_way = UnderWay { cache: self, number: request.number };
+        let mut response = self.peers.metadata_for_cache(call.clone(), request).await?;
+        let delegated = response.cache.as_ref().is_some_and(|cache| cache.delegated);
+        let mut state = self.state();
+        let ignored = state.end_request(now().steady, under_way.number, response.cache.take());
+        let result = finish(&mut state, Exchanged { response, delegated, ignored });
+        self.check_bounds(&state);
+        drop(state);
+        Ok(result)
+    }
+
+    fn check_bounds(&self, state: &State) {
+        if state.dirty_bytes > FLUSH_BYTES {
+            self.work_urgent.notify_one();
+        }
+        if state.bytes > self.bytes_max {
+            self.too_large.notify_one();
+        }
+    }
+
+    /// Returns when the server has all changes made so far, on disk if `durable`.
+    pub async fn flush(&self, durable: bool) -> Result<(), Error> {
+        self.send_changes(durable, durable).await
+    }
+
+    async fn send_changes(&self, durable: bool, even_if_none: bool) -> Result<(), Error> {
+        let _turn = self.flush_turn.lock().await;
+        let flush = self.state().begin_flush(durable);
+        let rows = flush.rows.len();
+        if rows == 0 && !even_if_none {
+            return Ok(());
+        }
+        self.counters.flushes.fetch_add(1, Relaxed);
+        let finish = |state: &mut State, Exchanged { response, .. }| match checked(response) {
+            Ok(_) => {
+                state.end_flush(false);
+                Ok(())
+            }
+            Err(Error::Errno(Errno::STALE)) => {
+                state.end_flush(true);
+                tracing::error!(
+                    rows,
+                    "the metadata server lost power, and with it the base of this node's unsynced changes"
+                );
+                if even_if_none { Err(Errno::IO.into()) } else { Ok(()) }
+            }
+            Err(error) => Err(error),
+        };
+        self.exchange(&MetadataCall::Flush(flush), false, false, finish).await?
+    }
+}
+
+fn checked(response: MetadataResponse) -> Result<MetadataResponse, Error> {
+    if response.errno == 0 { Ok(response) } else { Err(rpc::errno_of(response.errno).into()) }
+}
+
+impl State {
+    /// The result of a call after the server's reply; `None` if it has to be tried again.
+    fn conclude(
+        &mut self,
+        now: Now,
+        call: &MetadataCall,
+        reply: Exchanged,
+    ) -> Option<Result<MetadataResponse, Error>> {
+        if reply.delegated {
+            return None;
+        }
+        let found =
+            reply.response.reply.attr.as_ref().filter(|_| matches!(call.verb(), Some(MetaVerb::Lookup(_))));
+        // The server does not have this node's latest changes to the inode that it found.
+        if let Some(ino) = found.map(|attr| attr.ino) {
+            match self.execute(now, &crate::client::idempotent(MetaVerb::Getattr(ino))) {
+                Attempt::Done(result) => return Some(result.map(|response| *response)),
+                _ if reply.ignored.iter().any(|lock| lock.ino == ino) => return None,
+                _ => {}
+            }
+        }
+        Some(checked(reply.response))
+    }
+
+    /// Whether fetching the inodes of a listing would bring little. Some may be contended, and never come.
+    fn has_inodes_of(&self, listing: &MetadataResponse) -> bool {
+        let entries = &listing.reply.entries;
+        entries.iter().filter(|entry| self.records.cached(entry.ino).is_none()).count()
+            <= 1 + entries.len() / 8
+    }
+}

@@ -1,0 +1,124 @@
+//! A cache's start and end, and its periodic work: flushing, eviction, forgetting expired names.
+
+use super::revoke::Callbacks;
+use super::state::State;
+use super::{Cache, Exchanged, checked, now};
+use crate::client::{Client, must_retry};
+use crate::error::Error;
+use crate::rpc::{Access, CALLBACKS, CacheRequest, Grant, MetadataCall, RequestNumber, Resume};
+use dlm::Mode;
+use fuse::RetainedWrite;
+use rustix::io::Errno;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// For how long changes and small writes are gathered.
+const GATHER: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Cache {
+    /// Takes over from the last daemon, then works until it is dropped.
+    pub async fn run(self: Arc<Self>, client: Client, writes: Vec<RetainedWrite>) {
+        self.peers.endpoint.serve(CALLBACKS, Arc::new(Callbacks(client.clone(), self.clone())));
+        let started = now().steady.as_nanos() as RequestNumber;
+        let has_predecessor =
+            !self.state().log.is_unused() || !self.inherited_until.is_zero() || !writes.is_empty();
+        if has_predecessor && let Err(error) = self.resume(&client, writes).await {
+            return tracing::error!(%error, "cannot take over the file cache of the last daemon");
+        }
+        let _ = self.resumed.set(());
+        let release = async {
+            if has_predecessor {
+                self.outlive_predecessor().await;
+                let request = CacheRequest { number: started - 1, ..CacheRequest::default() };
+                // Otherwise they are revoked one by one.
+                let _ = self.peers.metadata_for_cache(MetadataCall::ReleaseAll(()), request).await;
+            }
+        };
+        tokio::join!(release, self.flush_periodically(&client), self.evict(&client));
+    }
+
+    async fn resume(self: &Arc<Self>, client: &Client, writes: Vec<RetainedWrite>) -> Result<(), Error> {
+        let mut modes = self.state().log.contents.page_locks.clone();
+        modes.extend(writes.iter().map(|write| (write.ino(), Mode::EX as u32)));
+        let locks = modes.iter().map(|(&ino, &mode)| Grant { ino, mode, ..Grant::default() }).collect();
+        let call = MetadataCall::Resume(Resume { locks });
+        let take_over = |state: &mut State, Exchanged { response, .. }| {
+            checked(response)?;
+            modes.keys().for_each(|&ino| state.resume_pages(ino));
+            Ok(())
+        };
+        loop {
+            let result = match self.flush(false).await {
+                Ok(()) if modes.is_empty() => Ok(()),
+                Ok(()) => self.exchange(&call, false, false, take_over).await.and_then(|result| result),
+                failed => failed,
+            };
+            if !must_retry(&result).await {
+                break result?;
+            }
+        }
+        for mut write in writes {
+            let last = write.last_unique();
+            if self.is_repeated(last) && !self.was_executed(last) {
+                write = write.roll_back();
+            }
+            match self.try_io(write.ino(), Access::Write, true) {
+                _ if write.range().is_empty() => write.finish(),
+                Some(lock) => self.resend(client, lock, write),
+                // A power cut of the metadata server has lost the file's handle.
+                None => {
+                    self.state().set_failure(write.ino(), Some(Errno::IO));
+                    write.finish();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn flush_periodically(self: &Arc<Self>, client: &Client) {
+        let (mut next_sweep, mut next_writes) = (Duration::ZERO, Duration::ZERO);
+        loop {
+            self.work_due.notified().await;
+            let _ = timeout(GATHER, self.work_urgent.notified()).await;
+            if now().steady >= next_writes {
+                next_writes = now().steady + GATHER;
+                self.start_all_writes(client);
+            }
+            let has_releases = self.state().has_releases();
+            let flushed = self.send_changes(false, has_releases).await;
+            let has_names = now().steady < next_sweep || {
+                next_sweep = now().steady + SWEEP_INTERVAL;
+                self.state().names.sweep(now().steady)
+            };
+            if must_retry(&flushed).await || has_names || self.writeback.bytes() > 0 {
+                self.work_due.notify_one();
+            }
+        }
+    }
+
+    async fn evict(self: &Arc<Self>, client: &Client) {
+        self.outlive_predecessor().await;
+        loop {
+            self.too_large.notified().await;
+            let inos = self.state().begin_eviction(self.bytes_max / 8 * 7);
+            if inos.is_empty() || self.give_up(client, inos, true).await.is_err() {
+                sleep(GATHER).await;
+            }
+            self.work_due.notify_one();
+        }
+    }
+
+    /// Sends everything to the servers and gives up all locks for good, so that nobody waits for this node after its end.
+    pub async fn leave(self: &Arc<Self>, client: &Client) -> Result<(), Error> {
+        self.resumed.wait().await;
+        self.is_leaving.store(true, Relaxed);
+        self.drain_all(client).await;
+        self.flush(true).await?;
+        self.revoke_all(client).await?;
+        self.exchange(&MetadataCall::Leave(()), false, false, |_, reply| checked(reply.response).map(drop))
+            .await?
+    }
+}

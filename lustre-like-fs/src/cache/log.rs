@@ -1,0 +1,209 @@
+//! What the next daemon must know, in memory that outlives this one: unflushed changes, recent replies, the locks under which
+//! the kernel has pages, and write errors that were not reported yet.
+//!
+//! ```text
+//!  | half and length:8 | valid until:8 | first half: records ... | second half |
+//! ```
+//!
+//! A record counts once the first word covers it. When a half is full, the other gets a summary.
+
+use crate::mds::store::Batch;
+use crate::rpc::Row;
+use crate::wire::MetaReply;
+use prost::Message;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{Ordering, fence};
+use std::time::Duration;
+
+const HEADER_BYTES: usize = 16;
+/// Far more than the changes that a daemon has made and not answered.
+const REPLIES_MAX: usize = 1_024;
+const FAILURES_MAX: usize = 4_096;
+
+pub type Area = Box<dyn AsMut<[u8]> + Send>;
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Record {
+    #[prost(message, repeated, tag = "1")]
+    pub rows: Vec<Row>,
+    /// The version of the store that the rows depend on.
+    #[prost(uint64, tag = "2")]
+    pub depends_on: u64,
+    /// All earlier rows are being flushed.
+    #[prost(bool, tag = "3")]
+    pub flush_started: bool,
+    #[prost(bool, tag = "4")]
+    pub flush_ended: bool,
+    #[prost(message, repeated, tag = "5")]
+    pub replies: Vec<StoredReply>,
+    /// Modes by inode number; 0 removes one.
+    #[prost(btree_map = "uint64, uint32", tag = "6")]
+    pub page_locks: BTreeMap<u64, u32>,
+    /// Error numbers by inode number; 0 removes one.
+    #[prost(btree_map = "uint64, uint32", tag = "7")]
+    pub failures: BTreeMap<u64, u32>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct StoredReply {
+    /// The number of the FUSE request.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    #[prost(message, required, tag = "2")]
+    pub reply: MetaReply,
+}
+
+/// The sum of all records.
+#[derive(Default)]
+pub struct Contents {
+    /// Changes that no flush has taken, and those that one has taken but not confirmed.
+    pub dirty: Batch,
+    pub flushing: Batch,
+    pub depends_on: u64,
+    pub replies: VecDeque<StoredReply>,
+    pub page_locks: BTreeMap<u64, u32>,
+    pub failures: BTreeMap<u64, u32>,
+}
+
+impl Contents {
+    fn apply(&mut self, record: Record) {
+        self.dirty.extend(record.rows.into_iter().map(|row| (row.key, row.value)));
+        if record.flush_started {
+            self.flushing.append(&mut self.dirty);
+        }
+        if record.flush_ended {
+            self.flushing.clear();
+        }
+        self.depends_on = record.depends_on;
+        self.replies.extend(record.replies);
+        self.replies.drain(..self.replies.len().saturating_sub(REPLIES_MAX));
+        for (table, changes) in
+            [(&mut self.page_locks, record.page_locks), (&mut self.failures, record.failures)]
+        {
+            for (ino, value) in changes {
+                if value == 0 {
+                    table.remove(&ino)
+                } else {
+                    table.insert(ino, value)
+                };
+            }
+        }
+        if self.failures.len() > FAILURES_MAX {
+            self.failures.pop_first();
+        }
+    }
+
+    fn summary(&self) -> [Record; 2] {
+        let depends_on = self.depends_on;
+        [
+            Record { rows: rows_of(&self.flushing), flush_started: true, depends_on, ..Record::default() },
+            Record {
+                rows: rows_of(&self.dirty),
+                depends_on,
+                replies: self.replies.iter().cloned().collect(),
+                page_locks: self.page_locks.clone(),
+                failures: self.failures.clone(),
+                ..Record::default()
+            },
+        ]
+    }
+}
+
+pub fn rows_of(batch: &Batch) -> Vec<Row> {
+    batch.iter().map(|(key, value)| Row { key: key.clone(), value: value.clone() }).collect()
+}
+
+pub struct Log {
+    area: Area,
+    half: usize,
+    length: usize,
+    pub contents: Contents,
+}
+
+impl Log {
+    pub fn open(area: Area) -> Log {
+        let mut log = Log { area, half: 0, length: 0, contents: Contents::default() };
+        let word = log.word(0);
+        (log.half, log.length) = ((word >> 63) as usize, (word & u64::from(u32::MAX)) as usize);
+        let (length, mut contents) = (log.length, Contents::default());
+        let mut bytes = &log.half_mut(log.half)[..length];
+        while let Ok(record) = Record::decode_length_delimited(&mut bytes) {
+            contents.apply(record);
+        }
+        Log { contents, ..log }
+    }
+
+    /// Whether no daemon has written to it.
+    pub fn is_unused(&mut self) -> bool {
+        self.word(0) == 0
+    }
+
+    pub fn append(&mut self, record: Record) {
+        let start = self.length;
+        let mut rest = &mut self.half_mut(self.half)[start..];
+        let room = rest.len();
+        let written = record.encode_length_delimited(&mut rest).map(|()| room - rest.len());
+        self.contents.apply(record);
+        match written {
+            Ok(written) => self.length += written,
+            Err(_) => {
+                let summary: Vec<u8> =
+                    self.contents.summary().iter().flat_map(Record::encode_length_delimited_to_vec).collect();
+                (self.half, self.length) = (1 - self.half, summary.len());
+                self.half_mut(self.half)[..summary.len()].copy_from_slice(&summary);
+            }
+        }
+        fence(Ordering::Release);
+        self.set_word(0, (self.half as u64) << 63 | self.length as u64);
+    }
+
+    /// Until when the kernel may use anything that a daemon has told it.
+    pub fn valid_until(&mut self) -> Duration {
+        Duration::from_nanos(self.word(8))
+    }
+
+    pub fn set_valid_until(&mut self, until: Duration) {
+        self.set_word(8, until.as_nanos() as u64);
+    }
+
+    fn half_mut(&mut self, half: usize) -> &mut [u8] {
+        let halves = &mut (*self.area).as_mut()[HEADER_BYTES..];
+        let bytes = halves.len() / 2;
+        &mut halves[half * bytes..][..bytes]
+    }
+
+    fn word(&mut self, at: usize) -> u64 {
+        (*self.area).as_mut()[at..].first_chunk().copied().map_or(0, u64::from_le_bytes)
+    }
+
+    fn set_word(&mut self, at: usize, word: u64) {
+        (*self.area).as_mut()[at..at + 8].copy_from_slice(&word.to_le_bytes());
+    }
+
+    /// What a killed daemon leaves.
+    #[cfg(test)]
+    pub fn copy_area(&mut self) -> Area {
+        Box::new((*self.area).as_mut().to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_successor_finds_what_was_appended(steps in prop::collection::vec((0u8..8, 0u8..6, any::<Option<u8>>()), 0..300)) {
+            let mut log = Log::open(Box::new(vec![0; 800]));
+            for (kind, key, value) in steps {
+                let mut record = Record { flush_started: kind == 0, flush_ended: kind == 1, depends_on: key.into(), ..Record::default() };
+                record.rows.extend((kind > 3).then(|| Row { key: vec![key], value: value.map(|byte| vec![byte]) }));
+                record.page_locks.extend((kind == 2).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
+                record.failures.extend((kind == 3).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
+                log.append(record);
+                prop_assert_eq!(Log::open(log.copy_area()).contents.summary(), log.contents.summary());
+            }
+        }
+    }
+}

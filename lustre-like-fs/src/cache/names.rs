@@ -1,0 +1,113 @@
+//! The names that the kernel may use without asking. Pure.
+//!
+//! A revocation cannot drop them: that needs the directory's kernel lock, which a request may hold while it waits for the
+//! server. It drops the directory's attributes instead. The kernel fetches those before it uses any name in the directory,
+//! and that request is answered only when the names that have changed meanwhile are gone.
+
+use crate::rpc::{KERNEL_DELAY, NamesVersion};
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// A name that the kernel was given.
+#[derive(Clone, Copy)]
+pub struct Given {
+    /// 0: there is no such name.
+    pub ino: u64,
+    /// After this the kernel asks again.
+    pub until: Duration,
+}
+
+#[derive(Default)]
+struct Directory {
+    names: HashMap<Vec<u8>, Given>,
+    /// Names that were found missing once. Caching those would only serve the create that follows.
+    missed: HashMap<Vec<u8>, Duration>,
+    /// Set when the lock is lost: the latest version at which the names are known to be right.
+    right_at: Option<NamesVersion>,
+}
+
+#[derive(Default)]
+pub struct Names(HashMap<u64, Directory>);
+
+impl Names {
+    /// Records a name that is valid for `valid` from `now`.
+    pub fn give(&mut self, directory: u64, name: &[u8], ino: u64, now: Duration, valid: Duration) {
+        let given = Given { ino, until: now + valid + KERNEL_DELAY };
+        self.0.entry(directory).or_default().names.insert(name.to_vec(), given);
+    }
+
+    /// Records a miss. True if the name was missed shortly before.
+    pub fn missed_again(&mut self, directory: u64, name: &[u8], until: Duration) -> bool {
+        self.0.entry(directory).or_default().missed.insert(name.to_vec(), until).is_some()
+    }
+
+    /// The kernel no longer takes the name for missing.
+    pub fn found(&mut self, directory: u64, name: &[u8]) {
+        self.take_if(directory, name, |given| given.ino == 0);
+    }
+
+    fn take_if(&mut self, directory: u64, name: &[u8], ends: impl Fn(&Given) -> bool) {
+        if self.0.get(&directory).and_then(|directory| directory.names.get(name)).is_some_and(ends) {
+            self.take(directory, name);
+        }
+    }
+
+    /// The kernel has dropped or replaced the name.
+    pub fn take(&mut self, directory: u64, name: &[u8]) -> Option<Given> {
+        self.0.get_mut(&directory)?.names.remove(name)
+    }
+
+    /// The name that was valid `until` then has been invalidated. It may have been given again since.
+    pub fn dropped(&mut self, directory: u64, name: &[u8], until: Duration) {
+        self.take_if(directory, name, |given| given.until == until);
+    }
+
+    /// The kernel has moved a name here, with its validity. Unless it `is_right` it is checked before its next use.
+    pub fn put(&mut self, directory: u64, name: &[u8], given: Given, is_right: bool) {
+        let directory = self.0.entry(directory).or_default();
+        directory.names.insert(name.to_vec(), given);
+        if !is_right {
+            directory.right_at = Some(NamesVersion { added: u64::MAX, removed: u64::MAX });
+        }
+    }
+
+    pub fn lock_lost(&mut self, directory: u64, version: NamesVersion) {
+        self.0.entry(directory).and_modify(|directory| _ = directory.right_at.get_or_insert(version));
+    }
+
+    /// The names that may be wrong now that the directory has this version.
+    pub fn doubtful(&self, directory: u64, version: NamesVersion, now: Duration) -> Vec<(Vec<u8>, Given)> {
+        let Some(Directory { names, right_at: Some(old), .. }) = self.0.get(&directory) else {
+            return Vec::new();
+        };
+        let may_differ = |given: &Given| match given.ino {
+            0 => old.added != version.added,
+            _ => old.removed != version.removed,
+        };
+        let doubtful = names.iter().filter(|(_, given)| given.until > now && may_differ(given));
+        doubtful.map(|(name, given)| (name.clone(), *given)).collect()
+    }
+
+    pub fn checked(&mut self, directory: u64, version: NamesVersion) {
+        if let Some(right_at) = self.0.get_mut(&directory).and_then(|directory| directory.right_at.as_mut()) {
+            *right_at = version;
+        }
+    }
+
+    /// The directory is held at this version. True if the kernel's names agree with it.
+    pub fn confirm(&mut self, directory: u64, version: NamesVersion) -> bool {
+        let Some(directory) = self.0.get_mut(&directory) else { return true };
+        directory.right_at.take_if(|right_at| *right_at == version);
+        directory.right_at.is_none()
+    }
+
+    /// Forgets what has expired. True if something is left.
+    pub fn sweep(&mut self, now: Duration) -> bool {
+        self.0.retain(|_, Directory { names, missed, .. }| {
+            names.retain(|_, given| given.until > now);
+            missed.retain(|_, until| *until > now);
+            !(names.is_empty() && missed.is_empty())
+        });
+        !self.0.is_empty()
+    }
+}

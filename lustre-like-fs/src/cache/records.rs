@@ -1,0 +1,201 @@
+//! The metadata records that a client holds under locks. They are a [`Store`] that fails with [`Error::Uncached`] where it
+//! does not know, so the server's operations run on them unchanged.
+
+use crate::error::Error;
+use crate::mds::record::{self, Counters, Inode, Link, Listed};
+use crate::mds::store::{Batch, Row, Store};
+use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, Grant};
+use dlm::Mode;
+use prost::Message;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::time::Duration;
+
+/// Memory besides keys and values.
+const ENTRY_BYTES: usize = 900;
+const ROW_BYTES: usize = 128;
+
+/// Size, blocks and time of last change of a file, where they are newer than its inode.
+#[derive(Clone, Copy)]
+pub struct Extent {
+    pub size: u64,
+    pub blocks: u64,
+    pub mtime: i64,
+}
+
+/// One lock and what is cached under it.
+pub struct Entry {
+    pub mode: Mode,
+    /// `None`: known to be absent.
+    rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// All names up to this cookie are here.
+    pub listed: u64,
+    all_xattrs: bool,
+    pub bytes: usize,
+    pub last_used: Duration,
+    pub is_being_revoked: bool,
+    /// I/O and write-back buffers that rely on the lock.
+    pub users: u32,
+    /// Where the kernel may have pages, or a listing.
+    pub pages: Option<Range<u64>>,
+    /// Invalidations of pages that are under way, and how many this lock has seen.
+    pub invalidations: (u32, u32),
+    /// Until when the kernel may use the attributes.
+    pub valid_until: Duration,
+    pub extent: Option<Extent>,
+    /// Changes whenever `extent` does, and is never the same for two entries.
+    pub extent_version: u64,
+}
+
+impl Entry {
+    pub fn new(mode: Mode, now: Duration, extent_version: u64) -> Entry {
+        Entry {
+            mode,
+            rows: BTreeMap::new(),
+            listed: 0,
+            all_xattrs: false,
+            bytes: ENTRY_BYTES,
+            last_used: now,
+            is_being_revoked: false,
+            users: 0,
+            pages: None,
+            invalidations: (0, 0),
+            valid_until: Duration::ZERO,
+            extent: None,
+            extent_version,
+        }
+    }
+
+    /// For an inode that this client has created.
+    pub fn complete(self) -> Entry {
+        Entry { listed: END_OF_LISTING, all_xattrs: true, ..self }
+    }
+
+    pub fn caches(&self) -> bool {
+        self.mode.covers(Mode::PR)
+    }
+
+    /// Whether a record with this key would be here if it existed.
+    fn has_all(&self, key: &[u8]) -> bool {
+        match &key[..1] {
+            record::NAMES | record::LISTINGS => self.listed == END_OF_LISTING,
+            record::XATTRS => self.all_xattrs,
+            record::OPENS => true,
+            _ => false,
+        }
+    }
+
+    /// `None` if it is not known.
+    pub fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        self.rows.get(key).map(Option::as_deref).or(self.has_all(key).then_some(None))
+    }
+
+    pub fn decoded<M: Message + Default>(&self, key: &[u8]) -> Option<M> {
+        M::decode(self.get(key)??).ok()
+    }
+
+    pub fn inode(&self, ino: u64) -> Option<Inode> {
+        self.decoded(&record::inode_key(ino))
+    }
+
+    pub fn set(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        let (key_bytes, keeps) = (key.len() + ROW_BYTES, value.is_some() || !self.has_all(&key));
+        let size = |value: &Option<Vec<u8>>| key_bytes + value.as_ref().map_or(0, Vec::len);
+        self.bytes += if keeps { size(&value) } else { 0 };
+        let old = if keeps { self.rows.insert(key, value) } else { self.rows.remove(&key) };
+        self.bytes -= old.as_ref().map_or(0, size);
+    }
+
+    fn with_prefix<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        from: &[u8],
+    ) -> impl Iterator<Item = (&'a Vec<u8>, &'a Vec<u8>)> {
+        let rows = self.rows.range(from.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
+        rows.filter_map(|(key, value)| Some((key, value.as_ref()?)))
+    }
+
+    pub fn is_open(&self, ino: u64) -> bool {
+        let prefix = record::opens_prefix(ino);
+        self.with_prefix(&prefix, &prefix).next().is_some()
+    }
+
+    /// Adds what a grant has and this entry lacks. What is here already may have been changed since the server read it.
+    pub fn merge(&mut self, grant: Grant, own_node: u32) {
+        let (mode, had_records) = (rpc::mode_of(grant.mode), self.caches());
+        let becomes_exclusive = mode == Mode::EX && self.mode != Mode::EX;
+        if mode.covers(self.mode) {
+            self.mode = mode;
+        }
+        for rpc::Row { key, value } in grant.rows {
+            let is_new = match record::open_of_key(&key) {
+                Some(handle) if handle.node == own_node && handle.handle & CACHING_HANDLE != 0 => {
+                    !had_records
+                }
+                Some(_) => becomes_exclusive,
+                None => self.get(&key).is_none(),
+            };
+            if !is_new {
+                continue;
+            }
+            let listed = value.as_deref().filter(|_| key[..1] == *record::LISTINGS).map(Listed::decode);
+            if let Some(Ok(Listed { ino, kind, name })) = listed {
+                let name = record::name_key(grant.ino, &name);
+                if self.get(&name).is_none() {
+                    self.set(name, Some(Link { ino, kind, cookie: record::cookie_of(&key) }.encode_to_vec()));
+                }
+            }
+            self.set(key, value);
+        }
+        self.all_xattrs |= grant.all_xattrs;
+        if grant.listed_after <= self.listed {
+            self.listed = self.listed.max(grant.listed);
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Records {
+    pub entries: HashMap<u64, Entry>,
+    /// The numbers for new inodes.
+    pub inos: Range<u64>,
+}
+
+impl Records {
+    pub fn cached(&self, ino: u64) -> Option<&Entry> {
+        self.entries.get(&ino).filter(|entry| entry.caches())
+    }
+
+    fn covering(&self, key: &[u8]) -> Result<&Entry, Error> {
+        record::lock_of(key).and_then(|ino| self.cached(ino)).ok_or(Error::Uncached)
+    }
+}
+
+impl Store for Records {
+    fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        if key == record::COUNTERS {
+            return Ok(Some(Counters { next_ino: self.inos.start, ..Counters::default() }.encode_to_vec()));
+        }
+        Ok(self.covering(key)?.get(key).ok_or(Error::Uncached)?.map(<[u8]>::to_vec))
+    }
+
+    /// A listing may end early, as a server's does.
+    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
+        let entry = self.covering(prefix)?;
+        let is_listing = prefix[..1] == *record::LISTINGS;
+        let rows = entry.with_prefix(prefix, from);
+        let rows =
+            rows.take_while(|(key, _)| !is_listing || record::cookie_of(key) <= entry.listed).take(limit);
+        let rows: Vec<Row> = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
+        let is_known = match &prefix[..1] {
+            record::OPENS => entry.mode == Mode::EX,
+            _ => entry.has_all(prefix) || (is_listing && !rows.is_empty()),
+        };
+        if is_known { Ok(rows) } else { Err(Error::Uncached) }
+    }
+
+    /// Changes go through [`super::state::State`], which logs them.
+    fn commit(&mut self, _: Batch) -> Result<(), Error> {
+        Err(Error::Uncached)
+    }
+}

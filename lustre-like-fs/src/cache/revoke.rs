@@ -1,0 +1,221 @@
+//! The server's callbacks, and dropping what the kernel has cached.
+
+use super::names::Given;
+use super::state::Step;
+use super::{Cache, now};
+use crate::client::{Client, idempotent, must_retry};
+use crate::error::Error;
+use crate::rpc::{self, Callback, CallbackRequest, CallbackResponse, LockRef, NamesVersion, PROTOCOL};
+use crate::wire::{MetaVerb, Place};
+use fabric::{Message, Peer, Reply, Service};
+use prost::Message as _;
+use rustix::io::Errno;
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long a revocation waits for the reply that it has overtaken, so that the lock is used once.
+const REPLY_WAIT: Duration = Duration::from_millis(20);
+/// An object server that hangs does not hold up a revocation for longer.
+const SIZE_WAIT: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
+
+/// Handles the callbacks to a client's cache.
+pub struct Callbacks(pub Client, pub Arc<Cache>);
+
+impl Service for Callbacks {
+    fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
+        Reply::later(async move {
+            let errno = self.execute(from, request).await.map_or_else(|error| rpc::code(&error), |()| 0);
+            Message {
+                head: CallbackResponse { errno, protocol: PROTOCOL }.encode_to_vec().into(),
+                ..Message::default()
+            }
+        })
+    }
+}
+
+impl Callbacks {
+    async fn execute(&self, from: Peer, message: Message) -> Result<(), Error> {
+        let Callbacks(client, cache) = self;
+        let request = CallbackRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
+        cache.peers.admit(from.node, request.sender)?;
+        // The kernel of an earlier incarnation may still have a mount, which this daemon cannot reach.
+        if request.incarnation != 0 && request.incarnation != cache.peers.incarnation() {
+            return Err(Errno::STALE.into());
+        }
+        cache.resumed.wait().await;
+        match request.call.ok_or(Errno::NOSYS)? {
+            Callback::Revoke(revoke) => cache.revoke(client, &revoke.locks).await,
+            Callback::RevokeAll(()) => cache.revoke_all(client).await,
+            Callback::Flush(()) => {
+                cache.drain_all(client).await;
+                cache.flush(false).await
+            }
+            Callback::Grown(ino) => {
+                cache.push_size(client, ino).await;
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Cache {
+    async fn revoke(self: &Arc<Self>, client: &Client, locks: &[LockRef]) -> Result<(), Error> {
+        self.counters.revocations.fetch_add(locks.len() as u64, Relaxed);
+        let has_arrived = || {
+            let state = self.state();
+            !locks.iter().any(|lock| state.is_under_way(lock.number))
+        };
+        let _ = timeout(REPLY_WAIT, self.until(has_arrived)).await;
+        self.outlive_predecessor().await;
+        locks.iter().for_each(|lock| self.state().begin_revocation(*lock));
+        self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
+    }
+
+    pub(super) async fn revoke_all(self: &Arc<Self>, client: &Client) -> Result<(), Error> {
+        self.outlive_predecessor().await;
+        let inos = self.state().begin_revoking_all();
+        self.give_up(client, inos, false).await?;
+        self.flush(false).await?;
+        self.state().end_revoking_all();
+        Ok(())
+    }
+
+    /// What the last daemon let the kernel cache is not known, so no lock is given up before that has expired.
+    pub(super) async fn outlive_predecessor(&self) {
+        if let Some(rest) = self.inherited_until.checked_sub(now().steady) {
+            sleep(rest).await;
+        }
+    }
+
+    async fn until(&self, holds: impl Fn() -> bool) {
+        loop {
+            let mut changed = pin!(self.changed.notified());
+            changed.as_mut().enable();
+            if holds() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Completes revocations that have begun.
+    pub(super) async fn give_up(
+        self: &Arc<Self>,
+        client: &Client,
+        inos: Vec<u64>,
+        tell: bool,
+    ) -> Result<(), Error> {
+        inos.iter().for_each(|&ino| self.start_writes(client, ino));
+        for ino in inos {
+            tokio::task::coop::consume_budget().await;
+            loop {
+                let mut changed = pin!(self.changed.notified());
+                changed.as_mut().enable();
+                let step = self.state().revocation_step(now().steady, ino, tell);
+                match step {
+                    Step::Wait => {
+                        self.start_writes(client, ino);
+                        changed.await;
+                        continue;
+                    }
+                    Step::InvalidatePages { range, read_only } => {
+                        self.changed.notify_waiters();
+                        // The invalidation voids the replies that would have told the kernel.
+                        if read_only {
+                            self.push_size(client, ino).await;
+                        }
+                        self.invalidate_pages(ino, range).await;
+                        self.state().pages_invalidated(ino);
+                    }
+                    Step::InvalidateAttributes { until, listing } => {
+                        self.invalidate_attributes(ino, until, listing).await;
+                        self.state().attributes_invalidated(ino, listing);
+                    }
+                    Step::Flush => loop {
+                        let flushed = self.flush(false).await;
+                        if !must_retry(&flushed).await {
+                            break flushed?;
+                        }
+                    },
+                    Step::Done => break,
+                }
+                self.changed.notify_waiters();
+            }
+            self.changed.notify_waiters();
+        }
+        Ok(())
+    }
+
+    async fn invalidate_attributes(&self, ino: u64, until: Duration, listing: bool) {
+        let invalidate =
+            if listing { fuse::Notifier::invalidate_listing } else { fuse::Notifier::invalidate_attributes };
+        // The kernel creates an inode only when the thread that looked it up runs again.
+        while invalidate(&self.notifier, ino) == Err(Errno::NOENT)
+            && self.state().kernel_knows(ino)
+            && now().steady < until
+        {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Tells the kernel the size of a file that is not mapped for writing here, without waiting to be asked.
+    async fn push_size(&self, client: &Client, ino: u64) {
+        let end = async {
+            let size = NonZeroU64::new(client.getattr(ino).await.ok()?.size)?;
+            Some((size, *client.read_pooled(ino, size.get() - 1, 1).await.ok()?.concat().first()?))
+        };
+        if let Ok(Some((size, last_byte))) = timeout(SIZE_WAIT, Box::pin(end)).await {
+            self.notify_blocking(move |notifier| notifier.extend(ino, size, last_byte)).await;
+            self.invalidate_pages(ino, size.get() - 1..size.get()).await;
+        }
+    }
+
+    pub async fn invalidate_pages(&self, ino: u64, range: Range<u64>) {
+        self.notify_blocking(move |notifier| notifier.invalidate_pages(ino, range.clone())).await;
+    }
+
+    async fn notify_blocking(
+        &self,
+        notify: impl Fn(&fuse::Notifier) -> Result<(), Errno> + Clone + Send + 'static,
+    ) {
+        loop {
+            let (notifier, notify) = (self.notifier.clone(), notify.clone());
+            match tokio::task::spawn_blocking(move || notify(&notifier)).await {
+                Ok(Err(Errno::AGAIN | Errno::NOMEM | Errno::INTR)) => sleep(RETRY_PAUSE).await,
+                Ok(Ok(()) | Err(Errno::NOENT | Errno::NODEV)) | Err(_) => return,
+                Ok(Err(errno)) => return tracing::error!(%errno, "cannot invalidate the kernel's cache"),
+            }
+        }
+    }
+
+    /// Drops those of the kernel's names in a directory that have changed since its lock was lost.
+    pub async fn check_names(&self, parent: u64, version: NamesVersion) -> Result<(), Error> {
+        let doubtful = self.state().names.doubtful(parent, version, now().steady);
+        for (name, Given { ino, until }) in doubtful {
+            let Some(rest) = until.checked_sub(now().steady) else { continue };
+            let lookup = idempotent(MetaVerb::Lookup(Place { parent, name: name.clone() }));
+            let current = match Box::pin(self.call(&lookup, false)).await {
+                Err(Error::Errno(Errno::NOENT)) => 0,
+                found => found?.reply.attr.map_or(0, |attr| attr.ino),
+            };
+            if current != ino {
+                let dropped = name.clone();
+                // The caller may hold the directory's kernel lock. Then the name has to expire.
+                let _ = timeout(
+                    rest,
+                    self.notify_blocking(move |notifier| notifier.invalidate_name(parent, &dropped)),
+                )
+                .await;
+                self.state().names.dropped(parent, &name, until);
+            }
+        }
+        self.state().names.checked(parent, version);
+        Ok(())
+    }
+}

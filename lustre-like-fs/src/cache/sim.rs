@@ -1,0 +1,529 @@
+//! The cores of the cache protocol in a seeded simulation: three clients and the server, on a network that loses, repeats,
+//! reorders and partitions, while daemons restart and nodes die.
+//!
+//! A model applies every change at the moment when a client or the server executes it. Every result, also one that a kernel
+//! has cached, must be what the model had at some moment of its operation.
+
+use super::Exchanged;
+use super::state::{Attempt, State, Step};
+use crate::client::idempotent;
+use crate::mds::Namespace;
+use crate::mds::coordinator::{Coordinator, Now};
+use crate::mds::record::{self, Inode, Link, REGULAR, ROOT};
+use crate::mds::store::{Batch, Memory, Store};
+use crate::rpc::{
+    self, CacheRequest, Callback, ClientId, KERNEL_VALID, Make, MetadataCall, MetadataResponse,
+};
+use crate::wire::{Create, MetaRequest, MetaVerb, Operation, Place, Rename, Setattr};
+use base::{NodeId, Prng};
+use prost::Message;
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+const CLIENTS: usize = 3;
+const NAMES: u64 = 4;
+const STEPS: u64 = 4_000;
+const TICK: Duration = Duration::from_millis(5);
+
+/// What a name stands for: its inode, and that inode's owner, which every change makes unique.
+type Files = BTreeMap<u8, (u64, u32)>;
+
+/// The number of the server's start, and of a callback.
+type CallbackId = (u64, u64);
+
+#[derive(Clone)]
+enum Packet {
+    Request(CacheRequest, MetadataCall),
+    Reply(u64, Box<MetadataResponse>),
+    Callback(CallbackId, Callback),
+    Confirmation(CallbackId),
+}
+
+/// A program's call.
+struct Call {
+    call: MetadataCall,
+    /// The model's position when it began.
+    since: usize,
+    began: Duration,
+    request: Option<CacheRequest>,
+    delegations: u32,
+    is_repeated: bool,
+}
+
+struct Client {
+    id: ClientId,
+    state: State,
+    calls: Vec<Call>,
+    flush: Option<(CacheRequest, MetadataCall)>,
+    /// A callback or an eviction, whether it is for all locks, and the inodes still to be given up.
+    revocations: Vec<(Option<CallbackId>, bool, Vec<u64>)>,
+    /// Owners by inode number, and until when the kernel believes them.
+    kernel: HashMap<u64, (u32, Duration)>,
+    inherited_until: Duration,
+    is_cut_off: bool,
+}
+
+struct World {
+    random: Prng,
+    now: Now,
+    server: Coordinator<Memory>,
+    starts: u64,
+    callbacks: BTreeMap<u64, (ClientId, Callback)>,
+    /// Requests that wait for a revocation.
+    waiting: Vec<(ClientId, CacheRequest, MetadataCall)>,
+    clients: Vec<Client>,
+    network: Vec<(ClientId, Packet)>,
+    history: Vec<Files>,
+    serial: u32,
+    hits: u64,
+    /// The canary: the next revocation counts as confirmed although it was never sent.
+    skips_a_revocation: bool,
+}
+
+fn place(name: u64) -> Place {
+    Place { parent: ROOT, name: vec![b'a' + name as u8] }
+}
+
+fn new_client(node: u32, incarnation: u64) -> Client {
+    Client {
+        id: ClientId { node: NodeId(node), incarnation },
+        state: State::new(NodeId(node), Box::new(vec![0; 256 << 10])),
+        calls: Vec::new(),
+        flush: None,
+        revocations: Vec::new(),
+        kernel: HashMap::new(),
+        inherited_until: Duration::ZERO,
+        is_cut_off: false,
+    }
+}
+
+fn start_server(store: Memory) -> Coordinator<Memory> {
+    let mut namespace = Namespace::open(store, 0).unwrap();
+    namespace.set_servers(vec![NodeId(1)]);
+    Coordinator::new(namespace)
+}
+
+impl World {
+    fn stored(&self) -> Batch {
+        let rows = self.server.namespace.store().scan(&[], &[], usize::MAX).unwrap();
+        rows.into_iter().map(|(key, value)| (key, Some(value))).collect()
+    }
+
+    /// The server's records with the changes that live clients hold back.
+    fn files(&self) -> Files {
+        let read = |key: &[u8]| {
+            let logs = self.clients.iter().map(|client| &client.state.log.contents);
+            let held_back =
+                logs.flat_map(|log| [&log.dirty, &log.flushing]).find_map(|changes| changes.get(key));
+            held_back.cloned().unwrap_or_else(|| self.server.namespace.store().read(key).unwrap())
+        };
+        let file = |name: Vec<u8>| {
+            let ino = Link::decode(&read(&record::name_key(ROOT, &name))?[..]).unwrap().ino;
+            let inode = read(&record::inode_key(ino)).expect("a name has an inode");
+            Some((name[0], (ino, Inode::decode(&inode[..]).unwrap().uid)))
+        };
+        (0..NAMES).filter_map(|name| file(place(name).name)).collect()
+    }
+
+    /// Applies a change that has just succeeded.
+    fn apply(&mut self, call: &MetadataCall, response: &MetadataResponse) -> Result<(), String> {
+        let mut files = self.history.last().unwrap().clone();
+        let name = |place: &Option<Place>| place.as_ref().unwrap().name[0];
+        let is_possible = match call.verb().unwrap() {
+            MetaVerb::Create(create) => {
+                let attr = response.reply.attr.as_ref().unwrap();
+                files.insert(name(&create.place), (attr.ino, attr.uid)).is_none()
+            }
+            MetaVerb::Unlink(place) => files.remove(&place.name[0]).is_some(),
+            MetaVerb::Rename(rename) => {
+                files.remove(&name(&rename.from)).map(|file| files.insert(name(&rename.to), file)).is_some()
+            }
+            MetaVerb::Setattr(set) => {
+                files
+                    .values_mut()
+                    .filter(|file| file.0 == set.ino)
+                    .for_each(|file| file.1 = set.uid.unwrap());
+                true
+            }
+            _ => return Ok(()),
+        };
+        self.history.push(files);
+        if is_possible { Ok(()) } else { Err(format!("{call:?} succeeded on stale records")) }
+    }
+
+    fn check(&self, call: &Call, result: Result<&MetadataResponse, u32>) -> Result<(), String> {
+        let found =
+            result.ok().and_then(|response| response.reply.attr.as_ref()).map(|attr| (attr.ino, attr.uid));
+        let was = |holds: &dyn Fn(&Files) -> bool| self.history[call.since..].iter().any(holds);
+        let has = |place: &Place| was(&|files| files.contains_key(&place.name[0]));
+        let lacks = |place: &Place| was(&|files| !files.contains_key(&place.name[0]));
+        let is_right = match (call.call.verb().unwrap(), found) {
+            (MetaVerb::Lookup(place), None) => lacks(place),
+            // The name and the attributes are two reads. The file may have lost its name in between.
+            (MetaVerb::Lookup(place), Some((ino, owner))) => {
+                was(&|files| files.get(&place.name[0]).is_some_and(|file| file.0 == ino))
+                    && was(&|files| files.values().all(|file| file.0 != ino || file.1 == owner))
+            }
+            _ if result.is_ok() => true,
+            (MetaVerb::Create(create), _) => has(create.place.as_ref().unwrap()),
+            (MetaVerb::Unlink(place), _) => lacks(place),
+            (MetaVerb::Rename(rename), _) => lacks(rename.from.as_ref().unwrap()),
+            _ => true,
+        };
+        if is_right { Ok(()) } else { Err(format!("stale result {result:?} of {:?}", call.call)) }
+    }
+
+    fn new_call(&mut self, at: usize) -> Call {
+        self.serial += 1;
+        let (name, other) = (self.random.below(NAMES), self.random.below(NAMES));
+        let id = self.clients[at].id;
+        let operation =
+            Some(Operation { node: id.node.0, source: id.incarnation, sequence: self.serial.into() });
+        let request = |verb| MetaRequest { operation, uid: self.serial, gid: 0, verb: Some(verb) };
+        let file = self.history.last().unwrap().get(&place(name).name[0]);
+        let call = match (self.random.below(10), file) {
+            (0 | 1, _) => {
+                let create = Create { place: Some(place(name)), mode: REGULAR, ..Create::default() };
+                MetadataCall::Make(Make { request: request(MetaVerb::Create(create)), ..Make::default() })
+            }
+            (2, _) => MetadataCall::Namespace(request(MetaVerb::Unlink(place(name)))),
+            (3, _) if name != other => {
+                let rename = Rename { from: Some(place(name)), to: Some(place(other)), flags: 0 };
+                MetadataCall::Namespace(request(MetaVerb::Rename(rename)))
+            }
+            (4, Some(&(ino, _))) => {
+                let set = Setattr { ino, uid: Some(self.serial), ..Setattr::default() };
+                MetadataCall::Namespace(request(MetaVerb::Setattr(set)))
+            }
+            _ => idempotent(MetaVerb::Lookup(place(name))),
+        };
+        Call {
+            call,
+            began: self.now.steady,
+            since: self.history.len() - 1,
+            request: None,
+            delegations: 0,
+            is_repeated: false,
+        }
+    }
+
+    /// Starts a flush, or sends it again.
+    fn flush(&mut self, at: usize) {
+        let Client { id, state, flush, .. } = &mut self.clients[at];
+        let (request, call) = flush.get_or_insert_with(|| {
+            let call = MetadataCall::Flush(state.begin_flush(false));
+            (state.begin_request(self.now.steady, &call), call)
+        });
+        self.network.push((*id, Packet::Request(request.clone(), call.clone())));
+    }
+
+    fn advance_call(&mut self, at: usize) -> Result<(), String> {
+        let index = self.random.below(2) as usize;
+        if index >= self.clients[at].calls.len() {
+            let call = self.new_call(at);
+            self.clients[at].calls.push(call);
+            return Ok(());
+        }
+        let mut call = self.clients[at].calls.remove(index);
+        let Client { id, state, .. } = &mut self.clients[at];
+        if call.is_repeated
+            && call.call.operation().is_some_and(|op| state.stored_reply(op.sequence).is_some())
+        {
+            return Ok(());
+        }
+        let runs_here = call.request.is_none() && !call.is_repeated;
+        match if runs_here { state.execute(self.now, &call.call) } else { Attempt::Miss } {
+            Attempt::Done(result) => {
+                self.hits += 1;
+                result.iter().try_for_each(|response| self.apply(&call.call, response))?;
+                return self.answer(at, &call, result.as_deref().map_err(rpc::code));
+            }
+            Attempt::Blocked => {}
+            Attempt::Miss if call.request.is_some() && !self.random.one_in(4) => {}
+            Attempt::Miss if call.request.is_some() || !state.must_flush_before(&call.call) => {
+                let execute = call.delegations >= 2 || call.is_repeated;
+                let begin = || CacheRequest { execute, ..state.begin_request(self.now.steady, &call.call) };
+                self.network.push((
+                    *id,
+                    Packet::Request(call.request.get_or_insert_with(begin).clone(), call.call.clone()),
+                ));
+            }
+            Attempt::Miss | Attempt::NoCredit => self.flush(at),
+        }
+        self.clients[at].calls.push(call);
+        Ok(())
+    }
+
+    fn answer(
+        &mut self,
+        at: usize,
+        call: &Call,
+        result: Result<&MetadataResponse, u32>,
+    ) -> Result<(), String> {
+        let Client { state, kernel, .. } = &mut self.clients[at];
+        let ino = result.ok().and_then(|response| response.reply.attr.as_ref()).map(|attr| attr.ino);
+        if let Some(attr) = ino.and_then(|ino| state.give_attributes(self.now.steady, ino)) {
+            kernel.insert(attr.ino, (attr.uid, self.now.steady + KERNEL_VALID));
+        }
+        self.check(call, result)
+    }
+
+    fn advance_revocation(&mut self, at: usize) {
+        let Client { id, state, kernel, revocations, inherited_until, .. } = &mut self.clients[at];
+        if revocations.is_empty() || self.now.steady < *inherited_until {
+            return;
+        }
+        let index = self.random.below(revocations.len() as u64) as usize;
+        let (callback, is_reset, inos) = &mut revocations[index];
+        while let Some(&ino) = inos.last() {
+            match state.revocation_step(self.now.steady, ino, callback.is_none()) {
+                Step::InvalidateAttributes { listing, .. } => {
+                    kernel.remove(&ino);
+                    state.attributes_invalidated(ino, listing);
+                }
+                Step::Flush => return self.flush(at),
+                Step::Done => drop(inos.pop()),
+                step => panic!("{step:?} without I/O"),
+            }
+        }
+        if *is_reset && state.has_changes() {
+            return self.flush(at);
+        }
+        if *is_reset {
+            state.end_revoking_all();
+        }
+        self.network.extend(callback.map(|callback| (*id, Packet::Confirmation(callback))));
+        revocations.remove(index);
+    }
+
+    fn serve(&mut self, id: ClientId, request: CacheRequest, call: MetadataCall) -> Result<(), String> {
+        self.server.admit(id).unwrap();
+        let before = call
+            .operation()
+            .map(|operation| self.server.namespace.store().read(&record::reply_key(operation)));
+        let response = match call.clone() {
+            MetadataCall::Flush(flush) => Some(MetadataResponse {
+                cache: self.server.flush(id, &request, flush).ok(),
+                ..Default::default()
+            }),
+            call => self.server.serve(self.now, id, Some(&request), &call).unwrap(),
+        };
+        if let Some(mut response) = response {
+            let cache = response.cache.get_or_insert_default();
+            cache.credit = 1_000;
+            if !cache.delegated && response.errno == 0 && matches!(before, Some(Ok(None))) {
+                self.apply(&call, &response)?;
+            }
+            self.network.push((id, Packet::Reply(request.number, response.into())));
+        } else if self
+            .waiting
+            .iter()
+            .all(|(other, waiting, _)| (*other, waiting.number) != (id, request.number))
+        {
+            self.waiting.push((id, request, call));
+        }
+        let first = u64::from(self.serial) + 1;
+        for callback in self.server.take_callbacks() {
+            if self.hits > 10 && std::mem::take(&mut self.skips_a_revocation) {
+                self.server.confirmed(callback.0, &callback.1);
+                continue;
+            }
+            self.serial += 1;
+            self.callbacks.insert(self.serial.into(), callback);
+        }
+        self.send_callbacks(first);
+        Ok(())
+    }
+
+    /// Sends the unconfirmed callbacks from this number on.
+    fn send_callbacks(&mut self, first: u64) {
+        for (number, (client, callback)) in self.callbacks.range(first..) {
+            self.network.push((*client, Packet::Callback((self.starts, *number), callback.clone())));
+        }
+    }
+
+    fn receive_reply(
+        &mut self,
+        at: usize,
+        number: u64,
+        mut response: MetadataResponse,
+    ) -> Result<(), String> {
+        let Client { state, calls, flush, .. } = &mut self.clients[at];
+        let delegated = response.cache.as_ref().is_some_and(|cache| cache.delegated);
+        let ignored = state.end_request(self.now.steady, number, response.cache.take());
+        if flush.take_if(|(request, _)| request.number == number).is_some() {
+            state.end_flush(false);
+        }
+        let is_answered = |call: &Call| call.request.as_ref().is_some_and(|request| request.number == number);
+        let Some(mut call) = calls.iter().position(is_answered).map(|index| calls.remove(index)) else {
+            return Ok(());
+        };
+        match state.conclude(self.now, &call.call, Exchanged { response, delegated, ignored }) {
+            Some(result) => return self.answer(at, &call, result.as_ref().map_err(rpc::code)),
+            None => (call.request, call.delegations) = (None, call.delegations + 1),
+        }
+        calls.push(call);
+        Ok(())
+    }
+
+    fn deliver(&mut self) -> Result<(), String> {
+        if self.network.is_empty() {
+            return Ok(());
+        }
+        let (id, packet) = self.network.swap_remove(self.random.below(self.network.len() as u64) as usize);
+        let Some(at) = self.clients.iter().position(|client| client.id == id && !client.is_cut_off) else {
+            return Ok(());
+        };
+        match self.random.below(30) {
+            0 => return Ok(()),
+            1 => self.network.push((id, packet.clone())),
+            _ => {}
+        }
+        match packet {
+            Packet::Request(request, call) => self.serve(id, request, call)?,
+            Packet::Reply(number, response) => self.receive_reply(at, number, *response)?,
+            Packet::Callback(key, callback) => {
+                let Client { state, revocations, .. } = &mut self.clients[at];
+                let inos = match &callback {
+                    Callback::Revoke(revoke) => revoke
+                        .locks
+                        .iter()
+                        .inspect(|lock| state.begin_revocation(**lock))
+                        .map(|lock| lock.ino)
+                        .collect(),
+                    _ => state.begin_revoking_all(),
+                };
+                revocations.push((Some(key), callback == Callback::RevokeAll(()), sorted(inos)));
+            }
+            Packet::Confirmation((start, number)) => {
+                if let Some((client, callback)) =
+                    self.callbacks.remove(&number).filter(|_| start == self.starts)
+                {
+                    self.server.confirmed(client, &callback);
+                    self.waiting.retain(|(id, ..)| self.clients.iter().any(|client| client.id == *id));
+                    for (id, request, call) in std::mem::take(&mut self.waiting) {
+                        self.serve(id, request, call)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn inject_fault(&mut self, at: usize) {
+        let client = &mut self.clients[at];
+        match self.random.below(8) {
+            0 | 1 => client.is_cut_off = true,
+            2 | 3 => {
+                client.state = State::new(client.id.node, client.state.log.copy_area());
+                (client.inherited_until, client.flush) = (client.state.log.valid_until(), None);
+                client.revocations.clear();
+                client.calls.iter_mut().for_each(|call| (call.request, call.is_repeated) = (None, true));
+            }
+            4 => {
+                let mut store = Memory::default();
+                store.commit(self.stored()).unwrap();
+                (self.server, self.starts) = (start_server(store), self.starts + 1);
+                self.callbacks.clear();
+                self.waiting.clear();
+            }
+            // What it held back is lost. Nobody else has seen that, so the model may forget it.
+            5 => {
+                *client = new_client(client.id.node.0, client.id.incarnation + 1);
+                self.history.push(self.files());
+            }
+            _ => client.revocations.push((None, false, client.state.begin_eviction(0))),
+        }
+    }
+
+    fn step(&mut self, with_faults: bool) -> Result<(), String> {
+        self.now = Now { wall: self.now.wall + 1, steady: self.now.steady + TICK };
+        let at = self.random.below(CLIENTS as u64) as usize;
+        match self.random.below(400) {
+            0 | 1 if with_faults => self.inject_fault(at),
+            0..12 => self.clients[at].is_cut_off = false,
+            12..20 => self.flush(at),
+            20..26 => self.send_callbacks(0),
+            26..110 => self.advance_revocation(at),
+            // One client is much busier than the others for a while, and so gets delegations.
+            110..190 if self.random.one_in(4) => self.advance_call(at)?,
+            110..190 => self.advance_call((self.now.steady.as_secs() / 3) as usize % CLIENTS)?,
+            _ => self.deliver()?,
+        }
+        let live: Vec<ClientId> = self.clients.iter().map(|client| client.id).collect();
+        self.server.expire(self.now, |client| !live.contains(&client)).unwrap();
+        self.callbacks.retain(|_, (client, _)| self.server.has_client(*client));
+        self.check_kernels()
+    }
+
+    /// A kernel may lag only behind a change of its own node, which it makes itself.
+    fn check_kernels(&mut self) -> Result<(), String> {
+        for client in &mut self.clients {
+            for &(ino, owner) in self.history.last().unwrap().values() {
+                let is_own = |call: &Call| call.call.subject() == ino;
+                let changed_here = client.calls.iter().any(is_own)
+                    || client.state.attributes(ino).is_some_and(|attr| attr.uid == owner);
+                match client.kernel.get(&ino) {
+                    Some(&(cached, until)) if cached != owner && self.now.steady < until && !changed_here => {
+                        return Err(format!(
+                            "the kernel of node {} has stale attributes of inode {ino}",
+                            client.id.node
+                        ));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn sorted(mut inos: Vec<u64>) -> Vec<u64> {
+    inos.sort_unstable();
+    inos
+}
+
+/// Returns how many operations needed no server.
+fn simulate(seed: u64, skips_a_revocation: bool) -> Result<u64, String> {
+    let mut world = World {
+        random: Prng::new(seed),
+        now: Now { wall: 1, steady: Duration::from_secs(1) },
+        server: start_server(Memory::default()),
+        starts: 0,
+        callbacks: BTreeMap::new(),
+        waiting: Vec::new(),
+        clients: (1..=CLIENTS as u32).map(|node| new_client(node, 1)).collect(),
+        network: Vec::new(),
+        history: vec![Files::new()],
+        serial: 0,
+        hits: 0,
+        skips_a_revocation,
+    };
+    (0..STEPS).try_for_each(|_| world.step(true))?;
+    let faults_ended = world.now.steady;
+    (0..STEPS).try_for_each(|_| world.step(false))?;
+    let is_stuck = |call: &Call| call.began <= faults_ended;
+    if let Some(call) = world.clients.iter().flat_map(|client| &client.calls).find(|call| is_stuck(call)) {
+        return Err(format!("{:?} never ended", call.call));
+    }
+    if world.files() != *world.history.last().unwrap() {
+        return Err("a change was lost".into());
+    }
+    Ok(world.hits)
+}
+
+/// The seeds of the long run are fresh. `SSI_TEST_FIRST_SEED` replays one.
+#[test]
+fn no_result_is_stale_and_no_change_is_lost() {
+    let first = std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 2_000 } else { 10 };
+    let run = |seed| simulate(seed, false).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
+    let hits: u64 = (first..first + seeds).map(run).sum();
+    assert!(hits > 20 * seeds, "only {hits} operations ran on a cache");
+}
+
+#[test]
+fn one_skipped_revocation_is_caught() {
+    let caught = (0..20).find_map(|seed| simulate(seed, true).err());
+    assert!(caught.as_ref().is_some_and(|fault| fault.contains("stale")), "{caught:?}");
+}

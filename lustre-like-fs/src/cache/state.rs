@@ -1,0 +1,345 @@
+//! The client's side of the cache protocol: executing operations under locks, taking grants, flushing. Pure.
+//!
+//! Invariants: a change is in the log before it is answered; a lock is given up only when its changes are flushed, nothing
+//! uses it and the kernel has nothing that depends on it; a grant that a revocation has overtaken is ignored.
+
+mod kernel;
+mod revocation;
+
+pub use revocation::Step;
+
+use super::log::{Area, Log, Record, StoredReply, rows_of};
+use super::names::Names;
+use super::records::{Entry, Records};
+use crate::error::Error;
+use crate::mds::change::Change;
+use crate::mds::coordinator::Now;
+use crate::mds::record::{self, Counters};
+use crate::mds::store::Batch;
+use crate::rpc::{
+    self, CacheRequest, CacheResponse, Flush, Grant, LockRef, MetadataCall, MetadataResponse, RequestNumber,
+    Row,
+};
+use crate::wire::{MetaReply, MetaVerb};
+use base::NodeId;
+use dlm::Mode;
+use prost::Message;
+use rustix::io::Errno;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Duration;
+
+/// With fewer inode numbers left, more are requested.
+const INOS_LOW: u64 = 2_048;
+/// Changes that may be held back without credit, so that removing goes on when the disk is full.
+const CREDIT_MIN: usize = 4_096;
+const RELEASES_PER_REQUEST: usize = 32_768;
+
+/// The result of trying an operation on the cache.
+pub enum Attempt {
+    Done(Result<Box<MetadataResponse>, Error>),
+    /// The server is needed.
+    Miss,
+    /// A lock that it needs is being given up.
+    Blocked,
+    /// Flush first.
+    NoCredit,
+}
+
+/// The grants in a reply that must be ignored.
+#[derive(Default)]
+struct Voided {
+    all: bool,
+    inos: HashSet<u64>,
+}
+
+pub struct State {
+    node: NodeId,
+    pub records: Records,
+    pub log: Log,
+    pub names: Names,
+    /// How often the kernel has been given each inode and not forgotten it.
+    lookups: HashMap<u64, u64>,
+    /// The sum of the entries' sizes.
+    pub bytes: usize,
+    /// Logged since the last flush began, and in the flush under way. Repeated changes of a record count once.
+    pub dirty_bytes: usize,
+    flushing_bytes: usize,
+    /// Dirty records that the server does not have, so that removing them leaves nothing to flush.
+    unborn: HashSet<Vec<u8>>,
+    credit: u64,
+    pub servers: Vec<NodeId>,
+    /// The latest version of the store that a reply came from.
+    depends_on: u64,
+    requests: BTreeMap<RequestNumber, Voided>,
+    last_number: RequestNumber,
+    released: Vec<LockRef>,
+    spare_inos: Option<rpc::Extent>,
+    extent_versions: u64,
+}
+
+impl State {
+    pub fn new(node: NodeId, area: Area) -> State {
+        let log = Log::open(area);
+        State {
+            node,
+            records: Records::default(),
+            depends_on: log.contents.depends_on,
+            log,
+            names: Names::default(),
+            lookups: HashMap::new(),
+            bytes: 0,
+            dirty_bytes: 0,
+            flushing_bytes: 0,
+            unborn: HashSet::new(),
+            credit: 0,
+            servers: Vec::new(),
+            requests: BTreeMap::new(),
+            last_number: 0,
+            released: Vec::new(),
+            spare_inos: None,
+            extent_versions: 0,
+        }
+    }
+
+    fn append(&mut self, record: Record) {
+        self.log.append(Record { depends_on: self.depends_on, ..record });
+    }
+
+    pub fn execute(&mut self, now: Now, call: &MetadataCall) -> Attempt {
+        if self.records.inos.is_empty()
+            && let Some(spare) = self.spare_inos.take()
+        {
+            self.records.inos = spare.offset..spare.offset + spare.length;
+        }
+        if self.records.inos.is_empty() && matches!(call.verb(), Some(MetaVerb::Create(_))) {
+            return Attempt::Miss;
+        }
+        let mut change = Change::new(&self.records, now.wall, (0, 0), &self.servers);
+        change.keeps_replaced = true;
+        let (result, mut writes) = (change.execute(call), change.into_batch());
+        let response = match result {
+            Ok(response) => response,
+            // The server may know other object servers by now.
+            Err(Error::Errno(Errno::NOTCONN)) if matches!(call, MetadataCall::Make(_)) => {
+                return Attempt::Miss;
+            }
+            Err(Error::Uncached) => return Attempt::Miss,
+            Err(error) => return Attempt::Done(Err(error)),
+        };
+        self.records.entries.entry(call.subject()).and_modify(|entry| entry.last_used = now.steady);
+        if writes.is_empty() {
+            return Attempt::Done(Ok(response.into()));
+        }
+        let counters =
+            writes.remove(record::COUNTERS).flatten().and_then(|value| Counters::decode(&value[..]).ok());
+        let created = self.records.inos.start..counters.map_or(0, |counters| counters.next_ino);
+        for (key, ino) in writes.keys().filter_map(|key| Some((key, record::lock_of(key)?))) {
+            let needed = if key[..1] == *record::OPENS { Mode::PR } else { Mode::EX };
+            match self.records.entries.get(&ino).filter(|entry| entry.mode.covers(needed)) {
+                None if created.contains(&ino) => {}
+                None => return Attempt::Miss,
+                // Running I/O and the write-back of pages need to change it.
+                Some(entry) if entry.is_being_revoked && entry.users == 0 && entry.invalidations.0 == 0 => {
+                    return Attempt::Blocked;
+                }
+                Some(_) => {}
+            }
+        }
+        let held_back = self.dirty_bytes + self.flushing_bytes;
+        if held_back > (self.credit as usize).max(CREDIT_MIN) || (self.credit == 0 && call.grows()) {
+            return Attempt::NoCredit;
+        }
+        for ino in created {
+            self.records.inos.start += 1;
+            self.insert(ino, Mode::EX, now.steady, Entry::complete);
+        }
+        let stored = |operation: &crate::wire::Operation| StoredReply {
+            sequence: operation.sequence,
+            reply: response.reply.clone(),
+        };
+        self.commit(writes, call.operation().map(stored));
+        Attempt::Done(Ok(response.into()))
+    }
+
+    fn insert(&mut self, ino: u64, mode: Mode, now: Duration, prepare: fn(Entry) -> Entry) {
+        self.extent_versions += 1;
+        let entry = prepare(Entry::new(mode, now, self.extent_versions));
+        self.bytes += entry.bytes;
+        self.records.entries.insert(ino, entry);
+    }
+
+    fn commit(&mut self, writes: Batch, reply: Option<StoredReply>) {
+        let (mut rows, mut destroyed, mut cancelled) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, value) in writes {
+            let size = |value: &Option<Vec<u8>>| key.len() + value.as_ref().map_or(0, Vec::len);
+            let dirty = self.log.contents.dirty.get(&key).map(size);
+            self.dirty_bytes = (self.dirty_bytes + size(&value)).saturating_sub(dirty.unwrap_or(0));
+            let ino = record::lock_of(&key).unwrap_or(0);
+            if let Some(entry) = self.records.entries.get_mut(&ino) {
+                if value.is_none() && self.unborn.remove(&key) {
+                    self.dirty_bytes = self.dirty_bytes.saturating_sub(key.len());
+                    cancelled.push(key.clone());
+                } else if dirty.is_none() && key[..1] == *record::OPENS && entry.get(&key) == Some(None) {
+                    self.unborn.insert(key.clone());
+                }
+                destroyed.extend((value.is_none() && key[..1] == *record::INODES).then_some(ino));
+                self.bytes -= entry.bytes;
+                entry.set(key.clone(), value.clone());
+                self.bytes += entry.bytes;
+            }
+            rows.push(Row { key, value });
+        }
+        self.append(Record { rows, replies: Vec::from_iter(reply), ..Record::default() });
+        cancelled.iter().for_each(|key| _ = self.log.contents.dirty.remove(key));
+        destroyed.into_iter().for_each(|ino| self.remove(ino));
+    }
+
+    /// The reply that an earlier daemon logged for this request.
+    pub fn stored_reply(&self, sequence: u64) -> Option<MetaReply> {
+        self.log
+            .contents
+            .replies
+            .iter()
+            .find(|stored| stored.sequence == sequence)
+            .map(|stored| stored.reply.clone())
+    }
+
+    /// Logs that a request has been executed.
+    pub fn note_done(&mut self, sequence: u64) {
+        self.append(Record {
+            replies: vec![StoredReply { sequence, reply: MetaReply::default() }],
+            ..Record::default()
+        });
+    }
+
+    /// Records the error of a buffered write, or with `None` forgets it.
+    pub fn set_failure(&mut self, ino: u64, errno: Option<Errno>) {
+        let code = errno.map_or(0, |errno| errno.raw_os_error().unsigned_abs());
+        self.append(Record { failures: [(ino, code)].into(), ..Record::default() });
+    }
+
+    pub fn failure(&self, ino: u64) -> Option<Errno> {
+        self.log.contents.failures.get(&ino).copied().map(rpc::errno_of)
+    }
+
+    pub fn has_changes(&self) -> bool {
+        !(self.log.contents.dirty.is_empty() && self.log.contents.flushing.is_empty())
+    }
+
+    pub fn has_credit(&self) -> bool {
+        self.credit > 0
+    }
+
+    pub fn has_releases(&self) -> bool {
+        !self.released.is_empty()
+    }
+
+    /// Whether the server lacks changes of this inode. Every change writes the inode or a handle.
+    fn is_dirty(&self, ino: u64) -> bool {
+        let (inode, opens) = (record::inode_key(ino), record::opens_prefix(ino));
+        [&self.log.contents.dirty, &self.log.contents.flushing].into_iter().any(|changes| {
+            changes.contains_key(&inode)
+                || changes.range(opens.clone()..).next().is_some_and(|(key, _)| key.starts_with(&opens))
+        })
+    }
+
+    /// Whether the server needs the held-back changes to answer `call`.
+    pub fn must_flush_before(&self, call: &MetadataCall) -> bool {
+        let involves_others = matches!(
+            call.verb(),
+            Some(MetaVerb::Unlink(_) | MetaVerb::Rmdir(_) | MetaVerb::Rename(_) | MetaVerb::Link(_))
+        );
+        if involves_others { self.has_changes() } else { self.is_dirty(call.subject()) }
+    }
+
+    /// Starts a request, which must be ended by [`State::end_request`].
+    pub fn begin_request(&mut self, now: Duration, call: &MetadataCall) -> CacheRequest {
+        self.last_number = (self.last_number + 1).max(now.as_nanos() as u64);
+        self.requests.insert(self.last_number, Voided::default());
+        let inos = &self.records.inos;
+        let creates =
+            matches!(call, MetadataCall::Make(_)) || (matches!(call, MetadataCall::Flush(_)) && inos.end > 0);
+        CacheRequest {
+            number: self.last_number,
+            released: self.released.split_off(self.released.len().saturating_sub(RELEASES_PER_REQUEST)),
+            listed: self.records.cached(call.subject()).map_or(0, |entry| entry.listed),
+            wants_inos: creates && inos.end - inos.start < INOS_LOW && self.spare_inos.is_none(),
+            ..CacheRequest::default()
+        }
+    }
+
+    pub fn is_under_way(&self, number: RequestNumber) -> bool {
+        self.requests.contains_key(&number)
+    }
+
+    /// Takes the grants of a reply. Returns those that were ignored.
+    pub fn end_request(
+        &mut self,
+        now: Duration,
+        number: RequestNumber,
+        response: Option<CacheResponse>,
+    ) -> Vec<LockRef> {
+        let (Some(voided), Some(response)) = (self.requests.remove(&number), response) else {
+            return Vec::new();
+        };
+        if !voided.all && response.version != 0 {
+            self.depends_on = self.depends_on.max(response.version);
+            self.servers = response.servers.into_iter().map(NodeId).collect();
+        }
+        self.credit = response.credit;
+        self.spare_inos = response.inos.or(self.spare_inos);
+        let mut ignored = Vec::new();
+        for grant in response.grants {
+            let ino = grant.ino;
+            if voided.all || voided.inos.contains(&ino) || !self.install(now, grant) {
+                ignored.push(LockRef { ino, number });
+            }
+        }
+        ignored
+    }
+
+    fn install(&mut self, now: Duration, grant: Grant) -> bool {
+        let ino = grant.ino;
+        if !self.records.entries.contains_key(&ino) {
+            // It was destroyed here.
+            if self.is_dirty(ino) {
+                return false;
+            }
+            self.insert(ino, Mode::NL, now, |entry| entry);
+        }
+        let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| !entry.is_being_revoked) else {
+            return false;
+        };
+        self.bytes -= entry.bytes;
+        entry.merge(grant, self.node.0);
+        entry.last_used = now;
+        self.bytes += entry.bytes;
+        if self.log.contents.page_locks.contains_key(&ino) {
+            self.log_page_lock(ino);
+        }
+        true
+    }
+
+    /// The changes to be sent. One flush runs at a time; one that is not ended is included in the next.
+    pub fn begin_flush(&mut self, durable: bool) -> Flush {
+        if !self.log.contents.dirty.is_empty() {
+            self.append(Record { flush_started: true, ..Record::default() });
+        }
+        self.unborn.clear();
+        self.flushing_bytes += std::mem::take(&mut self.dirty_bytes);
+        Flush { rows: rows_of(&self.log.contents.flushing), depends_on: self.depends_on, durable }
+    }
+
+    /// The server has the changes, or has `refused` them for good.
+    pub fn end_flush(&mut self, refused: bool) {
+        if refused {
+            let inos: Vec<u64> =
+                self.log.contents.flushing.keys().filter_map(|key| record::lock_of(key)).collect();
+            let open = |ino: &u64| self.records.cached(*ino).is_some_and(|entry| entry.is_open(*ino));
+            let lost: Vec<u64> = inos.into_iter().filter(open).collect();
+            lost.into_iter().for_each(|ino| self.set_failure(ino, Some(Errno::IO)));
+        }
+        self.append(Record { flush_ended: true, ..Record::default() });
+        self.flushing_bytes = 0;
+    }
+}

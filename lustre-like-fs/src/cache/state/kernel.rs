@@ -1,0 +1,211 @@
+//! What the kernel is allowed to cache, and the sizes that go with it.
+
+use super::State;
+use crate::cache::log::Record;
+use crate::cache::records::{Entry, Extent};
+use crate::mds::coordinator::Now;
+use crate::mds::record::{self, Inode, Link};
+use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
+use crate::wire::{Attr, Place};
+use std::ops::Range;
+use std::time::Duration;
+
+/// Missing names are cached only in directories that have not changed for so long.
+const QUIET_NS: i64 = 10_000_000_000;
+const MISSING_VALID: Duration = Duration::from_millis(500);
+/// Page locks of closed files are dropped from the log beyond this.
+const PAGE_LOCKS_MAX: usize = 65_536;
+
+/// How a file or directory that is being opened may use the page cache.
+#[derive(Clone, Copy, Default)]
+pub struct Cacheable {
+    /// It is locked and has no writer.
+    pub now: bool,
+    /// The pages from earlier opens are valid.
+    pub keep: bool,
+}
+
+fn attributes_of(entry: &Entry, inode: &Inode) -> Option<Attr> {
+    let attr = inode.attr();
+    match entry.extent {
+        Some(Extent { size, blocks, mtime }) => {
+            Some(Attr { size, blocks, mtime, ctime: attr.ctime.max(mtime), ..attr })
+        }
+        None => inode.objects.as_ref().is_none_or(|map| !map.stale).then_some(attr),
+    }
+}
+
+impl State {
+    fn lasting(&mut self, ino: u64) -> Option<&mut Entry> {
+        self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)
+    }
+
+    /// `None` unless all are known here.
+    pub fn attributes(&self, ino: u64) -> Option<Attr> {
+        let entry = self.records.cached(ino)?;
+        attributes_of(entry, &entry.inode(ino)?)
+    }
+
+    /// The attributes, if the kernel may use them for [`KERNEL_VALID`].
+    pub fn give_attributes(&mut self, now: Duration, ino: u64) -> Option<Attr> {
+        let entry =
+            self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)?;
+        let inode = entry.inode(ino)?;
+        let attr = attributes_of(entry, &inode)?;
+        if inode.is_directory() && !self.names.confirm(ino, inode.names_version()) {
+            return None;
+        }
+        (entry.valid_until, entry.last_used) = (now + KERNEL_VALID + KERNEL_DELAY, now);
+        self.log.set_valid_until(entry.valid_until);
+        Some(attr)
+    }
+
+    /// For how long the kernel may take a name for `ino`, or for missing if that is 0.
+    pub fn give_name(&mut self, now: Now, place: &Place, ino: u64) -> Duration {
+        let Place { parent, name } = place;
+        let key = record::name_key(*parent, name);
+        let valid = match self.lasting(*parent) {
+            Some(entry) if ino != 0 && entry.decoded::<Link>(&key).is_some_and(|link| link.ino == ino) => {
+                KERNEL_VALID
+            }
+            Some(entry) if ino == 0 && entry.get(&key) == Some(None) => {
+                let is_quiet =
+                    entry.inode(*parent).is_some_and(|inode| now.wall.saturating_sub(inode.ctime) > QUIET_NS);
+                let is_wanted = is_quiet && self.names.missed_again(*parent, name, now.steady + KERNEL_VALID);
+                if is_wanted { MISSING_VALID } else { Duration::ZERO }
+            }
+            _ => Duration::ZERO,
+        };
+        if ino != 0 {
+            self.names.found(*parent, name);
+        }
+        // An earlier reply that the kernel has not processed yet may still make the name valid, so its record stays.
+        if !valid.is_zero() {
+            self.names.give(*parent, name, ino, now.steady, valid);
+            self.log.set_valid_until(now.steady + KERNEL_VALID + KERNEL_DELAY);
+        }
+        valid
+    }
+
+    /// The kernel is about to move a name, or swap two. Returns the directories whose attributes must be dropped for that.
+    pub fn move_names(&mut self, moves: &[(&Place, &Place)]) -> Vec<u64> {
+        let given: Vec<_> = moves.iter().map(|(from, _)| self.names.take(from.parent, &from.name)).collect();
+        let mut doubtful = Vec::new();
+        for (given, (_, Place { parent, name })) in given.into_iter().zip(moves) {
+            self.names.take(*parent, name);
+            let Some(given) = given else { continue };
+            let link = self
+                .lasting(*parent)
+                .and_then(|entry| entry.decoded::<Link>(&record::name_key(*parent, name)));
+            let is_right = link.is_some_and(|link| link.ino == given.ino);
+            self.names.put(*parent, name, given, is_right);
+            doubtful.extend((!is_right).then_some(*parent));
+        }
+        doubtful
+    }
+
+    pub fn count_lookup(&mut self, ino: u64) {
+        *self.lookups.entry(ino).or_default() += 1;
+    }
+
+    pub fn forget(&mut self, ino: u64, lookups: u64) {
+        let left = self.lookups.remove(&ino).unwrap_or(0).saturating_sub(lookups);
+        self.lookups.extend((left > 0).then_some((ino, left)));
+    }
+
+    /// Whether the kernel has the inode, or a reply that is about to create it.
+    pub fn kernel_knows(&self, ino: u64) -> bool {
+        self.lookups.contains_key(&ino)
+    }
+
+    pub fn open(&mut self, ino: u64) -> Cacheable {
+        let Some(entry) = self.lasting(ino) else { return Cacheable::default() };
+        let inode = entry.inode(ino).unwrap_or_default();
+        let cacheable = Cacheable { now: inode.writers == 0, keep: entry.pages.is_some() };
+        if inode.is_directory() {
+            entry.pages = Some(0..0);
+        } else if cacheable.keep {
+            self.log_page_lock(ino);
+        }
+        cacheable
+    }
+
+    /// The kernel is about to get pages of a file whose lock is in use.
+    pub fn add_pages(&mut self, ino: u64, range: Range<u64>) {
+        if let Some(entry) = self.records.entries.get_mut(&ino) {
+            let old = entry.pages.take().unwrap_or(range.clone());
+            entry.pages = Some(old.start.min(range.start)..old.end.max(range.end));
+            self.log_page_lock(ino);
+        }
+    }
+
+    /// The last daemon had this lock. If it was not granted again the file is closed.
+    pub fn resume_pages(&mut self, ino: u64) {
+        self.records.entries.entry(ino).and_modify(|entry| entry.pages = Some(0..u64::MAX));
+        self.log_page_lock(ino);
+    }
+
+    pub(super) fn log_page_lock(&mut self, ino: u64) {
+        let mode = self.records.entries.get(&ino).map_or(0, |entry| entry.mode as u32);
+        let locks = &mut self.log.contents.page_locks;
+        if locks.get(&ino) == Some(&mode) {
+            return;
+        }
+        let mut record = Record { page_locks: [(ino, mode)].into(), ..Record::default() };
+        if locks.len().is_multiple_of(PAGE_LOCKS_MAX) {
+            let is_closed =
+                |ino: &&u64| self.records.cached(**ino).is_some_and(|entry| !entry.is_open(**ino));
+            record.page_locks.extend(locks.keys().filter(is_closed).map(|ino| (*ino, 0)));
+        }
+        self.append(record);
+    }
+
+    /// Whether the kernel may have pages in `range`.
+    pub fn has_pages(&self, ino: u64, range: &Range<u64>) -> bool {
+        self.records.entries.get(&ino).is_some_and(|entry| {
+            entry.invalidations.0 > 0
+                || entry
+                    .pages
+                    .as_ref()
+                    .is_some_and(|pages| pages.start < range.end && range.start < pages.end)
+        })
+    }
+
+    pub fn fits_inline(&self, ino: u64, size: u64) -> bool {
+        self.records
+            .cached(ino)
+            .and_then(|entry| entry.inode(ino))
+            .is_some_and(|inode| inode.inline().fits(size))
+    }
+
+    /// For [`State::remember_extent`].
+    pub fn extent_version(&self, ino: u64) -> Option<u64> {
+        self.records.cached(ino).map(|entry| entry.extent_version)
+    }
+
+    /// Keeps what the object servers said, unless the file has changed since `version` was taken.
+    pub fn remember_extent(&mut self, attr: &Attr, version: Option<u64>) {
+        if let Some(entry) =
+            self.records.entries.get_mut(&attr.ino).filter(|entry| Some(entry.extent_version) == version)
+        {
+            entry.extent = Some(Extent { size: attr.size, blocks: attr.blocks, mtime: attr.mtime });
+        }
+    }
+
+    /// This node has written up to `end` at `time`.
+    pub fn note_write(&mut self, ino: u64, range: &Range<u64>, time: i64) {
+        let extent = self.attributes(ino).map(|attr| Extent {
+            size: attr.size.max(range.end),
+            blocks: attr.blocks + range.end.saturating_sub(attr.size.max(range.start)).div_ceil(512),
+            mtime: time,
+        });
+        self.set_extent(ino, extent);
+    }
+
+    pub fn set_extent(&mut self, ino: u64, extent: Option<Extent>) {
+        self.extent_versions += 1;
+        if let Some(entry) = self.records.entries.get_mut(&ino) {
+            (entry.extent, entry.extent_version) = (extent, self.extent_versions);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Using locks for I/O, and giving them up.
+
+use super::State;
+use crate::cache::log::Record;
+use crate::mds::record;
+use crate::rpc::{Access, LockRef, RequestNumber};
+use dlm::Mode;
+use std::ops::Range;
+use std::time::Duration;
+
+/// What has to happen next before a lock is gone.
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    /// Wait for its I/O.
+    Wait,
+    /// Drop these pages, then call [`State::pages_invalidated`]. `read_only`: this is the first pass under a shared lock.
+    InvalidatePages {
+        range: Range<u64>,
+        read_only: bool,
+    },
+    /// Drop the attributes, which are valid until then, and the listing if there is one. Then call
+    /// [`State::attributes_invalidated`].
+    InvalidateAttributes {
+        until: Duration,
+        listing: bool,
+    },
+    Flush,
+    Done,
+}
+
+impl State {
+    /// Whether the lock on `ino` allows this access without the server.
+    pub fn allows(&self, ino: u64, access: Access) -> bool {
+        let Some(entry) = self.records.entries.get(&ino) else { return false };
+        let least = match access {
+            Access::Read => Mode::CR,
+            Access::Write => Mode::CW,
+            Access::Pages => Mode::PR,
+        };
+        // A request for the inline data could wait for the revocation of this very lock.
+        let has_data = || {
+            entry.get(&record::inline_key(ino)).is_some()
+                || entry.inode(ino).is_some_and(|inode| inode.inline().length == 0)
+        };
+        entry.mode.covers(least) && (!entry.caches() || has_data())
+    }
+
+    /// Keeps the lock on `ino`, which is held, until [`State::end_use`].
+    pub fn begin_use(&mut self, now: Duration, ino: u64) -> Mode {
+        self.records.entries.get_mut(&ino).map_or(Mode::NL, |entry| {
+            (entry.users, entry.last_used) = (entry.users + 1, now);
+            entry.mode
+        })
+    }
+
+    /// True if a revocation waits for this.
+    pub fn end_use(&mut self, ino: u64) -> bool {
+        self.records.entries.get_mut(&ino).is_some_and(|entry| {
+            entry.users = entry.users.saturating_sub(1);
+            entry.is_being_revoked
+        })
+    }
+
+    pub fn is_being_revoked(&self, ino: u64) -> bool {
+        self.records.entries.get(&ino).is_some_and(|entry| entry.is_being_revoked)
+    }
+
+    pub fn begin_revocation(&mut self, lock: LockRef) {
+        self.requests.range_mut(..=lock.number).for_each(|(_, voided)| _ = voided.inos.insert(lock.ino));
+        self.records.entries.entry(lock.ino).and_modify(|entry| entry.is_being_revoked = true);
+    }
+
+    /// Returns all locks.
+    pub fn begin_revoking_all(&mut self) -> Vec<u64> {
+        self.requests.values_mut().for_each(|voided| voided.all = true);
+        self.records.entries.values_mut().for_each(|entry| entry.is_being_revoked = true);
+        self.records.entries.keys().copied().collect()
+    }
+
+    /// Nothing is cached any more, so nothing depends on the store's earlier versions.
+    pub fn end_revoking_all(&mut self) {
+        self.depends_on = 0;
+    }
+
+    /// The idle locks to be given up so that the cache has at most `bytes`, least recently used first.
+    pub fn begin_eviction(&mut self, bytes: usize) -> Vec<u64> {
+        let idle =
+            self.records.entries.iter().filter(|(_, entry)| entry.users == 0 && !entry.is_being_revoked);
+        let mut idle: Vec<_> = idle.map(|(ino, entry)| (entry.last_used, *ino, entry.bytes)).collect();
+        idle.sort_unstable();
+        let (mut left, mut evicted) = (self.bytes, Vec::new());
+        for (_, ino, size) in idle {
+            if left <= bytes {
+                break;
+            }
+            left -= size;
+            self.begin_revocation(LockRef { ino, number: RequestNumber::MAX });
+            evicted.push(ino);
+        }
+        evicted
+    }
+
+    /// Advances the revocation of `ino`. With `tell`, the next request tells the server that the lock is gone.
+    pub fn revocation_step(&mut self, now: Duration, ino: u64, tell: bool) -> Step {
+        let is_dirty = self.is_dirty(ino);
+        let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| entry.is_being_revoked) else {
+            // A destroyed inode has no entry.
+            return if is_dirty && !self.records.entries.contains_key(&ino) {
+                Step::Flush
+            } else {
+                Step::Done
+            };
+        };
+        if entry.users > 0 || entry.invalidations.0 > 0 {
+            return Step::Wait;
+        }
+        let inode = entry.inode(ino);
+        let listing = entry.pages.is_some() && inode.as_ref().is_some_and(|inode| inode.is_directory());
+        // The next open drops the pages of a closed file.
+        if let Some(pages) =
+            entry.pages.take_if(|_| !listing).filter(|_| !entry.caches() || entry.is_open(ino))
+        {
+            entry.invalidations = (1, entry.invalidations.1 + 1);
+            return Step::InvalidatePages {
+                range: pages,
+                read_only: entry.mode == Mode::PR && entry.invalidations.1 == 1,
+            };
+        }
+        if listing || entry.valid_until > now {
+            return Step::InvalidateAttributes { until: entry.valid_until, listing };
+        }
+        if is_dirty {
+            return Step::Flush;
+        }
+        inode.inspect(|inode| self.names.lock_lost(ino, inode.names_version()));
+        self.remove(ino);
+        self.released.extend(tell.then_some(LockRef { ino, number: self.last_number }));
+        Step::Done
+    }
+
+    pub fn pages_invalidated(&mut self, ino: u64) {
+        self.records.entries.entry(ino).and_modify(|entry| entry.invalidations.0 = 0);
+    }
+
+    pub fn attributes_invalidated(&mut self, ino: u64, listing: bool) {
+        if let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| entry.is_being_revoked) {
+            entry.valid_until = Duration::ZERO;
+            entry.pages.take_if(|_| listing);
+        }
+    }
+
+    /// Replies that are under way may have records from before the entry's last changes.
+    pub(super) fn remove(&mut self, ino: u64) {
+        self.bytes -= self.records.entries.remove(&ino).map_or(0, |entry| entry.bytes);
+        self.requests.values_mut().for_each(|voided| _ = voided.inos.insert(ino));
+        if self.log.contents.page_locks.contains_key(&ino) {
+            self.append(Record { page_locks: [(ino, 0)].into(), ..Record::default() });
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Write-back for a file's only writer. A write is answered once it is retained in the FUSE journal; small consecutive
+//! writes are gathered there. The buffers of a file never overlap, so they can be sent in any order.
+
+use super::{Cache, Io, now};
+use crate::buffers::Payload;
+use crate::client::Client;
+use crate::error::Error;
+use fuse::RetainedWrite;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinHandle;
+
+/// A buffer of this size is sent at once.
+const FULL_BYTES: u64 = 512 << 10;
+/// Buffers of one file that wait for more data.
+const GATHERING_MAX: usize = 8;
+
+/// A FUSE write to a file that is locked exclusively.
+pub struct Write<'a> {
+    pub unique: u64,
+    pub slot: &'a fuse::Slot,
+    pub offset: u64,
+    pub data: &'a [u8],
+    /// It must not be repeated after a restart.
+    pub is_append: bool,
+    /// Wait until the servers have it.
+    pub through: bool,
+}
+
+struct Buffer {
+    write: RetainedWrite,
+    _lock: Io,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+#[derive(Default)]
+struct FileBuffers {
+    gathering: Vec<Buffer>,
+    /// With their numbers in the order of sending.
+    sending: Vec<(u64, Range<u64>)>,
+}
+
+impl FileBuffers {
+    fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        self.gathering
+            .iter()
+            .map(|buffer| buffer.write.range())
+            .chain(self.sending.iter().map(|(_, range)| range.clone()))
+    }
+}
+
+#[derive(Default)]
+struct Files {
+    by_ino: HashMap<u64, FileBuffers>,
+    sent: u64,
+}
+
+pub struct WriteBack {
+    files: Mutex<Files>,
+    permits: Arc<Semaphore>,
+    finished: Notify,
+}
+
+/// What became of a write.
+enum Added {
+    Buffered,
+    Sending(JoinHandle<Result<u64, Error>>),
+    Overlaps,
+    NeedsPermit,
+}
+
+impl WriteBack {
+    pub fn new(buffers: usize) -> WriteBack {
+        WriteBack {
+            files: Mutex::default(),
+            permits: Arc::new(Semaphore::new(buffers)),
+            finished: Notify::new(),
+        }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.files
+            .lock()
+            .by_ino
+            .values()
+            .flat_map(FileBuffers::ranges)
+            .map(|range| range.end - range.start)
+            .sum()
+    }
+
+    pub fn has(&self, ino: u64) -> bool {
+        self.files.lock().by_ino.contains_key(&ino)
+    }
+}
+
+impl Cache {
+    pub fn has_buffers(&self, ino: u64) -> bool {
+        self.writeback.has(ino)
+    }
+
+    /// Returns how many bytes were taken.
+    pub async fn write(self: &Arc<Self>, client: &Client, lock: &Io, write: Write<'_>) -> Result<u64, Error> {
+        let mut permit = self.writeback.permits.clone().try_acquire_owned().ok();
+        loop {
+            match self.add(client, lock, &write, &mut permit) {
+                Added::Buffered => return Ok(write.data.len() as u64),
+                Added::Sending(task) => return task.await.map_err(|_| Error::Stopped)?,
+                Added::Overlaps => self.drain(client, lock.ino()).await,
+                Added::NeedsPermit => {
+                    self.start_all_writes(client);
+                    permit = self.writeback.permits.clone().acquire_owned().await.ok();
+                }
+            }
+        }
+    }
+
+    fn add(
+        self: &Arc<Self>,
+        client: &Client,
+        lock: &Io,
+        write: &Write<'_>,
+        permit: &mut Option<OwnedSemaphorePermit>,
+    ) -> Added {
+        let (ino, range, time) =
+            (lock.ino(), write.offset..write.offset + write.data.len() as u64, now().wall);
+        let files = &mut *self.writeback.files.lock();
+        let file = files.by_ino.get(&ino);
+        if file
+            .is_some_and(|file| file.ranges().any(|other| other.start < range.end && range.start < other.end))
+        {
+            return Added::Overlaps;
+        }
+        // A large write is not copied.
+        let continues = |buffer: &Buffer| {
+            buffer.write.range().end == range.start && buffer.write.room() >= write.data.len()
+        };
+        let gathers = !write.through && range.end - range.start < FULL_BYTES / 2;
+        let continued = file.filter(|_| gathers).and_then(|file| file.gathering.iter().position(continues));
+        if continued.is_none() && permit.is_none() {
+            return Added::NeedsPermit;
+        }
+        let file = files.by_ino.entry(ino).or_default();
+        let mut buffer = match continued.map(|at| file.gathering.remove(at)) {
+            Some(mut buffer) => {
+                buffer.write.extend(write.unique, write.data);
+                buffer
+            }
+            None => {
+                let write = RetainedWrite::new(write.slot, write.unique, ino, range.start, write.data.len());
+                Buffer { write, _lock: lock.clone(), _permit: permit.take() }
+            }
+        };
+        buffer.write.set_time(time);
+        let is_being_revoked = {
+            let mut state = self.state();
+            if write.is_append {
+                state.note_done(write.unique);
+            }
+            state.note_write(ino, &range, time);
+            state.is_being_revoked(ino)
+        };
+        if write.through {
+            return Added::Sending(self.send(client, files, buffer, true));
+        }
+        if !gathers || is_being_revoked || buffer.write.range().count() as u64 >= FULL_BYTES {
+            self.send(client, files, buffer, false);
+            return Added::Buffered;
+        }
+        file.gathering.push(buffer);
+        if file.gathering.len() > GATHERING_MAX {
+            let oldest = file.gathering.remove(0);
+            self.send(client, files, oldest, false);
+        }
+        self.work_due.notify_one();
+        Added::Buffered
+    }
+
+    /// Sends a write that the last daemon had retained.
+    pub(super) fn resend(self: &Arc<Self>, client: &Client, lock: Io, write: RetainedWrite) {
+        self.state().note_write(write.ino(), &write.range(), write.time());
+        self.send(
+            client,
+            &mut self.writeback.files.lock(),
+            Buffer { write, _lock: lock, _permit: None },
+            false,
+        );
+    }
+
+    /// An error is kept for fsync and close unless the caller `waits` for it.
+    fn send(
+        self: &Arc<Self>,
+        client: &Client,
+        files: &mut Files,
+        buffer: Buffer,
+        waits: bool,
+    ) -> JoinHandle<Result<u64, Error>> {
+        let (ino, range) = (buffer.write.ino(), buffer.write.range());
+        files.sent += 1;
+        let (number, cache, client) = (files.sent, self.clone(), client.clone());
+        files.by_ino.entry(ino).or_default().sending.push((number, range.clone()));
+        tokio::spawn(async move {
+            let (slot, bytes) = buffer.write.data();
+            let payload = Payload::in_slot(&client.peers.endpoint, &slot, bytes);
+            let result = client.write_at_time(ino, range.start, &payload, buffer.write.time()).await;
+            let errno = match &result {
+                // The next daemon sends it.
+                Err(Error::Stopped) => return result,
+                Err(error) => Some(error.errno()),
+                Ok(written) => (range.start + written < range.end).then_some(Errno::NOSPC),
+            };
+            if let Some(errno) = errno {
+                cache.state().set_extent(ino, None);
+                let _ = cache.notifier.invalidate_attributes(ino);
+                if !waits {
+                    tracing::error!(ino, ?range, %errno, "a buffered write failed; the next fsync of the file reports it");
+                    cache.state().set_failure(ino, Some(errno));
+                }
+            }
+            buffer.write.finish();
+            let mut files = cache.writeback.files.lock();
+            if let Some(file) = files.by_ino.get_mut(&ino) {
+                file.sending.retain(|(other, _)| *other != number);
+                if file.ranges().next().is_none() {
+                    files.by_ino.remove(&ino);
+                }
+            }
+            drop(files);
+            cache.writeback.finished.notify_waiters();
+            result
+        })
+    }
+
+    pub(super) fn start_writes(self: &Arc<Self>, client: &Client, ino: u64) {
+        let files = &mut *self.writeback.files.lock();
+        let gathered = files.by_ino.get_mut(&ino).map(|file| std::mem::take(&mut file.gathering));
+        gathered.into_iter().flatten().for_each(|buffer| _ = self.send(client, files, buffer, false));
+    }
+
+    /// Returns the files that have buffers.
+    pub(super) fn start_all_writes(self: &Arc<Self>, client: &Client) -> Vec<u64> {
+        let inos: Vec<u64> = self.writeback.files.lock().by_ino.keys().copied().collect();
+        inos.iter().for_each(|&ino| self.start_writes(client, ino));
+        inos
+    }
+
+    /// Returns when the writes that the file has now have ended.
+    pub async fn drain(self: &Arc<Self>, client: &Client, ino: u64) {
+        self.resumed.wait().await;
+        if !self.has_buffers(ino) {
+            return;
+        }
+        self.start_writes(client, ino);
+        let last = self.writeback.files.lock().sent;
+        loop {
+            let mut finished = pin!(self.writeback.finished.notified());
+            finished.as_mut().enable();
+            let is_earlier = |file: &FileBuffers| file.sending.iter().any(|(number, _)| *number <= last);
+            if !self.writeback.files.lock().by_ino.get(&ino).is_some_and(is_earlier) {
+                return;
+            }
+            finished.await;
+        }
+    }
+
+    pub(super) async fn drain_all(self: &Arc<Self>, client: &Client) {
+        for ino in self.start_all_writes(client) {
+            self.drain(client, ino).await;
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The server's side of the cache protocol. Pure.
+//!
+//! Every request is first tried on the store, which tells the inodes that it reads and writes. If the client can have locks
+//! on all of them it gets those, and executes the request itself. Otherwise conflicting locks are revoked and the attempt is
+//! committed. A method that returns `None` has to be called again after a revocation has ended.
+//!
+//! Invariant: the server changes no record of an inode while a client holds it in PR or EX, except by that client's flush.
+
+mod clients;
+mod grants;
+
+use super::change::{Change, Reads};
+use super::lock_table::{Holder, LockTable};
+use super::namespace::Namespace;
+use super::record;
+use super::store::{Batch, Store};
+use crate::error::Error;
+use crate::rpc::{
+    self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse, Revoke,
+};
+use clients::Session;
+use dlm::Mode;
+use grants::{Plan, Sequences};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The time of a request.
+#[derive(Clone, Copy)]
+pub struct Now {
+    /// Nanoseconds since 1970.
+    pub wall: i64,
+    /// On a clock that never jumps.
+    pub steady: Duration,
+}
+
+pub struct Coordinator<S> {
+    pub namespace: Namespace<S>,
+    table: LockTable,
+    sessions: BTreeMap<ClientId, Session>,
+    sequences: Sequences,
+}
+
+/// A request of a caching client.
+#[derive(Clone, Copy)]
+struct Requester<'a> {
+    client: ClientId,
+    request: &'a CacheRequest,
+}
+
+impl<S: Store> Coordinator<S> {
+    pub fn new(namespace: Namespace<S>) -> Coordinator<S> {
+        Coordinator {
+            sessions: clients::recorded_in(&namespace),
+            namespace,
+            table: LockTable::default(),
+            sequences: Sequences::default(),
+        }
+    }
+
+    /// The callbacks to be sent. Each is repeated until it is confirmed to [`Coordinator::confirmed`] or its client is gone.
+    pub fn take_callbacks(&mut self) -> Vec<(ClientId, Callback)> {
+        let revocations = self.table.take_revocations().into_iter();
+        let mut callbacks: Vec<_> =
+            revocations.map(|(client, locks)| (client, Callback::Revoke(Revoke { locks }))).collect();
+        callbacks.extend(self.take_resets().into_iter().map(|client| (client, Callback::RevokeAll(()))));
+        callbacks
+    }
+
+    pub fn confirmed(&mut self, client: ClientId, callback: &Callback) {
+        match callback {
+            Callback::Revoke(revoke) => {
+                revoke.locks.iter().for_each(|lock| self.table.revoked(client, lock.ino))
+            }
+            _ => self.reset_confirmed(client),
+        }
+    }
+
+    /// Runs an idempotent change of the server's own.
+    pub fn run<T>(
+        &mut self,
+        now: Now,
+        work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        if self.is_recovering() {
+            return Ok(None);
+        }
+        let (result, reads, writes) = self.namespace.attempt(now.wall, work);
+        if !self.clear_for_commit(now, &reads, &writes) {
+            return Ok(None);
+        }
+        self.namespace.commit(writes)?;
+        result.map(Some)
+    }
+
+    /// Serves an operation of the namespace or an `Acquire`. `cache` comes from a caching client.
+    pub fn serve(
+        &mut self,
+        now: Now,
+        client: ClientId,
+        cache: Option<&CacheRequest>,
+        call: &MetadataCall,
+    ) -> Result<Option<MetadataResponse>, Error> {
+        if self.is_recovering() {
+            return Ok(None);
+        }
+        let requester = cache.map(|request| Requester { client, request });
+        cache.iter().flat_map(|cache| &cache.released).for_each(|lock| self.table.release(client, *lock));
+        let response = match (call, requester) {
+            (MetadataCall::Acquire(acquire), Some(requester)) => self.acquire(now, requester, acquire)?,
+            _ => self.execute(now, client, requester, call)?,
+        };
+        let Some(mut response) = response else { return Ok(None) };
+        if matches!(call, MetadataCall::SyncFile(_) | MetadataCall::Close(_)) {
+            response.servers = self.other_readers(client, call.subject());
+        }
+        if let Some(request) = cache {
+            self.complete(request, response.cache.get_or_insert_default())?;
+        }
+        Ok(Some(response))
+    }
+
+    fn complete(&mut self, request: &CacheRequest, response: &mut CacheResponse) -> Result<(), Error> {
+        response.inos = request.wants_inos.then(|| self.namespace.take_inos()).transpose()?;
+        response.servers = self.namespace.servers().iter().map(|node| node.0).collect();
+        response.version = self.namespace.version();
+        Ok(())
+    }
+
+    fn execute(
+        &mut self,
+        now: Now,
+        client: ClientId,
+        requester: Option<Requester<'_>>,
+        call: &MetadataCall,
+    ) -> Result<Option<MetadataResponse>, Error> {
+        if let Some(response) = self.namespace.prepare(call)? {
+            return Ok(Some(response));
+        }
+        let (result, reads, writes) = self.namespace.attempt(now.wall, |change| change.execute(call));
+        let mut response = match result {
+            Err(error @ Error::Errno(_)) => {
+                MetadataResponse { errno: rpc::code(&error), ..Default::default() }
+            }
+            other => other?,
+        };
+        let plan = requester.map(|requester| self.plan(now, requester, call, &reads, &writes)).transpose()?;
+        if let Some((requester, plan)) = requester.zip(plan.flatten()) {
+            let delegated = !writes.is_empty();
+            let Some(grants) = self.grant(now, requester, call, plan, &reads)? else { return Ok(None) };
+            let cache = Some(CacheResponse { grants, delegated, ..CacheResponse::default() });
+            return Ok(Some(MetadataResponse {
+                cache,
+                ..if delegated { Default::default() } else { response }
+            }));
+        }
+        if !self.clear_for_commit(now, &reads, &writes) {
+            return Ok(None);
+        }
+        for &ino in &reads.inos {
+            self.table.note_use(now.steady, ino, client, writes.contains_key(&record::inode_key(ino)));
+        }
+        self.namespace.finish(call, &response.reply, writes)?;
+        // The creator is about to use its new inode.
+        if let (Some(requester), MetadataCall::Make(_), Some(attr)) = (requester, call, &response.reply.attr)
+        {
+            let plan = Plan::from([(attr.ino, Mode::EX)]);
+            let grants = self.grant(now, requester, call, plan, &Reads::default())?.unwrap_or_default();
+            response.cache = Some(CacheResponse { grants, ..CacheResponse::default() });
+        }
+        Ok(Some(response))
+    }
+
+    /// Starts to revoke what stands in the way of an attempt, whoever holds it. True if nothing does.
+    fn clear_for_commit(&mut self, now: Now, reads: &Reads, writes: &Batch) -> bool {
+        let mut is_clear = true;
+        for &ino in &reads.inos {
+            is_clear &= self.table.clear(now.steady, ino, |holder| holder.mode == Mode::EX);
+        }
+        for (key, ino) in writes.keys().filter_map(|key| Some((key, record::lock_of(key)?))) {
+            // A handle is cached only by its owner, and by the holder of EX, who has been revoked for the read.
+            let owner = record::open_of_key(key).map(|handle| handle.node);
+            let caches = |holder: &Holder| {
+                holder.mode.covers(Mode::PR) && owner.is_none_or(|node| node == holder.client.node.0)
+            };
+            is_clear &= self.table.clear(now.steady, ino, caches);
+        }
+        is_clear
+    }
+
+    /// The other nodes whose mounts have `ino` open only for reading.
+    fn other_readers(&self, client: ClientId, ino: u64) -> Vec<u32> {
+        let handles = || self.namespace.index.handles_of(ino);
+        let writes = |node| handles().any(|(handle, writes)| writes && handle.node == node);
+        let caching = handles().filter(|(handle, _)| handle.handle & rpc::CACHING_HANDLE != 0);
+        let mut nodes: Vec<u32> = caching.map(|(handle, _)| handle.node).collect();
+        nodes.dedup();
+        nodes.retain(|&node| node != client.node.0 && !writes(node));
+        nodes
+    }
+}

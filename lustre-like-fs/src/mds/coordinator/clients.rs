@@ -1,0 +1,177 @@
+//! The caching clients: their start and end, their flushes, and their recovery after a restart of either side.
+//!
+//! The store records who caches, but not what. So a server that has restarted asks every client to give everything up, and
+//! serves only their flushes until all have done so.
+
+use super::{Coordinator, Now};
+use crate::error::Error;
+use crate::mds::namespace::Namespace;
+use crate::mds::record::{self, NodeRecord};
+use crate::mds::store::Store;
+use crate::rpc::{
+    self, CacheRequest, CacheResponse, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, LockRef, RequestNumber,
+    Resume,
+};
+use dlm::Mode;
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct Session {
+    recovery: Recovery,
+    /// When the kernel of a dead node has forgotten what it cached.
+    ends_at: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Recovery {
+    #[default]
+    Done,
+    Due,
+    Requested,
+}
+
+pub fn recorded_in<S: Store>(namespace: &Namespace<S>) -> BTreeMap<ClientId, Session> {
+    let clients = namespace.index.nodes.iter();
+    let clients =
+        clients.filter_map(|(&node, record)| Some(ClientId { node, incarnation: record.cache_user? }));
+    clients.map(|client| (client, Session { recovery: Recovery::Due, ends_at: None })).collect()
+}
+
+impl<S: Store> Coordinator<S> {
+    pub(super) fn is_recovering(&self) -> bool {
+        self.sessions.values().any(|session| session.recovery != Recovery::Done)
+    }
+
+    pub(super) fn take_resets(&mut self) -> Vec<ClientId> {
+        let due = self.sessions.iter_mut().filter(|(_, session)| session.recovery == Recovery::Due);
+        due.map(|(client, session)| {
+            session.recovery = Recovery::Requested;
+            *client
+        })
+        .collect()
+    }
+
+    pub(super) fn reset_confirmed(&mut self, client: ClientId) {
+        self.sessions.entry(client).and_modify(|session| session.recovery = Recovery::Done);
+    }
+
+    pub fn has_client(&self, client: ClientId) -> bool {
+        self.sessions.contains_key(&client)
+    }
+
+    pub fn clients(&self) -> impl Iterator<Item = ClientId> {
+        self.sessions.keys().copied()
+    }
+
+    /// Records a client durably, before its first lock.
+    pub fn admit(&mut self, client: ClientId) -> Result<(), Error> {
+        if !self.has_client(client) {
+            let record = self.namespace.node(client.node);
+            let flushed = if record.cache_user == Some(client.incarnation) { record.flushed } else { 0 };
+            self.namespace.put_node(
+                client.node,
+                NodeRecord { cache_user: Some(client.incarnation), flushed, ..record },
+            )?;
+            self.namespace.sync()?;
+            self.sessions.insert(client, Session::default());
+        }
+        Ok(())
+    }
+
+    /// The client holds nothing that was granted to requests up to `number`.
+    pub fn release_all(&mut self, client: ClientId, number: RequestNumber) {
+        self.table.release_all(client, number);
+    }
+
+    /// Removes the clients that `have_ended`, once their kernels' caches have expired. Returns when the next is due.
+    pub fn expire(
+        &mut self,
+        now: Now,
+        have_ended: impl Fn(ClientId) -> bool,
+    ) -> Result<Option<Duration>, Error> {
+        for (_, session) in self.sessions.iter_mut().filter(|(client, _)| have_ended(**client)) {
+            session.ends_at.get_or_insert(now.steady + KERNEL_VALID + KERNEL_DELAY);
+        }
+        let expired =
+            self.sessions.iter().filter(|(_, session)| session.ends_at.is_some_and(|at| at <= now.steady));
+        for client in expired.map(|(client, _)| *client).collect::<Vec<_>>() {
+            self.remove(client)?;
+        }
+        Ok(self.sessions.values().filter_map(|session| session.ends_at).min())
+    }
+
+    /// For a client that caches nothing and never will again.
+    pub fn remove(&mut self, client: ClientId) -> Result<(), Error> {
+        let record = self.namespace.node(client.node);
+        if record.cache_user == Some(client.incarnation) {
+            self.namespace.put_node(client.node, NodeRecord { cache_user: None, ..record })?;
+        }
+        self.sessions.remove(&client);
+        self.table.remove_client(client);
+        Ok(())
+    }
+
+    /// Commits a client's changes, unless this flush or a later one has been committed already.
+    pub fn flush(
+        &mut self,
+        client: ClientId,
+        request: &CacheRequest,
+        flush: Flush,
+    ) -> Result<CacheResponse, Error> {
+        if self.namespace.has_lost(flush.depends_on) {
+            return Err(Errno::STALE.into());
+        }
+        let record = self.namespace.node(client.node);
+        if record.flushed < request.number && !flush.rows.is_empty() {
+            let rows = flush.rows.into_iter().map(|row| (row.key, row.value)).collect();
+            let record = NodeRecord { flushed: request.number, ..record };
+            for (ino, exists) in self.namespace.commit_flush(rows, client.node, record)? {
+                match exists {
+                    // During recovery the client is about to give it up.
+                    true if self
+                        .sessions
+                        .get(&client)
+                        .is_some_and(|session| session.recovery != Recovery::Done) => {}
+                    true => self.table.grant(ino, client, Mode::EX, request.number),
+                    false => self.table.release(client, LockRef { ino, number: RequestNumber::MAX }),
+                }
+            }
+        }
+        request.released.iter().for_each(|lock| self.table.release(client, *lock));
+        let mut response = CacheResponse::default();
+        self.complete(request, &mut response)?;
+        Ok(response)
+    }
+
+    /// Sends a restarted client the records under the locks that it still holds on open files.
+    pub fn resume(
+        &mut self,
+        client: ClientId,
+        number: RequestNumber,
+        resume: &Resume,
+    ) -> Result<CacheResponse, Error> {
+        let mut response = CacheResponse::default();
+        self.complete(&CacheRequest::default(), &mut response)?;
+        for lock in &resume.locks {
+            let mut handles = self.namespace.index.handles_of(lock.ino);
+            if handles
+                .any(|(handle, _)| (handle.node, handle.incarnation) == (client.node.0, client.incarnation))
+            {
+                let keys = [record::inline_key(lock.ino)];
+                response.grants.extend(self.records(
+                    client,
+                    lock.ino,
+                    rpc::mode_of(lock.mode),
+                    &keys,
+                    None,
+                )?);
+                if let Some(mode) = self.table.holder(lock.ino, client).map(|held| held.mode) {
+                    self.table.grant(lock.ino, client, mode, number);
+                }
+            }
+        }
+        Ok(response)
+    }
+}

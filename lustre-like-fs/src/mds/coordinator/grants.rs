@@ -1,0 +1,355 @@
+//! Which locks a client gets, and the records that go with them.
+
+use super::{Coordinator, Now, Requester};
+use crate::error::Error;
+use crate::mds::change::Reads;
+use crate::mds::lock_table::Holder;
+use crate::mds::ops::acl;
+use crate::mds::record::{self, Inode, Link, Listed};
+use crate::mds::store::{Batch, Store};
+use crate::rpc::{
+    Access, Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, Grant, MetadataCall,
+    MetadataResponse, Row,
+};
+use crate::wire::{Handle, MetaVerb};
+use dlm::Mode;
+use prost::Message;
+use rustix::io::Errno;
+use std::collections::{BTreeMap, HashMap};
+
+/// A directory with at most so many names is sent whole with any lock.
+const SMALL_DIRECTORY: u64 = 256;
+const NAMES_PER_GRANT: usize = 2_048;
+/// With more bytes of extended attributes only the ACLs are cached.
+const XATTR_BYTES_MAX: usize = 4_096;
+/// How many following files are prefetched for a client that goes through a directory in order: at first, and at most.
+const PREFETCH: [usize; 2] = [8, 128];
+const PREFETCH_BYTES_MAX: usize = 512 << 10;
+/// Inodes that go with a listing.
+const LISTED_INODES_MAX: usize = 256;
+const SEQUENCES_MAX: usize = 4_096;
+
+/// The locks to be granted.
+pub type Plan = BTreeMap<u64, Mode>;
+
+/// A client, a directory, and whether the client removes files there.
+type Walker = (ClientId, u64, bool);
+/// The cookies that continue a walker's last access, and how many files it got ahead.
+type Position = (std::ops::RangeInclusive<u64>, usize);
+pub type Sequences = HashMap<Walker, Position>;
+
+/// Who has a file open.
+#[derive(Default)]
+struct Users {
+    own_writer: bool,
+    others: bool,
+    other_writer: bool,
+    /// A writer that takes no cache locks.
+    unlocked_writer: bool,
+}
+
+fn is_own(client: ClientId, handle: &Handle) -> bool {
+    (handle.node, handle.incarnation) == (client.node.0, client.incarnation)
+        && handle.handle & CACHING_HANDLE != 0
+}
+
+impl<S: Store> Coordinator<S> {
+    fn users(&self, client: ClientId, ino: u64) -> Users {
+        let mut users = Users::default();
+        for (handle, writes) in self.namespace.index.handles_of(ino) {
+            let own = is_own(client, &handle);
+            users.own_writer |= own && writes;
+            users.others |= !own;
+            users.other_writer |= !own && writes;
+            users.unlocked_writer |= writes && handle.handle & CACHING_HANDLE == 0;
+        }
+        users
+    }
+
+    /// The lock under which `client` can cache `ino`, and change it if `writes`; `None` if it should not.
+    fn caching_mode(&self, now: Now, client: ClientId, inode: &Inode, writes: bool) -> Option<Mode> {
+        let (held, users) = (self.table.holder(inode.ino, client), self.users(client, inode.ino));
+        match held {
+            Some(held) if held.is_being_revoked => return None,
+            Some(held) if held.mode.covers(if writes { Mode::EX } else { Mode::PR }) => {
+                return Some(held.mode);
+            }
+            // Its writes are under way, and they need the server.
+            Some(held) if held.mode == Mode::CW && users.own_writer => return None,
+            _ => {}
+        }
+        // The last close of a file without a name destroys it.
+        let exclusive = writes || users.own_writer || inode.nlink == 0;
+        let is_free = if exclusive { !users.others } else { !users.other_writer };
+        (is_free && self.table.may_cache(now.steady, inode.ino)).then_some(if exclusive {
+            Mode::EX
+        } else {
+            Mode::PR
+        })
+    }
+
+    /// The locks for an attempt. `None` if the server has to commit it.
+    pub(super) fn plan(
+        &self,
+        now: Now,
+        Requester { client, request }: Requester<'_>,
+        call: &MetadataCall,
+        reads: &Reads,
+        writes: &Batch,
+    ) -> Result<Option<Plan>, Error> {
+        let changes = !writes.is_empty();
+        if (changes && request.execute) || !call.is_cacheable() {
+            return Ok(None);
+        }
+        let mut plan = Plan::new();
+        for &ino in &reads.inos {
+            let Some(inode) = self.namespace.inode(ino)? else { continue };
+            match self.caching_mode(now, client, &inode, writes.contains_key(&record::inode_key(ino))) {
+                Some(mode) => drop(plan.insert(ino, mode)),
+                None if changes => return Ok(None),
+                None => {}
+            }
+        }
+        Ok(Some(plan))
+    }
+
+    pub(super) fn acquire(
+        &mut self,
+        now: Now,
+        requester: Requester<'_>,
+        acquire: &Acquire,
+    ) -> Result<Option<MetadataResponse>, Error> {
+        let (client, ino) = (requester.client, acquire.ino);
+        let inode = self.namespace.inode(ino)?.ok_or(Errno::STALE)?;
+        let users = self.users(client, ino);
+        let least = match acquire.access() {
+            Access::Write => Mode::CW,
+            Access::Read => Mode::CR,
+            // No lock would keep its pages valid.
+            Access::Pages if users.unlocked_writer => Mode::CR,
+            Access::Pages if users.own_writer || inode.nlink == 0 => Mode::EX,
+            Access::Pages => Mode::PR,
+        };
+        let held = self.table.holder(ino, client).map(|held| held.mode).filter(|held| held.covers(least));
+        let mode = self.caching_mode(now, client, &inode, least == Mode::CW).or(held).unwrap_or(least);
+        let reads = Reads { inos: vec![ino], keys: vec![record::inline_key(ino)] };
+        let grants =
+            self.grant(now, requester, &MetadataCall::Acquire(*acquire), Plan::from([(ino, mode)]), &reads)?;
+        let cache = grants.map(|grants| CacheResponse { grants, ..CacheResponse::default() });
+        Ok(cache.map(|cache| MetadataResponse { cache: Some(cache), ..MetadataResponse::default() }))
+    }
+
+    /// Starts to revoke what stands in the way of a lock. True if nothing does.
+    fn clear_for_grant(&mut self, now: Now, client: ClientId, ino: u64, mode: Mode) -> bool {
+        let conflicts = |held: &Holder| match held.client == client {
+            true => {
+                held.is_being_revoked
+                    || (held.mode != mode && (held.mode == Mode::CW || !mode.covers(held.mode)))
+            }
+            false => !held.mode.goes_with(mode),
+        };
+        self.table.clear(now.steady, ino, conflicts)
+    }
+
+    /// Grants the plan, and what the client is likely to need next.
+    pub(super) fn grant(
+        &mut self,
+        now: Now,
+        Requester { client, request }: Requester<'_>,
+        call: &MetadataCall,
+        plan: Plan,
+        reads: &Reads,
+    ) -> Result<Option<Vec<Grant>>, Error> {
+        let mut is_clear = true;
+        for &ino in reads.inos.iter().filter(|ino| !plan.contains_key(ino)) {
+            let hides_changes =
+                |held: &Holder| held.mode == Mode::EX && (held.client != client || held.is_being_revoked);
+            is_clear &= self.table.clear(now.steady, ino, hides_changes);
+            self.table.note_use(now.steady, ino, client, false);
+        }
+        for (&ino, &mode) in &plan {
+            is_clear &= self.clear_for_grant(now, client, ino, mode);
+        }
+        let prefetch = self.prefetch(now, client, request.plus, call, reads)?;
+        for (&ino, &mode) in prefetch.plan.iter().filter(|(ino, _)| !plan.contains_key(ino)) {
+            is_clear &= self.clear_for_grant(now, client, ino, mode);
+        }
+        if !is_clear {
+            return Ok(None);
+        }
+        if self.sequences.len() >= SEQUENCES_MAX {
+            self.sequences.clear();
+        }
+        self.sequences.extend(prefetch.sequence);
+        let mut grants = Vec::new();
+        for (&ino, &mode) in &plan {
+            let mut keys: Vec<_> =
+                reads.keys.iter().filter(|key| record::lock_of(key) == Some(ino)).cloned().collect();
+            keys.extend(
+                matches!(call.verb(), Some(MetaVerb::Lookup(_) | MetaVerb::Open(_)))
+                    .then(|| record::inline_key(ino)),
+            );
+            // A directory fills up with each miss, so that its missing names need no more requests.
+            let misses = reads.keys.iter().any(|key| key[..1] == *record::NAMES) && reads.inos.len() == 1;
+            let lists = misses
+                || matches!(call, MetadataCall::Make(_))
+                || matches!(call.verb(), Some(MetaVerb::Readdir(_)));
+            let is_small = self.namespace.inode(ino)?.is_some_and(|inode| inode.entries <= SMALL_DIRECTORY);
+            let after = match call.subject() == ino {
+                true => Some(if lists || is_small { request.listed } else { END_OF_LISTING }),
+                false => None,
+            };
+            grants.extend(self.records(client, ino, mode, &keys, after)?);
+        }
+        let mut bytes = 0;
+        for (&ino, &mode) in prefetch.plan.iter().filter(|(ino, _)| !plan.contains_key(ino)) {
+            let keys = Vec::from_iter(
+                (prefetch.with_data && bytes < PREFETCH_BYTES_MAX).then(|| record::inline_key(ino)),
+            );
+            if bytes < 2 * PREFETCH_BYTES_MAX {
+                grants.extend(
+                    self.records(client, ino, mode, &keys, None)?
+                        .inspect(|grant| bytes += grant.encoded_len()),
+                );
+            }
+        }
+        grants.iter().for_each(|grant| {
+            self.table.grant(grant.ino, client, crate::rpc::mode_of(grant.mode), request.number)
+        });
+        Ok(Some(grants))
+    }
+
+    /// A grant with the inode, its handles and extended attributes, the records at `keys`, and the names `after` a cookie:
+    /// by default all of a small directory.
+    pub(super) fn records(
+        &self,
+        client: ClientId,
+        ino: u64,
+        mode: Mode,
+        keys: &[Vec<u8>],
+        after: Option<u64>,
+    ) -> Result<Option<Grant>, Error> {
+        let mut grant = Grant { ino, mode: mode as u32, ..Grant::default() };
+        if !mode.covers(Mode::PR) {
+            return Ok(Some(grant));
+        }
+        let Some(inode) = self.namespace.inode(ino)? else { return Ok(None) };
+        let store = self.namespace.store();
+        let present = |(key, value)| Row { key, value: Some(value) };
+        grant.rows.push(present((record::inode_key(ino), inode.encode_to_vec())));
+        let mut keys: Vec<Vec<u8>> = keys.to_vec();
+        keys.retain(|key| match &key[..1] {
+            record::INLINE => inode.inline().length > 0,
+            prefix => [record::NAMES, record::XATTRS].contains(&prefix),
+        });
+        grant.all_xattrs = true;
+        if !inode.never_had_xattrs {
+            let prefix = record::xattr_key(ino, &[]);
+            let xattrs = store.scan(&prefix, &prefix, usize::MAX)?;
+            grant.all_xattrs =
+                xattrs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() <= XATTR_BYTES_MAX;
+            match grant.all_xattrs {
+                true => grant.rows.extend(xattrs.into_iter().map(present)),
+                false => keys.extend([acl::ACCESS, acl::DEFAULT].map(|name| record::xattr_key(ino, name))),
+            }
+        }
+        for key in keys {
+            grant.rows.push(Row { value: store.read(&key)?, key });
+        }
+        let handles = self.namespace.index.all_handles_of(ino);
+        for (handle, writes) in handles.filter(|(handle, _)| mode == Mode::EX || is_own(client, handle)) {
+            grant.rows.push(present((record::open_key(&handle), record::handle_value(writes))));
+        }
+        let after = after.or((inode.entries <= SMALL_DIRECTORY).then_some(0));
+        if let Some(after) = after.filter(|&after| inode.is_directory() && after != END_OF_LISTING) {
+            let names = self.names_after(ino, after, NAMES_PER_GRANT)?;
+            let last = names.last().filter(|_| names.len() == NAMES_PER_GRANT);
+            (grant.listed_after, grant.listed) = (after, last.map_or(END_OF_LISTING, |(cookie, _)| *cookie));
+            let rows = names
+                .into_iter()
+                .map(|(cookie, name)| (record::listing_key(ino, cookie), name.encode_to_vec()));
+            grant.rows.extend(rows.map(present));
+        }
+        Ok(Some(grant))
+    }
+
+    fn names_after(&self, directory: u64, cookie: u64, limit: usize) -> Result<Vec<(u64, Listed)>, Error> {
+        let from = record::listing_key(directory, cookie.saturating_add(1));
+        let rows = self.namespace.store().scan(&record::listing_prefix(directory), &from, limit)?;
+        rows.iter()
+            .map(|(key, value)| Ok((record::cookie_of(key), crate::mds::change::decode(key, value)?)))
+            .collect()
+    }
+
+    /// The inodes of a listing, or those that follow a file if the client goes through its directory in order.
+    fn prefetch(
+        &self,
+        now: Now,
+        client: ClientId,
+        plus: bool,
+        call: &MetadataCall,
+        reads: &Reads,
+    ) -> Result<Prefetch, Error> {
+        let mut prefetch = Prefetch::default();
+        let writes = matches!(call.verb(), Some(MetaVerb::Unlink(_)));
+        let names = match (call, call.verb()) {
+            (_, Some(MetaVerb::Readdir(readdir))) if plus => {
+                self.names_after(readdir.ino, readdir.after, LISTED_INODES_MAX)?
+            }
+            (MetadataCall::Acquire(_), _)
+            | (_, Some(MetaVerb::Lookup(_) | MetaVerb::Getattr(_) | MetaVerb::Unlink(_))) => {
+                // In a contended directory every lookup comes here, also those of cached files.
+                let target = reads.inos.last().copied();
+                let is_held = target.is_some_and(|ino| self.table.holder(ino, client).is_some());
+                if is_held && matches!(call.verb(), Some(MetaVerb::Lookup(_))) {
+                    return Ok(prefetch);
+                }
+                let Some((directory, cookie)) = self.position(target)? else {
+                    return Ok(prefetch);
+                };
+                let key = (client, directory, writes);
+                let last = self.sequences.get(&key).filter(|(next, _)| next.contains(&cookie));
+                let count = last.map_or(0, |(_, count)| (count * 4).clamp(PREFETCH[0], PREFETCH[1]));
+                let names = self.names_after(directory, cookie, count)?;
+                let end = names.last().map_or(cookie, |(cookie, _)| *cookie);
+                prefetch.sequence = Some((key, (cookie + 1..=end + PREFETCH[1] as u64 / 2, count)));
+                prefetch.with_data = !writes;
+                names
+            }
+            _ => Vec::new(),
+        };
+        for (_, Listed { ino, .. }) in names {
+            let held = self.table.holder(ino, client).map(|held| held.mode);
+            // Its inline data may be missing although it is held.
+            let is_wanted = match held {
+                Some(Mode::PR) => writes || matches!(call, MetadataCall::Acquire(_)),
+                Some(_) => false,
+                None => true,
+            };
+            let inode = if is_wanted { self.namespace.inode(ino)? } else { None };
+            // A directory may be delegated to a client that is busy in it.
+            if let Some(inode) = inode.filter(|inode| inode.writers == 0 && (plus || !inode.is_directory())) {
+                prefetch.plan.extend(self.caching_mode(now, client, &inode, writes).map(|mode| (ino, mode)));
+            }
+        }
+        Ok(prefetch)
+    }
+
+    /// The directory and cookie of the last name of a file.
+    fn position(&self, ino: Option<u64>) -> Result<Option<(u64, u64)>, Error> {
+        let inode = ino.map(|ino| self.namespace.inode(ino)).transpose()?.flatten();
+        let Some(place) = inode.filter(|inode| !inode.is_directory()).and_then(|inode| inode.last_name)
+        else {
+            return Ok(None);
+        };
+        let link = self.namespace.store().read(&record::name_key(place.parent, &place.name))?;
+        Ok(link.and_then(|link| Link::decode(&link[..]).ok()).map(|link| (place.parent, link.cookie)))
+    }
+}
+
+#[derive(Default)]
+struct Prefetch {
+    plan: Plan,
+    with_data: bool,
+    sequence: Option<(Walker, Position)>,
+}

@@ -1,0 +1,164 @@
+//! Reads and writes, under the file's cache lock, and keeping the kernel's pages right.
+
+use super::open::BUFFERED;
+use super::{Answer, Task};
+use crate::buffers::Payload;
+use crate::cache::{Cache, Io, Write, now};
+use crate::error::Error;
+use crate::layout::FILE_BYTES_MAX;
+use crate::rpc::{Access, InlineIo, MetadataCall, TRANSFER_BYTES_MAX};
+use bytes::Bytes;
+use rustix::io::Errno;
+use std::ops::Range;
+use std::sync::Arc;
+
+impl Task {
+    async fn lock(&self, access: Access, urgent: bool) -> Result<Option<Io>, Error> {
+        let Some(cache) = self.client().cache() else { return Ok(None) };
+        if cache.is_serving()
+            && let Some(lock) = cache.try_io(self.header.nodeid, access, urgent)
+        {
+            return Ok(Some(lock));
+        }
+        let _parked = self.pending.park();
+        Box::pin(cache.io(self.header.nodeid, access, urgent)).await.map(Some)
+    }
+
+    /// `paged`: it fills the page cache.
+    pub(super) async fn read(&self, offset: u64, mut size: u32, paged: bool) -> Answer {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let lock = self.lock(if paged { Access::Pages } else { Access::Read }, false).await?;
+        if let Some(lock) = lock.as_ref().filter(|_| paged) {
+            lock.add_pages(offset..offset + u64::from(size));
+        }
+        client.drain(ino).await;
+        if let Some(attr) = client.cache().and_then(|cache| cache.state().attributes(ino)) {
+            size = attr.size.saturating_sub(offset).min(size.into()) as u32;
+        }
+        let pieces = match size as usize {
+            0 => Vec::new(),
+            1..=TRANSFER_BYTES_MAX => client.read_pooled(ino, offset, size).await?,
+            _ => Box::pin(client.read(ino, offset, size)).await?,
+        };
+        Ok(Box::new(move |reply| {
+            let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece[..]).collect();
+            reply.data_vectored(&pieces);
+            drop(lock);
+        }))
+    }
+
+    /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
+    pub(super) async fn write(&self, handle: u64, offset: u64, data: Bytes, flags: Option<i32>) -> Answer {
+        let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
+        let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
+        if self.clears_set_id {
+            Box::pin(client.clear_set_id(ino)).await?;
+        }
+        let lock = self.lock(Access::Write, is_write_back).await?;
+        let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.is_exclusive()) {
+            _ if client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence)) => {
+                offset..offset + length
+            }
+            Some((cache, lock)) => self.write_exclusively(cache, lock, offset, &data, flags).await?,
+            None => offset..offset + Box::pin(self.write_shared(offset, data, flags)).await?,
+        };
+        if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
+            let is_paged = handle & BUFFERED != 0 && flags & libc::O_DIRECT == 0;
+            update_pages(cache, lock, written.clone(), is_paged).await;
+        }
+        // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
+        if flags & libc::O_DSYNC != 0 {
+            Box::pin(client.sync(ino)).await?;
+        }
+        Ok(Box::new(move |reply| reply.written((written.end - written.start) as u32)))
+    }
+
+    async fn write_shared(&self, offset: u64, data: Bytes, flags: i32) -> Result<u64, Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let payload = Payload::in_slot(&client.peers.endpoint, &self.slot, data);
+        match flags & libc::O_APPEND {
+            0 => client.write_open(ino, offset, &payload).await,
+            _ => Box::pin(client.append_open(self.caller, ino, &payload)).await,
+        }
+    }
+
+    /// Returns where the data went.
+    async fn write_exclusively(
+        &self,
+        cache: &Arc<Cache>,
+        lock: &Io,
+        mut offset: u64,
+        data: &Bytes,
+        flags: i32,
+    ) -> Result<Range<u64>, Error> {
+        let (client, ino, is_append) = (self.client(), self.header.nodeid, flags & libc::O_APPEND != 0);
+        let operation = self.caller.operation;
+        if is_append {
+            // The last daemon may have sent it to the server that orders appends, which alone can tell.
+            if cache.is_repeated(operation.sequence)
+                && let Some(offset) = Box::pin(client.recorded_append(self.caller, ino)).await?
+            {
+                return Ok(
+                    offset..offset + self.buffer(cache, lock, offset, data, flags | libc::O_DIRECT).await?
+                );
+            }
+            // The kernel sends nothing else that changes the size meanwhile.
+            offset = Box::pin(client.getattr(ino)).await?.size;
+        }
+        let range = offset
+            ..offset
+                .checked_add(data.len() as u64)
+                .filter(|end| *end <= FILE_BYTES_MAX)
+                .ok_or(Errno::FBIG)?;
+        let fits = !cache.has_buffers(ino) && cache.state().fits_inline(ino, range.end);
+        if fits {
+            let (time, operation) = (now().wall, is_append.then_some(operation));
+            let write = InlineIo { ino, offset, data: data.to_vec(), time, operation, ..InlineIo::default() };
+            if client.call(MetadataCall::WriteInline(write)).await?.length == data.len() as u64 {
+                cache.state().note_write(ino, &range, time);
+                return Ok(range);
+            }
+        }
+        Ok(offset..offset + Box::pin(self.buffer(cache, lock, offset, data, flags)).await?)
+    }
+
+    async fn buffer(
+        &self,
+        cache: &Arc<Cache>,
+        lock: &Io,
+        offset: u64,
+        data: &[u8],
+        flags: i32,
+    ) -> Result<u64, Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let has_failed = cache.state().failure(ino).is_some();
+        let through = flags & (libc::O_DIRECT | libc::O_DSYNC) != 0
+            || has_failed
+            || !client.has_room_for(ino, &(offset..offset + data.len() as u64)).await?;
+        let (unique, is_append) = (self.caller.operation.sequence, flags & libc::O_APPEND != 0);
+        cache.write(client, lock, Write { unique, slot: &self.slot, offset, data, is_append, through }).await
+    }
+}
+
+/// After a write. `is_paged`: the kernel has put the data into its pages.
+async fn update_pages(cache: &Cache, lock: Io, written: Range<u64>, is_paged: bool) {
+    let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
+    let stale = match is_paged {
+        true if lock.is_exclusive() => return lock.add_pages(written),
+        // No lock covers them. Of the partial ones, the kernel keeps none, and has the last one locked.
+        true => written.start.next_multiple_of(page)..written.end / page * page,
+        false
+            if cache
+                .state()
+                .has_pages(ino, &(written.start / page * page..written.end.next_multiple_of(page))) =>
+        {
+            written
+        }
+        false => return,
+    };
+    // The invalidation may wait for a read that needs another lock.
+    drop(lock);
+    if !stale.is_empty() {
+        Box::pin(cache.invalidate_pages(ino, stale)).await;
+    }
+}

@@ -1,0 +1,237 @@
+//! The cache protocol: what a caching client adds to its metadata requests, the locks it gets, and the server's callbacks.
+
+use super::{Extent, Response, Sender};
+use crate::wire::{MetaRequest, Operation};
+use base::NodeId;
+use dlm::Mode;
+use fabric::ServiceId;
+use std::time::Duration;
+
+/// The service of a client's cache.
+pub const CALLBACKS: ServiceId = ServiceId(0x100);
+/// Set in the numbers of a caching client's handles. Other handles take no cache locks for their I/O.
+pub const CACHING_HANDLE: u64 = 1 << 63;
+/// Set in the numbers of the handles that a mount has opened for writing. The numbers of FUSE requests are even.
+pub const WRITING_HANDLE: u64 = 1;
+/// How long the kernel may use a name or attributes without asking.
+pub const KERNEL_VALID: Duration = Duration::from_secs(2);
+/// The kernel starts that time when the calling thread next runs. This is allowed for the delay.
+pub const KERNEL_DELAY: Duration = Duration::from_millis(500);
+/// A listing's last cookie when nothing follows.
+pub const END_OF_LISTING: u64 = u64::MAX;
+
+/// One incarnation of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ClientId {
+    pub node: NodeId,
+    pub incarnation: u64,
+}
+
+/// The number of a client's request. It grows, also across restarts of the daemon.
+pub type RequestNumber = u64;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CacheRequest {
+    #[prost(uint64, tag = "1")]
+    pub number: RequestNumber,
+    /// Locks that the client has given up.
+    #[prost(message, repeated, tag = "2")]
+    pub released: Vec<LockRef>,
+    /// The server must execute a change itself.
+    #[prost(bool, tag = "3")]
+    pub execute: bool,
+    /// The client has the request's directory up to this cookie.
+    #[prost(uint64, tag = "4")]
+    pub listed: u64,
+    #[prost(bool, tag = "5")]
+    pub wants_inos: bool,
+    /// The inodes of the listed names are wanted too.
+    #[prost(bool, tag = "6")]
+    pub plus: bool,
+}
+
+/// A lock as it was granted to requests up to this number.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct LockRef {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(uint64, tag = "2")]
+    pub number: RequestNumber,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CacheResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub grants: Vec<Grant>,
+    /// Nothing was executed: the client can do that now.
+    #[prost(bool, tag = "2")]
+    pub delegated: bool,
+    /// Of the store. Later changes of the client depend on it.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// Bytes of changes that the client may hold back; 0 if the disk is full.
+    #[prost(uint64, tag = "4")]
+    pub credit: u64,
+    /// The nodes that accept new objects.
+    #[prost(uint32, repeated, tag = "5")]
+    pub servers: Vec<u32>,
+    /// Inode numbers for the client's new files.
+    #[prost(message, optional, tag = "6")]
+    pub inos: Option<Extent>,
+}
+
+/// A lock on one inode. PR and EX come with records.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Grant {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(uint32, tag = "2")]
+    pub mode: u32,
+    #[prost(message, repeated, tag = "3")]
+    pub rows: Vec<Row>,
+    /// The rows include all extended attributes.
+    #[prost(bool, tag = "4")]
+    pub all_xattrs: bool,
+    /// The rows include all names with cookies after the first number, up to the second.
+    #[prost(uint64, tag = "5")]
+    pub listed_after: u64,
+    #[prost(uint64, tag = "6")]
+    pub listed: u64,
+}
+
+/// The mode with this number; NL, which allows nothing, if there is none.
+pub fn mode_of(number: u32) -> Mode {
+    Mode::from_number(number).unwrap_or(Mode::NL)
+}
+
+/// A record of the metadata store, or its absence.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Row {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub value: Option<Vec<u8>>,
+}
+
+/// Changes that a client made under its locks.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Flush {
+    #[prost(message, repeated, tag = "1")]
+    pub rows: Vec<Row>,
+    /// The latest version of the store that they depend on. If a power cut has lost it, they are refused with ESTALE.
+    #[prost(uint64, tag = "2")]
+    pub depends_on: u64,
+    /// Reply when they are on disk.
+    #[prost(bool, tag = "3")]
+    pub durable: bool,
+}
+
+/// A lock for I/O on a regular file.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Acquire {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(enumeration = "Access", tag = "2")]
+    pub access: i32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum Access {
+    /// At least CR.
+    Read = 0,
+    /// At least CW.
+    Write = 1,
+    /// Filling the kernel's page cache: PR, or EX where the file is open for writing.
+    Pages = 2,
+}
+
+/// The locks under which a dead daemon left pages or data. Those of files that are still open are granted again.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Resume {
+    #[prost(message, repeated, tag = "1")]
+    pub locks: Vec<Grant>,
+}
+
+/// A create from a mount.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Make {
+    #[prost(message, required, tag = "1")]
+    pub request: MetaRequest,
+    /// Applies unless the directory has a default ACL.
+    #[prost(uint32, tag = "2")]
+    pub umask: u32,
+    /// O_TMPFILE: the name is ignored.
+    #[prost(bool, tag = "3")]
+    pub unnamed: bool,
+}
+
+/// A read, write or resize of the bytes that are stored with the inode.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct InlineIo {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// Of a read, or the new size.
+    #[prost(uint64, tag = "3")]
+    pub length: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    pub data: Vec<u8>,
+    /// When a buffered write happened; 0: now.
+    #[prost(sint64, tag = "5")]
+    pub time: i64,
+    /// Of an append, which must not be repeated.
+    #[prost(message, optional, tag = "6")]
+    pub operation: Option<Operation>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CallbackRequest {
+    #[prost(message, required, tag = "32")]
+    pub sender: Sender,
+    /// Of the client that is meant.
+    #[prost(uint64, tag = "33")]
+    pub incarnation: u64,
+    #[prost(oneof = "Callback", tags = "34, 35, 36, 37")]
+    pub call: Option<Callback>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Callback {
+    /// Give these locks up.
+    #[prost(message, tag = "34")]
+    Revoke(Revoke),
+    /// Give all locks up: the server has restarted and does not know them.
+    #[prost(message, tag = "35")]
+    RevokeAll(()),
+    /// Send all held-back data and changes to the servers.
+    #[prost(message, tag = "36")]
+    Flush(()),
+    /// This file, which is open for reading, may have grown.
+    #[prost(uint64, tag = "37")]
+    Grown(u64),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Revoke {
+    #[prost(message, repeated, tag = "1")]
+    pub locks: Vec<LockRef>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CallbackResponse {
+    #[prost(uint32, tag = "1")]
+    pub errno: u32,
+    #[prost(uint32, tag = "32")]
+    pub protocol: u32,
+}
+
+impl Response for CallbackResponse {
+    fn protocol(&self) -> u32 {
+        self.protocol
+    }
+
+    fn errno(&self) -> u32 {
+        self.errno
+    }
+}
