@@ -1,6 +1,8 @@
 //! One filesystem at one path: every node sees the same files at once, and what was fsynced stays.
 
+mod cache;
 mod clients;
+mod history;
 mod locks;
 mod python;
 mod stores;
@@ -16,6 +18,11 @@ fn is_root() -> bool {
 
 fn data_log(cluster: &Cluster, node: u32) -> String {
     std::fs::read_to_string(cluster.node_dir(node).join("ssid-data.log")).unwrap()
+}
+
+fn counter(cluster: &Cluster, node: u32, name: &str) -> u64 {
+    let stats: serde_json::Value = serde_json::from_str(&cluster.ok(node, "ssi fs stats --json")).unwrap();
+    stats[name].as_u64().unwrap()
 }
 
 fn restart_daemon(cluster: &Cluster, node: u32, name: &str) {

@@ -28,6 +28,7 @@ start() {
     sed -i 's/^providers = .*/providers = ["verbs", "tcp"]/' "/tmp/n$1/node.toml"
     grep -q '^providers = \["verbs", "tcp"\]' "/tmp/n$1/node.toml" || fail "node.toml has no providers"
     "$SSI" --dir "/tmp/n$1" node start > "/tmp/keeper$1" 2>&1 &
+    echo $! > "/tmp/pid$1"
 }
 place() { echo "--address 10.77.0.$1 --rail 10.78.0.$1 --name node$1 --cpus 1 --security authenticated"; }
 # Emulated processors are slow, hence the long timeouts.

@@ -13,8 +13,8 @@ use crate::vm::{Part, quoted};
 /// What it is called as a test.
 pub const TITLE: &str = "vm the main job over verbs: files, processes, an MPI job";
 const SCRIPT: &str = include_str!("main_job.sh");
-/// A minute on an idle machine.
-const LIMIT: Duration = Duration::from_secs(480);
+/// Two minutes on an idle machine.
+const LIMIT: Duration = Duration::from_secs(900);
 const ONE_NODE_LIMIT: Duration = Duration::from_secs(400);
 
 /// The main job as a test.
@@ -24,7 +24,8 @@ const ONE_NODE_LIMIT: Duration = Duration::from_secs(400);
 pub fn part() -> Result<Part, Error> {
     setup::packages_for(Purpose::Run)?;
     place::build(super::figures::BUILD)?;
-    on_cluster(TITLE, SCRIPT)
+    let history = root().join("tests/tests/cluster/files/history.py");
+    on_cluster(TITLE, &format!("HISTORY={}\n{SCRIPT}", quoted(&history)))
 }
 
 /// A script that runs on a fresh cluster in the machine. The release build of `ssi` must exist; `heat` is compiled here.

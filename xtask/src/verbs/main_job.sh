@@ -1,5 +1,5 @@
 # Follows cluster.sh: files, processes and an MPI job between the nodes. In the end the fabric itself must say that verbs carried
-# all of it. $HEAT is set.
+# all of it. $HEAT and $HISTORY are set.
 told "$nodes nodes are UP"
 
 # --- one file system
@@ -12,6 +12,22 @@ for node in $(seq 2 "$nodes"); do
 done
 on "$nodes" cmp /ssi/job/heat "$HEAT" || fail "the program was copied wrongly"
 told "4 MiB that node 1 wrote are read on every node"
+
+# --- the cache on this kernel: random operations on all nodes, shared mappings among them, while a daemon is killed
+on 1 mkdir /ssi/history
+programs=
+for node in $(seq "$nodes"); do
+    on "$node" /usr/bin/python3 "$HISTORY" /ssi/history $((node - 1)) "$nodes" 1 > "/tmp/history$node" &
+    programs="$programs $!"
+done
+operations() { [ "$(cat /tmp/history? | wc -l)" -ge "$1" ]; }
+within 240 "the history test runs" operations 500
+kill -KILL "$(pgrep -P "$(cat /tmp/pid2)" -x ssid-data)"
+within 240 "the history test goes on" operations $(($(cat /tmp/history? | wc -l) + 1000))
+on 1 touch /ssi/history/stop
+for program in $programs; do wait "$program" || fail "the history test: exit code $?"; done
+reads=$(cat /tmp/history? | /usr/bin/python3 "$HISTORY" check) || fail "a result was stale"
+told "none of $reads reads was stale"
 
 # --- one pid space
 [ "$(on 1 onnode 2 hostname)" = node2 ] || fail "onnode 2 hostname"

@@ -1,14 +1,9 @@
 //! Where and how programs reach the filesystem: host mounts, nodes without storage, transports, hung servers.
 
-use super::{PATIENCE, is_root, restart_daemon};
+use super::{PATIENCE, counter, is_root, restart_daemon};
 use rustix::process::Signal;
-use serde_json::Value;
 use ssi_tests::faults::signal;
-use ssi_tests::{Cluster, cluster, ssi_binary, wait_until};
-
-fn counter(cluster: &Cluster, node: u32, name: &str) -> u64 {
-    serde_json::from_str::<Value>(&cluster.ok(node, "ssi fs stats --json")).unwrap()[name].as_u64().unwrap()
-}
+use ssi_tests::{cluster, ssi_binary, wait_until};
 
 #[test]
 fn a_host_mount_shares_files_and_locks_and_survives_a_restart() {
@@ -87,7 +82,7 @@ fn a_node_may_store_nothing_and_large_payloads_move_one_sided() {
 #[test]
 fn a_process_that_waits_for_a_server_can_be_killed_and_is_not_disturbed_otherwise() {
     let cluster = cluster!(2);
-    cluster.ok(2, "echo data > /ssi/f");
+    cluster.ok(1, "echo data > /ssi/f; ssi fs sync");
     let server = cluster.process(1, "ssid-data");
     signal(&server, Signal::STOP);
     let mut patient = cluster

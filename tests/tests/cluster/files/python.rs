@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Stdio};
 
 const PROGRAM: &str = r#"
-import errno, os, signal, struct, sys
+import errno, mmap, os, signal, struct, subprocess, sys
 from fcntl import *
 def interrupted(*_): raise OSError(errno.EINTR, "")
 signal.signal(signal.SIGALRM, interrupted)

@@ -1,0 +1,220 @@
+//! The client cache: what needs no server, what other nodes see, and what survives.
+
+use super::python::Python;
+use super::{PATIENCE, counter, is_root, restart_daemon};
+use rustix::process::Signal;
+use ssi_tests::faults::signal;
+use ssi_tests::{Cluster, cluster, wait_until};
+
+fn two_nodes(cluster: &Cluster, name: &str) -> [Python; 2] {
+    [2, 3].map(|node| Python::on(cluster, node, name))
+}
+
+#[test]
+fn work_in_a_private_directory_needs_no_server_and_survives_restarts() {
+    let cluster = cluster!(3, "--failure-timeout", "15s");
+    let work = "for i in $(seq 100); do echo $i > a$i; mv a$i f$i; echo more >> f$i; done; rm f?; mkdir sub; ln -s f10 sub/l";
+    let look = "cd /ssi/d; ls | wc -l; cat f99; readlink sub/l; stat -c %h .";
+    cluster.ok(2, "mkdir /ssi/d; cd /ssi/d; touch first; rm first");
+    let server = cluster.process(1, "ssid-data");
+    signal(&server, Signal::STOP);
+    assert_eq!(cluster.ok(2, &format!("cd /ssi/d; {work}; {look}")), "92\n99\nmore\nf10\n3");
+    assert!(
+        counter(&cluster, 2, "cache_hits") > 500
+            && counter(&cluster, 2, "dirty_bytes") + counter(&cluster, 2, "flushes") > 0
+    );
+    [2, 1].into_iter().for_each(|node| restart_daemon(&cluster, node, "ssid-data"));
+    assert_eq!(cluster.ok(3, look), "92\n99\nmore\nf10\n3");
+}
+
+#[test]
+fn buffered_writes_survive_a_restart_and_keep_their_time() {
+    let cluster = cluster!(3, "--failure-timeout", "15s");
+    let mut writer = Python::on(&cluster, 2, "other");
+    cluster.ok(2, "mkdir /ssi/d; ssi fs setstripe -c 1 -i 3 /ssi/d");
+    writer.eval("os.write(g := opened('d/f'), b'a' * 50000)");
+    let server = cluster.process(3, "ssid-data");
+    signal(&server, Signal::STOP);
+    // With little free space, writes are not buffered.
+    let free = rustix::fs::statvfs(&cluster.dir).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+    if free < 2 << 30 {
+        return println!("skipped: less than 2 GiB of free disk space");
+    }
+    writer.eval("[os.write(g, bytes([i]) * n) for i, n in enumerate([100] * 50 + [700000, 9])]");
+    let seen = writer.eval("os.fstat(g).st_size, os.fstat(g).st_mtime_ns");
+    assert!(seen.starts_with("(755009, "), "{seen}");
+    [2, 3].into_iter().for_each(|node| restart_daemon(&cluster, node, "ssid-data"));
+    let mut reader = Python::on(&cluster, 1, "d/f");
+    assert_eq!(reader.eval("os.fstat(f).st_size, os.fstat(f).st_mtime_ns"), seen);
+    let expected = "b'a' * 50000 + b''.join(bytes([i]) * n for i, n in enumerate([100] * 50 + [700000, 9]))";
+    assert_eq!(reader.eval(&format!("os.pread(f, 1 << 20, 0) == {expected}")), "True");
+
+    server_lost(&cluster, &mut writer);
+}
+
+/// A write that cannot be stored any more is reported by close.
+fn server_lost(cluster: &Cluster, writer: &mut Python) {
+    writer.eval("os.write(g := opened('d/lost'), b'a' * 50000), os.fsync(g)");
+    signal(&cluster.process(3, "ssid-data"), Signal::STOP);
+    assert_eq!(writer.eval("os.write(g, b'b' * 10)"), "10");
+    cluster.ok(1, "ssi cluster timeouts --failure-timeout 2s");
+    cluster.kill_node(3);
+    wait_until("close reports the error", PATIENCE, || writer.eval("os.close(os.dup(g))") == "ENOTCONN");
+}
+
+#[test]
+fn cached_names_pages_and_mappings_follow_other_nodes() {
+    let cluster = cluster!(3);
+    cluster.ok(
+        1,
+        "cd /ssi; mkdir d; printf old > d/f; cp /bin/true d/run; cp /bin/sleep d/sleep; seq 20000 > large",
+    );
+    let [mut here, mut there] = two_nodes(&cluster, "large");
+    here.ok("os.chdir('/ssi/d')");
+    there.ok("os.chdir('/ssi/d')");
+    let look = "open('f').read(), os.path.exists('g'), sorted(os.listdir()), os.system('./run'), oct(os.stat('run').st_mode)";
+    assert_eq!(here.eval(look), "('old', False, ['f', 'run', 'sleep'], 0, '0o100755')");
+    here.eval("(sleeper := subprocess.Popen(['./sleep', '100']))");
+    there.ok("os.system('mv f g; printf new > f; cp /bin/false run; chmod 700 run') or None");
+    assert_eq!(here.eval(look), "('new', True, ['f', 'g', 'run', 'sleep'], 256, '0o100700')");
+    // A name that has not changed stays attached to its open file.
+    assert_eq!(
+        here.eval("os.stat('sleep') and os.readlink(f'/proc/{sleeper.pid}/exe'), sleeper.kill()"),
+        "('/ssi/d/sleep', None)"
+    );
+
+    here.eval("(r := os.open('f', 0)), (p := os.pipe()), (send := lambda: os.read(p[0], os.sendfile(p[1], r, 0, 99)))");
+    assert_eq!(here.eval("send()"), "b'new'");
+    there.eval("os.write(w := opened('d/f'), b'newer still'), os.fsync(w)");
+    assert_eq!(here.eval("send()"), "b'newer still'");
+
+    // Both in the inline data and in an object, and also when the daemon that gave out the pages is gone.
+    here.eval("(m := mmap.mmap(f, 0))");
+    for (at, restart) in [(0, false), (70_000, false), (80_000, true)] {
+        here.eval(&format!("m.seek({at}), m.write(b'ab')"));
+        if restart {
+            restart_daemon(&cluster, 2, "ssid-data");
+        }
+        there.eval(&format!("os.pwrite(f, b'C', {at} + 2)"));
+        here.eval("m.write(b''), m.flush()");
+        assert_eq!(here.eval(&format!("m[{at}:{at} + 3]")), "b'abC'");
+        assert_eq!(there.eval(&format!("os.pread(f, 3, {at})")), "b'abC'");
+        assert_eq!(here.eval(&format!("os.pwrite(f, b'D', {at}), m[{at}:{at} + 3]")), "(1, b'DbC')");
+    }
+}
+
+#[test]
+fn a_file_holds_what_a_local_one_does_across_the_inline_boundary() {
+    let cluster = cluster!(3);
+    let mut nodes = two_nodes(&cluster, "unused");
+    let mut random = base::Prng::new(1);
+    for file in 0..12 {
+        let mut model: Vec<u8> = Vec::new();
+        for turn in 0..14 {
+            // Half of the files have one writer, which gets the exclusive lock.
+            let node = &mut nodes[if file % 2 == 0 { 0 } else { random.below(2) as usize }];
+            let reach = if turn < 5 { 12_000 } else { 50_000 };
+            let (at, length, byte) =
+                (random.below(reach) as usize, 1 + random.below(reach) as usize, turn + 1);
+            let (kind, size) = (random.below(5), model.len());
+            let change = match kind {
+                0 => format!("os.ftruncate(g, {at})"),
+                1 => format!("fcntl(g, F_SETFL, os.O_APPEND), os.write(g, bytes([{byte}]) * {length})"),
+                2 => format!("os.system('fallocate -p -o {at} -l {length} /ssi/f{file}')"),
+                _ => format!("os.pwrite(g, bytes([{byte}]) * {length}, {at})"),
+            };
+            match kind {
+                0 => model.resize(at, 0),
+                1 => model.resize(size + length, byte),
+                2 => model[at.min(size)..(at + length).min(size)].fill(0),
+                _ => {
+                    model.resize(size.max(at + length), 0);
+                    model[at..at + length].fill(byte);
+                }
+            }
+            node.eval(&format!("(g := opened('f{file}')), {change}, os.close(g)"));
+            let weighted: usize =
+                model.iter().enumerate().map(|(at, byte)| (at + 1) * usize::from(*byte)).sum();
+            let sum = format!(
+                "len(b := open('/ssi/f{file}', 'rb').read()), sum(i * x for i, x in enumerate(b, 1))"
+            );
+            let reader = if turn == 13 { 1 } else { 0 };
+            assert_eq!(
+                nodes[reader].eval(&sum),
+                format!("({}, {weighted})", model.len()),
+                "f{file} after {change}"
+            );
+        }
+    }
+}
+
+#[test]
+fn acls_and_unnamed_files_work_across_nodes() {
+    let cluster = cluster!(3);
+    let [mut here, mut there] = two_nodes(&cluster, "f");
+    // Owner rw, user 1234 r, group none, mask r, others none.
+    let acl = "struct.pack('<I' + 'HHi' * 5, 2, 1, 6, -1, 2, 4, USER, 4, 0, -1, 16, 4, -1, 32, 0, -1)";
+    let acl = acl.replace("USER", if is_root() { "1234" } else { "0" });
+    here.ok(&format!("os.mkdir('/ssi/d') or os.setxattr('/ssi/d', 'system.posix_acl_default', {acl})"));
+    there.eval("os.umask(0o77), os.write(opened('d/f'), b'text')");
+    let state = format!(
+        "oct(os.stat('/ssi/d/f').st_mode), os.getxattr('/ssi/d/f', 'system.posix_acl_access') == {acl}"
+    );
+    assert_eq!(here.eval(&state), "('0o100640', True)");
+    if is_root() {
+        let read = "for u in 1234 99; do setpriv --reuid $u --regid 99 --clear-groups cat /ssi/d/f 2> /dev/null || printf ' no'; done";
+        assert_eq!(cluster.ok(1, read), "text no");
+        there.ok("os.chmod('/ssi/d/f', 0o600)");
+        assert_eq!(cluster.ok(1, read), " no no");
+    }
+
+    here.eval("os.write(t := os.open('/ssi', os.O_TMPFILE | os.O_RDWR, 0o600), b'unnamed')");
+    assert_eq!(there.eval("sorted(os.listdir('/ssi'))"), "['d', 'f']");
+    assert_eq!(here.eval("os.fstat(t).st_nlink"), "0");
+    here.ok("os.link(f'/proc/self/fd/{t}', '/ssi/named', src_dir_fd=t, follow_symlinks=True) or os.close(t)");
+    assert_eq!(there.eval("open('/ssi/named').read(), os.stat('/ssi/named').st_nlink"), "('unnamed', 1)");
+}
+
+#[test]
+fn a_small_cache_stays_within_its_bound_and_a_contended_directory_is_not_cached() {
+    let cluster = cluster!(3, "--failure-timeout", "15s");
+    let config = cluster.node_dir(2).join("node.toml");
+    std::fs::write(&config, format!("cache_mib = 1\n{}", std::fs::read_to_string(&config).unwrap())).unwrap();
+    restart_daemon(&cluster, 2, "ssid-data");
+    let [mut here, mut there] = two_nodes(&cluster, "f");
+    here.eval("os.mkdir('/ssi/d'), [open(f'/ssi/d/{i}', 'w').write(str(i) * 1000) for i in range(600)]");
+    wait_until("the cache has shrunk", PATIENCE, || counter(&cluster, 2, "cache_bytes") <= 1 << 20);
+    for node in [&mut here, &mut there] {
+        assert_eq!(node.eval("all(open(f'/ssi/d/{i}').read() == str(i) * 1000 for i in range(600))"), "True");
+    }
+
+    here.ok("os.mkdir('/ssi/shared')");
+    let before = counter(&cluster, 3, "revocations");
+    for (node, name) in [(&mut here, "a"), (&mut there, "b")] {
+        node.start(&format!("[os.mkdir(f'/ssi/shared/{name}{{i}}') for i in range(300)] and None"));
+    }
+    assert_eq!(
+        [here.result(), there.result(), here.eval("len(os.listdir('/ssi/shared'))")],
+        ["ok", "ok", "600"]
+    );
+    let revocations = counter(&cluster, 3, "revocations") - before;
+    assert!(revocations < 150, "{revocations} revocations");
+}
+
+#[test]
+fn a_host_mount_of_a_node_that_is_cut_off_serves_nothing_stale() {
+    if !is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(3);
+    let (dir, ssi) = (cluster.dir.display(), ssi_tests::ssi_binary());
+    cluster.ok(1, "echo old > /ssi/f");
+    cluster.inside_ok(
+        None,
+        &format!("cd {dir}; mkdir m; {} --dir {dir} mount --node 3 m; cat m/f", ssi.display()),
+    );
+    cluster.set_link(3, false);
+    cluster.ok(1, "echo newer > /ssi/f");
+    let late = cluster.inside_sh(None, &format!("timeout -s KILL 0.5 stat -c %s {dir}/m/f"));
+    assert_eq!(late.out, "");
+}

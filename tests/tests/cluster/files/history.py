@@ -1,0 +1,142 @@
+"""One node's part in the history test: random operations on shared files, one line of output for each.
+
+Every register has one writer, which stores growing numbers. A line is `write|read REGISTER VALUE BEGIN END`.
+Arguments: directory, this node's index, number of nodes, seed. It runs until the file `stop` appears in the directory.
+With the argument `check` it reads the lines of all nodes instead.
+"""
+import bisect
+import collections
+import mmap
+import os
+import random
+import struct
+import sys
+import time
+
+KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link"]
+LARGE_OFFSET = (1 << 20) - 4096
+SLOT = 512
+
+
+def number(data: bytes) -> int:
+    return struct.unpack("<Q", data[:8])[0]
+
+
+class Registers:
+    def __init__(self, nodes: int, own: int, chance: random.Random) -> None:
+        self.own, self.chance = own, chance
+        # All nodes store into different parts of one page.
+        self.shared = os.open("mapped", os.O_RDWR | os.O_CREAT)
+        os.pwrite(self.shared, bytes(8), nodes * SLOT)
+        self.mapping = mmap.mmap(self.shared, nodes * SLOT)
+        self.kept_open: dict[str, int] = {}
+        os.mkdir(f"name{own}")
+        for kind, value in [("mode", b""), ("log", b""), ("small", bytes(8)), ("large", b"")]:
+            with open(f"{kind}{own}", "wb") as file:
+                file.write(value)
+        for kind in ["large", "replaced", "mode", "name", "link"]:
+            self.write(kind, 0)
+
+    def write(self, kind: str, value: int) -> None:
+        path, data = f"{kind}{self.own}", struct.pack("<Q", value)
+        if kind in ("small", "large", "log"):
+            file = os.open(path, os.O_WRONLY | (os.O_APPEND if kind == "log" else 0))
+            if kind == "log":
+                os.write(file, data * 100)
+            else:
+                os.pwrite(file, data * (1 if kind == "small" else 2048), 0 if kind == "small" else LARGE_OFFSET)
+            os.close(file)
+        elif kind == "replaced":
+            with open(f"{path}.new", "wb") as new:
+                new.write(data * self.chance.choice([1, 9000]))
+            os.rename(f"{path}.new", path)
+        elif kind == "link":
+            os.symlink(str(value), f"{path}.new")
+            os.rename(f"{path}.new", path)
+        elif kind == "mode":
+            os.utime(path, (value, value))
+        elif kind == "name":
+            os.mkdir(f"{path}/{value}")
+            if value > 3:
+                os.rmdir(f"{path}/{value - 4}")
+        elif self.chance.random() < 0.5:
+            os.pwrite(self.shared, data, self.own * SLOT)
+        else:
+            self.mapping[self.own * SLOT : self.own * SLOT + 8] = data
+
+    def read(self, kind: str, node: int) -> int:
+        path = f"{kind}{node}"
+        if kind == "mode":
+            return int(os.stat(path).st_mtime)
+        if kind == "link":
+            return int(os.readlink(path))
+        if kind == "name":
+            # The directory has few names, and one request lists them all.
+            value = max(map(int, os.listdir(path)))
+            while os.path.exists(f"{path}/{value + 1}"):
+                value += 1
+            return value
+        if kind == "log":
+            return os.stat(path).st_size // 800
+        if kind == "mapped":
+            at = node * SLOT
+            return number(self.mapping[at : at + 8] if self.chance.random() < 0.5 else os.pread(self.shared, 8, at))
+        file = self.kept_open.pop(path, None) or os.open(path, os.O_RDONLY)
+        offset = LARGE_OFFSET + self.chance.choice([0, 8192]) if kind == "large" else 0
+        if self.chance.random() < 0.3:
+            out, into = os.pipe()
+            # The pipe holds the page itself, so it is read at once.
+            value = number(os.read(out, os.sendfile(into, file, offset, 8)))
+            os.close(out)
+            os.close(into)
+        else:
+            value = number(os.pread(file, 8, offset))
+        if kind != "replaced" and self.chance.random() < 0.7:
+            self.kept_open[path] = file
+        else:
+            os.close(file)
+        return value
+
+
+def main(directory: str, own: int, nodes: int, seed: int) -> None:
+    os.chdir(directory)
+    chance = random.Random(seed * nodes + own)
+    registers, written = Registers(nodes, own, chance), dict.fromkeys(KINDS, 0)
+    open(f"ready{own}", "w").close()
+    while not all(os.path.exists(f"ready{node}") for node in range(nodes)):
+        time.sleep(0.01)
+    while not os.path.exists("stop"):
+        # Runs of one operation let locks be granted and used; the pauses let contention end.
+        kind, node, writes = chance.choice(KINDS), chance.randrange(nodes), chance.random() < 0.4
+        for _ in range(chance.choice([1, 1, 3, 10])):
+            begin = time.monotonic_ns()
+            if writes:
+                written[kind] += 1
+                registers.write(kind, written[kind])
+                print("write", f"{kind}{own}", written[kind], begin, time.monotonic_ns())
+            else:
+                print("read", f"{kind}{node}", registers.read(kind, node), begin, time.monotonic_ns())
+        time.sleep(chance.choice([0] * 30 + [0.01] * 9 + [0.4]))
+        print(end="", flush=True)
+    with open(f"log{own}", "rb") as log:
+        expected = b"".join(struct.pack("<Q", value) * 100 for value in range(1, written["log"] + 1))
+        assert log.read() == expected, "an append was lost or repeated"
+
+
+def check() -> None:
+    """A read returns at least what had been written when it began, and at most what was being written when it ended."""
+    events: dict[str, dict[str, list[list[int]]]] = collections.defaultdict(lambda: {"read": [], "write": []})
+    for what, register, *numbers in map(str.split, sys.stdin):
+        events[register][what].append(list(map(int, numbers)))
+    for register, history in events.items():
+        begins, ends = ([write[at] for write in history["write"]] for at in (1, 2))
+        for value, begin, end in history["read"]:
+            least, most = bisect.bisect(ends, begin), bisect.bisect(begins, end)
+            assert least <= value <= most, f"{register}: read {value} at {begin}, not {least} to {most}"
+    print(sum(len(history["read"]) for history in events.values()))
+
+
+if sys.argv[1] == "check":
+    check()
+else:
+    main(sys.argv[1], *map(int, sys.argv[2:]))
