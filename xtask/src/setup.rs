@@ -103,6 +103,11 @@ const NEEDS: &[Need] = &[
     Need { what: "mfsmaster", package: "moosefs-master", purpose: Purpose::Bench },
     Need { what: "mfschunkserver", package: "moosefs-chunkserver", purpose: Purpose::Bench },
     Need { what: "mfsmount", package: "moosefs-client", purpose: Purpose::Bench },
+    Need {
+        what: "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c",
+        package: "libfuse3-dev",
+        purpose: Purpose::Bench,
+    },
     Need { what: "iperf3", package: "iperf3", purpose: Purpose::Bench },
     Need { what: "etcd", package: "etcd-server", purpose: Purpose::Bench },
     Need { what: "corosync", package: "corosync", purpose: Purpose::Bench },

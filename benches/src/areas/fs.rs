@@ -2,14 +2,16 @@
 
 mod client;
 mod moosefs;
+mod passthrough;
 mod scaling;
+mod small;
 pub mod worker;
 
 use super::cluster::cluster;
 use super::fabric::peers::perftest::{Program, devices};
 use super::print;
 use crate::Error;
-use client::{Client, mib_per_second, per_second, run_workers};
+use client::{Client, mib_per_second, run_workers};
 use ssi_benches::Target::{self, AtLeast, AtMost};
 use ssi_benches::{BLOCKS_MIN, Blocks, Figure, Unit, alternate};
 use ssi_tests::Cluster;
@@ -32,7 +34,7 @@ struct Row {
     results: &'static [(&'static str, Target)],
 }
 
-const ROWS: [Row; 4] = [
+const ROWS: [Row; 6] = [
     Row {
         name: "stream",
         workload: |clients| stream(clients, FILE_MIB),
@@ -53,13 +55,30 @@ const ROWS: [Row; 4] = [
     },
     Row {
         name: "metadata",
-        workload: metadata,
+        workload: small::metadata,
         unit: Unit::PerSecond,
-        results: &[("create", Target::None), ("stat", Target::None), ("unlink", Target::None)],
+        results: &[("create", AtLeast(1.5)), ("stat", AtLeast(10.0)), ("unlink", AtLeast(1.5))],
+    },
+    Row {
+        name: "small",
+        workload: small::small_files,
+        unit: Unit::PerSecond,
+        results: &[
+            ("small.create.one_node", AtLeast(3.0)),
+            ("small.read.one_node", AtLeast(3.0)),
+            ("small.create.two_nodes", AtLeast(1.0)),
+            ("small.read.two_nodes", AtLeast(1.0)),
+        ],
+    },
+    Row {
+        name: "tree",
+        workload: small::tree,
+        unit: Unit::Micros,
+        results: &[("untar", AtMost(0.5)), ("grep.warm", AtMost(0.4)), ("ls.cold", AtMost(1.0))],
     },
 ];
-/// `encrypted` repeats the chosen rows above on an encrypted cluster.
-const OTHER_ROWS: [&str; 3] = ["encrypted", "scaling", "memory"];
+/// `encrypted` repeats the chosen rows above on an encrypted cluster, and `passthrough` on a bare FUSE mount.
+const OTHER_ROWS: [&str; 5] = ["encrypted", "passthrough", "scaling", "memory", "million"];
 
 /// Measures and prints the named rows, or all.
 pub fn run(names: &[&str]) -> Result<(), Error> {
@@ -70,12 +89,18 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     let chosen = |name| names.is_empty() || names.contains(&name);
     tempfile::env::override_temp_dir(Path::new("/dev/shm")).map_err(|_| "cannot put the stores on tmpfs")?;
     println!("# TCP, stores on tmpfs, one copy; ours is authenticated unless a line says encrypted");
-    let rows: Vec<&Row> = ROWS.iter().filter(|row| chosen(row.name) || names == ["encrypted"]).collect();
+    let rows: Vec<&Row> = ROWS
+        .iter()
+        .filter(|row| chosen(row.name) || names == ["encrypted"] || names == ["passthrough"])
+        .collect();
     if !rows.is_empty() {
-        compare(&rows, chosen("encrypted"))?;
+        compare(&rows, chosen("encrypted"), chosen("passthrough"))?;
     }
     if chosen("scaling") {
         scaling::run()?;
+    }
+    if chosen("million") {
+        small::million()?;
     }
     if chosen("memory") { memory() } else { Ok(()) }
 }
@@ -88,9 +113,10 @@ fn clients(cluster: &Cluster) -> [Client<'static>; 2] {
     CLIENT_NODES.map(|node| Client::in_view(cluster.node_dir(node)))
 }
 
-fn compare(rows: &[&Row], with_encryption: bool) -> Result<(), Error> {
+fn compare(rows: &[&Row], with_encryption: bool, with_passthrough: bool) -> Result<(), Error> {
     let plain = tcp_cluster(3, "authenticated")?;
     let (ours, peer) = (clients(&plain), moosefs::start(&plain)?);
+    let bare = with_passthrough.then(|| passthrough::start(&plain)).transpose()?;
     for row in rows {
         let runs = alternate(BLOCKS_MIN, || (row.workload)(&ours), || (row.workload)(&peer))?;
         let mut encrypted = Vec::new();
@@ -99,11 +125,14 @@ fn compare(rows: &[&Row], with_encryption: bool) -> Result<(), Error> {
             encrypted =
                 (0..BLOCKS_MIN).map(|_| (row.workload)(&clients(&cluster))).collect::<Result<_, _>>()?;
         }
+        let bare_runs = bare.iter().flat_map(|bare| (0..BLOCKS_MIN).map(|_| (row.workload)(bare)));
+        let bare_runs: Vec<_> = bare_runs.collect::<Result<_, _>>()?;
         for (at, (name, target)) in row.results.iter().enumerate() {
             let column = |runs: &[Vec<f64>]| runs.iter().map(|run| run[at]).collect();
             let beside = |ours| Blocks { ours: column(ours), peer: column(&runs.peer) };
             print(&format!("fs.{name}"), &beside(&runs.ours), "moosefs", row.unit, *target);
             print(&format!("fs.{name}.encrypted"), &beside(&encrypted), "moosefs", row.unit, Target::None);
+            print(&format!("fs.{name}.passthrough"), &beside(&bare_runs), "moosefs", row.unit, Target::None);
         }
     }
     Ok(())
@@ -139,27 +168,22 @@ fn random_read([writer, reader]: &[Client; 2]) -> Result<Vec<f64>, Error> {
     Ok(run_workers(&[(reader, format!("random {dir}/file 2000"))])?.concat())
 }
 
-/// Two processes on one node, each in its own directory.
-fn metadata([client, _]: &[Client; 2]) -> Result<Vec<f64>, Error> {
-    const FILES: u64 = 300;
-    let dirs = [client.scratch()?, client.scratch()?];
-    let rate =
-        |verb| per_second(2 * FILES, &dirs.each_ref().map(|dir| (client, format!("{verb} {dir} {FILES}"))));
-    ["create", "stat", "unlink"].into_iter().map(rate).collect()
-}
-
 /// The largest peak resident size of a data daemon, code and metadata included, after streaming small and large files.
 fn memory() -> Result<(), Error> {
     let cluster = tcp_cluster(3, "authenticated")?;
     for factor in [1, 10] {
         stream(&clients(&cluster), factor * FILE_MIB)?;
-        let peaks = (1..=3).flat_map(|node| cluster.process(node, "ssid-data")).filter_map(peak_kib);
-        let peak = peaks.max().ok_or("no ssid-data is running")?;
         let name = format!("fs.daemon_peak_rss.files_of_{}m", factor * FILE_MIB);
-        let figure = Figure::alone(&name, &[peak as f64], Unit::Kib).ok_or("no result")?;
+        let figure = Figure::alone(&name, &[peak_rss_kib(&cluster)?], Unit::Kib).ok_or("no result")?;
         println!("{}", figure.with_target(Target::Limit(256.0 * 1024.0)));
     }
     Ok(())
+}
+
+/// The largest of the data daemons.
+fn peak_rss_kib(cluster: &Cluster) -> Result<f64, Error> {
+    let peaks = (1..=3).flat_map(|node| cluster.process(node, "ssid-data")).filter_map(peak_kib);
+    Ok(peaks.max().ok_or("no ssid-data is running")? as f64)
 }
 
 fn peak_kib(pid: i32) -> Option<u64> {

@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | `write FILE SIZE COUNT RANK RANKS` | opens, writes every RANKSth record, fsyncs, closes | start and end, seconds |
 //! | `read FILE SIZE COUNT RANK RANKS` | reads those records and checks their labels | the same |
-//! | `create`, `stat` or `unlink DIR COUNT` | that, on empty files | the same |
+//! | `create`, `verify`, `stat` or `unlink PREFIX COUNT SIZE` | that, on numbered files | the same |
+//! | `shell WORD..` | runs the script | the same |
 //! | `random FILE COUNT` | 4 KiB reads with O_DIRECT | median latency, microseconds |
 
 use crate::Error;
@@ -15,8 +16,12 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 /// Runs the work that `words` name.
 pub fn run(words: &[&str]) -> Result<(), Error> {
     let [verb, path, numbers @ ..] = words else { return Err("fs-worker VERB PATH NUMBER..".into()) };
+    let numbers = if *verb == "shell" { &[] } else { numbers };
     let numbers: Vec<u64> = numbers.iter().map(|word| word.parse()).collect::<Result<_, _>>()?;
-    let names = |count| (0..count).map(|file: u64| format!("{path}/{file}"));
+    let names = |count| (0..count).map(|file: u64| format!("{path}{file}"));
+    let contents = |name: &str, size| name.bytes().cycle().take(size as usize).collect::<Vec<u8>>();
+    let sync_directory =
+        || File::open(path.rsplit_once('/').map_or(".", |(directory, _)| directory))?.sync_all();
     println!("ready");
     std::io::read_to_string(std::io::stdin())?;
     let start = now();
@@ -30,9 +35,28 @@ pub fn run(words: &[&str]) -> Result<(), Error> {
                 read(path, &mut record, offsets)?
             }
         }
-        ("create", &[count]) => names(count).try_for_each(|name| File::create(name).map(drop))?,
-        ("stat", &[count]) => names(count).try_for_each(|name| fs::metadata(name).map(drop))?,
-        ("unlink", &[count]) => names(count).try_for_each(fs::remove_file)?,
+        ("create", &[count, size]) => {
+            names(count).try_for_each(|name| fs::write(&name, contents(&name, size)))?;
+            sync_directory()?
+        }
+        ("verify", &[count, size]) => {
+            for name in names(count) {
+                if fs::read(&name)? != contents(&name, size) {
+                    return Err(format!("{name}: wrong data").into());
+                }
+            }
+        }
+        ("stat", &[count, _]) => names(count).try_for_each(|name| fs::metadata(name).map(drop))?,
+        ("unlink", &[count, _]) => {
+            names(count).try_for_each(fs::remove_file)?;
+            sync_directory()?
+        }
+        ("shell", []) => {
+            let script = words[1..].join(" ");
+            if !std::process::Command::new("sh").args(["-c", &script]).status()?.success() {
+                return Err(format!("{script} failed").into());
+            }
+        }
         ("random", &[count]) => return random(path, count).map(|median| println!("{median}")),
         _ => return Err(format!("no workload {words:?}").into()),
     }

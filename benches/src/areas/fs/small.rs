@@ -1,0 +1,78 @@
+//! Workloads of metadata and small files. A phase that changes something ends with an fsync of its directory.
+
+use super::client::{Client, per_second, run_workers};
+use super::{peak_rss_kib, tcp_cluster};
+use crate::Error;
+use ssi_benches::{Figure, Target, Unit};
+
+/// As in IO500's mdtest-hard.
+const SMALL_BYTES: u64 = 3_901;
+/// The source tree: the kernel's user headers.
+const TREE: &str = "-C /usr/include linux asm-generic";
+
+/// Two processes on one node, each in its own directory.
+pub fn metadata([client, _]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+    const FILES: u64 = 2_000;
+    let dirs = [client.scratch()?, client.scratch()?];
+    let rate = |verb| {
+        per_second(2 * FILES, &dirs.each_ref().map(|dir| (client, format!("{verb} {dir}/ {FILES} 0"))))
+    };
+    ["create", "stat", "unlink"].into_iter().map(rate).collect()
+}
+
+/// Two processes fill one directory, then read each other's files: on one node, and on two.
+pub fn small_files([one, other]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+    const FILES: u64 = 500;
+    let mut rates = Vec::new();
+    for clients in [[one, one], [one, other]] {
+        let dir = one.scratch()?;
+        for (verb, shift) in [("create", 0), ("verify", 1)] {
+            let task = |rank: usize| {
+                (clients[rank], format!("{verb} {dir}/{}- {FILES} {SMALL_BYTES}", (rank + shift) % 2))
+            };
+            rates.push(per_second(2 * FILES, &[0, 1].map(task))?);
+        }
+    }
+    Ok(rates)
+}
+
+/// Microseconds to unpack a tree, to search it for the second time, and to list it on another node.
+pub fn tree([one, other]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+    let (dir, archive) = (one.scratch()?, tempfile::NamedTempFile::new_in("/tmp")?);
+    let archive = archive.path().display();
+    one.shell(&format!("tar cf {archive} {TREE}"))?;
+    let time = |client, script: String| {
+        let times = run_workers(&[(client, format!("shell {script}"))])?.concat();
+        Ok::<_, Error>((times[1] - times[0]) * 1e6)
+    };
+    let unpack = time(one, format!("tar xf {archive} -C {dir} && sync {dir}"))?;
+    let search = format!("test $(grep -r -c define {dir} | wc -l) -gt 100");
+    one.shell(&search)?;
+    Ok(vec![unpack, time(one, search)?, time(other, format!("test $(ls -lR {dir} | wc -l) -gt 100"))?])
+}
+
+/// The create rate with a million files, 100,000 of them in the directory, beside that when empty; and the daemons' memory.
+pub fn million() -> Result<(), Error> {
+    const TIMED: u64 = 20_000;
+    let cluster = tcp_cluster(3, "authenticated")?;
+    let [client, _] = &super::clients(&cluster);
+    let create = |prefixes: &[String], files: u64| {
+        let tasks: Vec<_> =
+            prefixes.iter().map(|prefix| (client, format!("create {prefix} {files} 0"))).collect();
+        per_second(files * prefixes.len() as u64, &tasks)
+    };
+    client.shell("mkdir empty large $(seq 18)")?;
+    let empty = create(&["empty/".into()], TIMED)?;
+    create(&["large/".into()], 100_000)?;
+    for pair in 0..9 {
+        create(&[1, 2].map(|dir| format!("{}/", 2 * pair + dir)), 50_000)?;
+        eprintln!("ssi-benches: {} files", (pair + 2) * 100_000);
+    }
+    let full = create(&["large/more".into()], TIMED)?;
+    let rates = ssi_benches::Blocks { ours: vec![full], peer: vec![empty] };
+    crate::areas::print("fs.million.create", &rates, "empty", Unit::PerSecond, Target::AtLeast(0.7));
+    let peak = Figure::alone("fs.million.daemon_peak_rss", &[peak_rss_kib(&cluster)?], Unit::Kib)
+        .ok_or("no result")?;
+    println!("{}", peak.with_target(Target::Limit(1024.0 * 1024.0)));
+    Ok(())
+}
