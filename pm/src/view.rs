@@ -25,6 +25,7 @@ use base::NodeId;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -99,6 +100,8 @@ pub fn enter(config: &ViewConfig) -> Result<View, Error> {
     bind_top_level(config)?;
     make_run(config)?;
     make_ipc(root)?;
+    // Optional: a container may forbid a new sysfs.
+    let _ = show_own_interfaces(root);
     let view = mount_processes_and_files(config)?;
     done("set the host name", "", rustix::system::sethostname(config.hostname.as_bytes()))?;
     switch_root(root)?;
@@ -251,6 +254,28 @@ fn make_ipc(root: &Path) -> Result<(), Error> {
         let _ = rustix::mount::mount("mqueue", &queues, "mqueue", MountFlags::empty(), None);
     }
     Ok(())
+}
+
+/// A node of a local cluster has its own network, but the host's /sys lists the host's interfaces. UCX looks there,
+/// and would find none that exists unless the host has an `eth0` too.
+fn show_own_interfaces(root: &Path) -> io::Result<()> {
+    let (own, shown) = (root.join("run/ssi/sysfs"), root.join("sys"));
+    let names = |sysfs: &Path| -> io::Result<BTreeSet<_>> {
+        fs::read_dir(sysfs.join("class/net"))?.map(|entry| Ok(entry?.file_name())).collect()
+    };
+    fs::create_dir(&own)?;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC | MountFlags::RDONLY;
+    let covered =
+        rustix::mount::mount("sysfs", &own, "sysfs", flags, None).map_err(io::Error::from).and_then(|()| {
+            if names(&own)? != names(&shown)? {
+                for directory in ["devices/virtual/net", "class/net"] {
+                    rustix::mount::mount_bind(own.join(directory), shown.join(directory))?;
+                }
+            }
+            Ok(())
+        });
+    let _ = rustix::mount::unmount(&own, UnmountFlags::DETACH);
+    fs::remove_dir(&own).and(covered)
 }
 
 fn mount_processes_and_files(config: &ViewConfig) -> Result<View, Error> {

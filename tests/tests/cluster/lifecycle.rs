@@ -164,3 +164,19 @@ fn a_reload_replaces_both_daemons_under_a_running_job() {
     cluster.ok(1, "touch /ssi/reloaded");
     assert_eq!(crate::launch::finish(job).out, "node1\nnode2\n");
 }
+
+#[test]
+fn a_local_node_lists_its_own_interfaces_on_a_host_without_eth0() {
+    if ssi_tests::cannot_run().is_some() || !rustix::process::geteuid().is_root() {
+        return println!("skipped: only root with /dev/fuse can make such a host");
+    }
+    let script = r#"
+        mount -t sysfs sysfs /sys; test ! -e /sys/class/net/eth0
+        "$0" cluster up -n 1 >&2; trap '"$0" cluster down >&2' EXIT
+        "$0" shell -- cat /sys/class/net/eth0/type"#;
+    let dir = tempfile::tempdir().unwrap();
+    let mut host = Command::new("unshare");
+    host.args(["-mn", "sh", "-ec", script]).arg(ssi_binary()).env("SSI_DIR", dir.path().join("c"));
+    let ran = run(host);
+    assert_eq!((ran.code, ran.out.as_str()), (0, "1\n"), "{}", ran.err);
+}
