@@ -4,6 +4,7 @@
 //!  ssi-begun NODE CONNECTION SESSION ARGUMENT...                  rexec(3): see `pm::client::Begun`
 //!  ssi-shadow NODE PROGRAM ARGUMENT...                            rexec(3) of a program that could not be a shadow before
 //!  ssi-shadow --image NODE PID ADDRESS ENTRY THREAD READY TELL    rfork(3): see `pm::client::Parcel`
+//!  ssi-shadow --migrated NODE SESSION NAME                        a process that has migrated: see `pm::migrate`
 //! ```
 //!
 //! Its command line is no user's, and every millisecond here is one of rexec(3): no clap, no question before the task.
@@ -34,6 +35,9 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
     let first = words.next().unwrap_or_default();
     let (name, ran) = if first == IMAGE {
         (NAME.to_owned(), run_image(words.filter_map(|word| word.to_str()?.parse().ok()).collect()))
+    } else if first == pm::migrate::SHADOW_FLAG {
+        let numbers = words.by_ref().take(2).filter_map(|word| word.to_str()?.parse().ok()).collect();
+        (words.next().unwrap_or_default().to_string_lossy().into_owned(), follow_migrated(numbers))
     } else {
         let words: Vec<OsString> = words.collect();
         let name =
@@ -85,6 +89,14 @@ fn follow(numbers: Vec<u64>) -> Result<Ending, Error> {
     let node = u32::try_from(node).map_err(|_| usage())?;
     let tasks = Tasks::taken_over(&Place::find(None)?.admin_socket(), connection, session, NodeId(node));
     // All else of it the node knows already.
+    run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
+}
+
+fn follow_migrated(numbers: Vec<u64>) -> Result<Ending, Error> {
+    let [node, session] = numbers[..] else { return Err(usage()) };
+    let node = u32::try_from(node).map_err(|_| usage())?;
+    let tasks =
+        Tasks::of_migrated(&Place::find(None)?.admin_socket(), session, NodeId(node)).map_err(Error::said)?;
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
 

@@ -33,6 +33,7 @@ mod lines;
 mod news;
 mod outlet;
 mod outputs;
+mod returning;
 mod session;
 mod signals;
 mod stand_in;

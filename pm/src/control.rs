@@ -29,6 +29,7 @@ mod frames;
 mod groups;
 mod home;
 mod leaving;
+pub(crate) mod migration;
 mod news;
 mod orders;
 mod outbox;
@@ -199,6 +200,7 @@ impl Core {
                 self.routes_version += u64::from(changed);
             }
             Event::Groups(groups) => self.take_groups(groups),
+            Event::FindRunner(task) => self.find_runner(task),
             Event::Reserved => self.reserved(),
             Event::Answered { from, track, ticket, errno } => {
                 if let Some(lane) = self.lanes.get_mut(&(from, track)) {

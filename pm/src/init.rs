@@ -11,11 +11,13 @@
 //! ```
 
 mod answered;
+mod arrival;
 mod cgroup;
 mod children;
 pub mod config;
 mod connection;
 mod cursor;
+mod departure;
 mod deputy;
 mod endpoint;
 pub mod error;
@@ -29,6 +31,7 @@ mod kill;
 mod kin;
 mod launch;
 mod lease;
+mod moves;
 mod numbers;
 mod orphan;
 mod poller;

@@ -26,6 +26,7 @@ pub mod init;
 mod kernel_file;
 mod limits;
 pub mod link;
+pub mod migrate;
 mod notify;
 mod null;
 mod pipe;

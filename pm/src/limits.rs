@@ -13,7 +13,7 @@ const NUMBERS: usize = 26;
 pub fn of(pid: u32) -> Vec<Limit> {
     // Of another user's process only CAP_SYS_RESOURCE may ask so, which root of a container may lack. Everybody may read.
     let asked: Result<Vec<_>, _> = (0..RESOURCES).map(|resource| limit(pid, resource)).collect();
-    asked.unwrap_or_else(|_| parse(&read_text(format!("/proc/{pid}/limits")).unwrap_or_default()))
+    asked.unwrap_or_else(|_| in_text(&read_text(format!("/proc/{pid}/limits")).unwrap_or_default()))
 }
 
 /// The hard limit of one resource (`RLIMIT_*`); `u64::MAX` is infinity. `None`: the process is gone.
@@ -23,7 +23,7 @@ pub fn hard(pid: u32, resource: u32) -> Option<u64> {
 }
 
 /// The lines are in the order of the resources, below a headline.
-fn parse(text: &str) -> Vec<Limit> {
+pub fn in_text(text: &str) -> Vec<Limit> {
     let number = |word: &str| if word == "unlimited" { Some(u64::MAX) } else { word.parse().ok() };
     let limit = |(resource, line): (u32, &str)| {
         let mut words = line.get(NUMBERS..)?.split_ascii_whitespace().map(number);
@@ -39,10 +39,10 @@ mod tests {
     #[test]
     fn whoever_is_asked_says_the_same() {
         let own = std::process::id();
-        let read = parse(&read_text(format!("/proc/{own}/limits")).unwrap());
+        let read = in_text(&read_text(format!("/proc/{own}/limits")).unwrap());
         assert_eq!(read.len(), RESOURCES as usize);
         assert_eq!(of(own), read);
         assert_eq!(hard(own, libc::RLIMIT_NOFILE), Some(read[libc::RLIMIT_NOFILE as usize].hard));
-        assert_eq!((of(u32::MAX >> 1), parse("nonsense\nmore")), (Vec::new(), Vec::new()));
+        assert_eq!((of(u32::MAX >> 1), in_text("nonsense\nmore")), (Vec::new(), Vec::new()));
     }
 }

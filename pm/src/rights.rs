@@ -82,6 +82,60 @@ impl Rights {
     }
 }
 
+/// Whether load levelling may move a process. The soft limit of the same resource keeps it, so children inherit it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// It moves only on request.
+    Manual,
+    /// Load levelling may move it.
+    Levelled,
+    /// It never moves.
+    Pinned,
+}
+
+impl Placement {
+    const LEVELLED: u64 = 0x5353_0001;
+    const PINNED: u64 = 0x5353_0002;
+
+    /// From the soft limit that keeps it.
+    pub fn from_limit(soft: u64) -> Placement {
+        match soft {
+            Placement::LEVELLED => Placement::Levelled,
+            Placement::PINNED => Placement::Pinned,
+            _ => Placement::Manual,
+        }
+    }
+
+    /// From the text of `/proc/PID/limits`; a process without the right to migrate counts as pinned.
+    pub fn in_limits(text: &str) -> Placement {
+        match limits::in_text(text).iter().find(|limit| limit.resource == RESOURCE) {
+            Some(limit) if Rights(limit.hard).include(Right::Migrate) => Placement::from_limit(limit.soft),
+            _ => Placement::Pinned,
+        }
+    }
+
+    /// Changes a process's limit, if it is the one, so that the process is levelled.
+    pub(crate) fn opt_in(limit: &mut crate::wire::Limit) {
+        if limit.resource == RESOURCE && limit.hard >= Placement::LEVELLED {
+            limit.soft = Placement::LEVELLED;
+        }
+    }
+
+    /// Sets it for a process anywhere in the cluster, or for this one if `pid` is 0. Only in a node view.
+    ///
+    /// # Errors
+    /// As prlimit(2); EINVAL if the process lacks the right to migrate.
+    pub fn set(self, pid: u32) -> std::io::Result<()> {
+        let hard = crate::sys::inject::swap_limit(pid, RESOURCE, None)?[1];
+        let soft = match self {
+            Placement::Manual => hard,
+            Placement::Levelled => Placement::LEVELLED,
+            Placement::Pinned => Placement::PINNED,
+        };
+        crate::sys::inject::swap_limit(pid, RESOURCE, Some([soft, hard])).map(drop)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

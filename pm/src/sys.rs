@@ -6,6 +6,7 @@
 pub mod clone;
 pub mod deputy;
 pub mod doorstep;
+pub(crate) mod inject;
 pub mod kin;
 pub mod ledger;
 pub mod memory;

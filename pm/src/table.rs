@@ -227,6 +227,10 @@ impl ProcessTable for ForeignProcesses {
         (!shared.knows_processes()).then(|| shared.until_known().boxed())
     }
 
+    fn goto(&self, pid: u32, node: String, uid: u32, writer: u32) -> BoxFuture<'_, Result<(), Errno>> {
+        Box::pin(async move { self.inner.shared.goto(pid, &node, uid, writer).await })
+    }
+
     fn scan(&self, uid: u32, gid: u32) -> BoxFuture<'static, Vec<NodeRows>> {
         Box::pin(self.inner.clone().scan(uid, gid))
     }

@@ -11,6 +11,7 @@
 //!  /run/ssi/admin.sock a link into /run/ssi/admin, which is the admin socket's directory, bound
 //!  /run/ssi/node       a link that leads nowhere and is named as the node is numbered
 //!  /run/ssi/closed     empty: where commands are whose users may not enter the directory that they were started from
+//!  /run/ssi/restore       the stub that a migrating process is restored into
 //!  /run/ssi/cores      where a shadow leaves its own core file, emptied when it is gone
 //!  /proc            FUSE, served by ssid        (default_permissions: the kernel checks owner and mode)
 //!  /ssi             FUSE, served by ssid --data (default_permissions; set-user-id and device nodes have no effect)
@@ -221,6 +222,7 @@ fn make_run(config: &ViewConfig) -> Result<(), Error> {
         make_directory(&own.join(name), mode)?;
     }
     make_commands(config, &own.join("bin"))?;
+    make_stub(&config.scaffold.join(&crate::migrate::STUB[1..]))?;
     symlink(config.node.to_string(), own.join("node"))
         .map_err(|error| failed("write the node's number", "", error))?;
     let directory = config.admin_socket.parent().unwrap_or(Path::new("/"));
@@ -344,4 +346,14 @@ fn switch_root(root: &Path) -> Result<(), Error> {
     done("unshield the root", "", rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE))?;
     let read_only = MountFlags::BIND | MountFlags::RDONLY;
     done("make the root read-only", "", rustix::mount::mount_remount("/", read_only, c""))
+}
+
+/// The stub gets a mount of its own, because /run ignores set-user-id.
+fn make_stub(path: &Path) -> Result<(), Error> {
+    let directory = path.parent().unwrap_or(path);
+    make_directory(directory, 0o755)?;
+    mount_tmpfs(directory, "mode=0755", MountFlags::NODEV)?;
+    let written = fs::write(path, crate::migrate::arch::stub_program())
+        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o4555)));
+    written.map_err(|error| failed("write the migration stub", "", error))
 }

@@ -29,7 +29,7 @@ mod window;
 
 use rustix::io::Errno;
 pub use spec::{
-    Allowance, Credentials, JobAgent, Limit, SPEC_BYTES_MAX, Schedule, Standing, Stdio, TaskSpec,
+    Allowance, Clocks, Credentials, JobAgent, Limit, SPEC_BYTES_MAX, Schedule, Standing, Stdio, TaskSpec,
 };
 pub use stream::{
     CHANNEL, Mark, OUTPUTS, Piece, REFUSED, SIGNALS, STDERR, STDIN, STDOUT, TERMINAL, TO_THE_END,
@@ -93,6 +93,9 @@ pub struct Change {
     /// missed those before it: this tells a second stop from the first.
     #[prost(uint64, tag = "11")]
     pub sequence: u64,
+    /// Set at the end if the task returns home to replace its shadow: the input that it has not read.
+    #[prost(bytes = "bytes", optional, tag = "120")]
+    pub returned: Option<bytes::Bytes>,
 }
 
 impl Change {
@@ -203,6 +206,12 @@ pub struct Started {
     /// See [`TaskSpec::agent`].
     #[prost(message, optional, tag = "110")]
     pub agent: Option<JobAgent>,
+    /// The node that it has migrated from, or 0.
+    #[prost(uint32, tag = "120")]
+    pub from: u32,
+    /// The threads that it brought along, besides its leader. Their ids belong to other nodes.
+    #[prost(uint32, repeated, tag = "121")]
+    pub threads: Vec<u32>,
 }
 
 /// A process that could not be started, or was lost.

@@ -2,6 +2,7 @@
 
 use super::front::Front;
 use super::inputs::Inputs;
+use super::returning;
 use super::signals::FORWARDED;
 use super::stand_in::suspend;
 use super::terminal::of_session;
@@ -53,6 +54,13 @@ pub fn foreground(options: Foreground<'_>) -> Result<Ending, Error> {
     keep_for_streams();
     let mut run = Run::start(options)?;
     while !run.step()? {}
+    if let Some(unread) = run.returned.take() {
+        run.inputs.take_back();
+        returning::put_back(&unread)?;
+        block_all();
+        run.let_go();
+        return Err(returning::become_stub());
+    }
     if run.shadow && run.leaves_writers() {
         // Whoever sets the terminal from now on finds it as it was.
         run.inputs.take_back();
@@ -91,6 +99,8 @@ struct Run<'a> {
     /// Then: our terminal, which may go while nobody writes there.
     window: Option<BorrowedFd<'static>>,
     ending: Option<Ending>,
+    /// The task returns to replace this process: the input that we have read and it has not.
+    returned: Option<Vec<u8>>,
 }
 
 impl<'a> Run<'a> {
@@ -108,6 +118,7 @@ impl<'a> Run<'a> {
             // Until the task runs: the signals are meant for it, and not every one would reach it yet.
             block_all();
         }
+        spec.clocks = parcel.as_ref().map(|_| crate::migrate::clock::read(std::process::id()));
         let index = match tasks.begun() {
             Some(index) => index,
             None => tasks.spawn(node, spec)?,
@@ -130,6 +141,7 @@ impl<'a> Run<'a> {
             key: 0,
             window: None,
             ending: None,
+            returned: None,
         })
     }
 
@@ -278,7 +290,11 @@ impl<'a> Run<'a> {
 
     fn changed(&mut self, change: &Change) {
         if change.ended {
-            change.taken.into_iter().for_each(|taken| self.inputs.give_back(taken));
+            let lost = change.taken.map_or(0, |taken| self.inputs.give_back(taken));
+            self.returned = change.returned.as_ref().map(|unread| {
+                let sent = self.tasks.input_from(self.index, STDIN, change.taken() + unread.len() as u64);
+                unread.iter().copied().chain(sent).take(lost).collect()
+            });
             self.ending = Ending::of(change);
             self.key = change.key.cast_signed();
         } else if change.stopped_by().is_some() {

@@ -32,6 +32,7 @@ impl Front {
         // What a shadow's task writes to the terminal is a stream of its own.
         spec.may_widen = !pty && (shadow || !isatty(stdout()));
         spec.keep_pid = if shadow { std::process::id() } else { 0 };
+        spec.may_return = shadow;
         if shadow {
             // `ssi-init` sees it; should there be none any more, the signal means nothing to us.
             let _ = set_parent_process_death_signal(Signal::from_named_raw(PARENT_DEATH));

@@ -75,6 +75,8 @@ impl TaskSpec {
             on_null: 0,
             may_widen: false,
             agent: None,
+            may_return: false,
+            clocks: None,
             accounted_as: Vec::new(),
             from_directory: false,
             modes: None,

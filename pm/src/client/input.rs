@@ -237,15 +237,16 @@ impl Input {
 
     /// The task has read `taken` bytes and will read no more. What was read ahead of it in a file is there again for whoever reads that next: the shell
     /// whose loop over a list has run the task.
-    pub fn give_back(&mut self, taken: u64) {
+    ///
+    /// Returns how many bytes could not be put back.
+    pub fn give_back(&mut self, taken: u64) -> usize {
         self.state = State::Ended;
         let looked_at = std::mem::take(&mut self.ahead) as u64;
         pipe::skip(self.fd, looked_at.min(taken.saturating_sub(self.read)) as usize);
         let ahead = i64::try_from(self.read.saturating_sub(taken)).unwrap_or(0);
-        if ahead > 0 {
-            // Nothing but a file can be read again.
-            let _ = rustix::fs::seek(self.fd, SeekFrom::Current(-ahead));
-        }
+        // Nothing but a file can be read again.
+        let is_back = ahead == 0 || rustix::fs::seek(self.fd, SeekFrom::Current(-ahead)).is_ok();
+        if is_back { 0 } else { ahead as usize }
     }
 
     /// How long until the task is to hear of the end.

@@ -149,8 +149,8 @@ impl Inputs {
     }
 
     /// The task has ended, and has read so much of a pipe.
-    pub fn give_back(&mut self, taken: u64) {
-        self.list.iter_mut().filter(|input| !input.is_pty()).for_each(|input| input.give_back(taken));
+    pub fn give_back(&mut self, taken: u64) -> usize {
+        self.list.iter_mut().filter(|input| !input.is_pty()).map(|input| input.give_back(taken)).sum()
     }
 
     /// See [`Keys`].

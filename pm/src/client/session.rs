@@ -145,6 +145,15 @@ impl Session {
         (taken, input.pieces(index, stream, task.wide, from))
     }
 
+    /// The input from `offset` on that is still kept.
+    pub(super) fn input_from(&self, index: u32, stream: u32, offset: u64) -> Vec<u8> {
+        let Some(input) = self.tasks.get(&index).and_then(|task| task.inputs.get(&stream)) else {
+            return Vec::new();
+        };
+        let skipped = offset.saturating_sub(input.accepted).min(input.kept.len() as u64);
+        input.kept.to_vec().split_off(skipped as usize)
+    }
+
     /// No more input on this stream.
     pub fn end_input(&mut self, index: u32, stream: u32) -> Vec<ToDaemon> {
         let Some(task) = self.tasks.get_mut(&index) else { return Vec::new() };

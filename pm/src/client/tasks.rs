@@ -46,14 +46,24 @@ impl Tasks {
         // The system call itself: in a static program the crate for it reads a file.
         rustix::rand::getrandom(&mut id, GetRandomFlags::empty())
             .map_err(Error::system("random number for the session"))?;
-        let id = u64::from_ne_bytes(id);
+        Tasks::connected(socket, Session::new(u64::from_ne_bytes(id).max(1)), false)
+    }
+
+    /// Claims the task that this process became by migrating to `node`, as its shadow.
+    ///
+    /// # Errors
+    /// As [`Tasks::open`].
+    pub fn of_migrated(socket: &Path, session: u64, node: NodeId) -> Result<Tasks, Error> {
+        Tasks::connected(socket, Session::taken_over(session, node), true)
+    }
+
+    fn connected(socket: &Path, session: Session, again: bool) -> Result<Tasks, Error> {
         let now = Instant::now();
         let link = Link::Down { grace_end: now + grace(), next_attempt: now, why: String::new() };
-        let mut tasks =
-            Tasks { path: socket.to_owned(), session: Session::new(id.max(1)), link, held: Vec::new() };
+        let mut tasks = Tasks { path: socket.to_owned(), session, link, held: Vec::new() };
         while let Link::Down { next_attempt, .. } = &tasks.link {
             pause_until(*next_attempt)?;
-            tasks.connect(false)?;
+            tasks.connect(again)?;
         }
         Ok(tasks)
     }
@@ -124,6 +134,11 @@ impl Tasks {
         let (taken, messages) = self.session.input(index, stream, data);
         messages.iter().for_each(|message| self.send(message));
         taken
+    }
+
+    /// The input from `offset` on that is still kept.
+    pub(super) fn input_from(&self, index: u32, stream: u32, offset: u64) -> Vec<u8> {
+        self.session.input_from(index, stream, offset)
     }
 
     /// No more input on this stream.

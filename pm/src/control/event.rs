@@ -71,6 +71,8 @@ pub enum Event {
     Groups(BTreeSet<u32>),
     /// What [`Effect::Reserve`] named is reserved.
     Reserved,
+    /// A node that hands a task on asks where it runs, for all this home knows; exactly one [`Effect::Answer`] follows.
+    FindRunner(crate::wire::TaskId),
     /// `ssi-init` reported.
     Init(FromInit),
     /// Another node's numbered request; exactly one [`Effect::Answer`] follows.

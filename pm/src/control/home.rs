@@ -236,7 +236,9 @@ impl Core {
     /// The client is connected again and says where it left off.
     fn resume(&mut self, id: TaskId, resume: Resume) {
         self.unclaimed.remove(&id);
-        let node = NodeId(resume.node);
+        // The client does not follow migrations; `ssi-init` does.
+        let recorded = self.found_shadows.get(&id).and_then(|pid| self.routes.seized.get(pid));
+        let node = recorded.copied().filter(|node| node.0 != 0).unwrap_or(NodeId(resume.node));
         if self.task(id).is_none() {
             let full = self.sessions.get(&id.into()).is_none_or(|s| s.tasks.len() >= TASKS_PER_CLIENT_MAX);
             if full {

@@ -2,11 +2,11 @@
 
 use super::home::{GRACE, failed};
 use super::session::Task;
-use super::{Core, Due, Unclaimed};
+use super::{Core, Due, Effect, Unclaimed};
 use crate::wire::client::{Event as Told, Resume};
 use crate::wire::init::Request;
 use crate::wire::kin::Parting;
-use crate::wire::peer::{Body, Command, News, Order, SpawnOne};
+use crate::wire::peer::{Answer, Body, Command, News, Order, SpawnOne};
 use crate::wire::{Change, Failed, Mark, Piece, SIGNALS, Started, TaskId};
 use base::NodeId;
 use rustix::io::Errno;
@@ -15,6 +15,11 @@ use std::collections::BTreeMap;
 impl Core {
     /// The node `from` has news of a task of this home.
     pub(super) fn hear(&mut self, from: NodeId, id: TaskId, news: News) {
+        if let News::Started(started) = &news
+            && self.task(id).is_some_and(|task| task.node.0 == started.from && task.over.is_none())
+        {
+            self.relocate(id, from);
+        }
         match self.task(id) {
             // News of a node that the task does not run on: of an earlier life. It means nothing.
             Some(task) if task.node != from => {}
@@ -22,6 +27,31 @@ impl Core {
             Some(_) => self.hear_of_known(id, news),
             None => self.hear_of_unknown(from, id, &news),
         }
+    }
+
+    /// The task has migrated to `node`, which gets all that its predecessor may have swallowed.
+    fn relocate(&mut self, id: TaskId, node: NodeId) {
+        let Some(task) = self.task(id) else { return };
+        task.node = node;
+        let acknowledged: Vec<Mark> = task
+            .output
+            .iter()
+            .map(|(stream, output)| Mark { stream: *stream, offset: output.mark() })
+            .collect();
+        let resume = Resume { node: node.0, received: task.sent_marks(), ..Resume::default() };
+        if let Some(pid) = task.shadow {
+            self.seize(id, pid, node);
+        }
+        acknowledged.into_iter().for_each(|mark| self.order(id, Order::Acknowledge(mark)));
+        self.order(id, Order::Resume(resume));
+    }
+
+    /// Answers with the task's node; 0 if there is no such task, EAGAIN until its client has reconnected.
+    pub(super) fn find_runner(&mut self, id: TaskId) {
+        let node = self.task(id).map_or(0, |task| task.node.0);
+        let is_pending = node == 0 && (!self.settled || self.found_shadows.contains_key(&id));
+        let errno = if is_pending { Errno::AGAIN.raw_os_error() as u32 } else { 0 };
+        self.effects.push(Effect::Answer(Answer { errno, node, ..Answer::default() }));
     }
 
     pub(super) fn hear_of_known(&mut self, id: TaskId, news: News) {

@@ -42,6 +42,8 @@ impl Shared {
         let (routes, Some(procfs)) = (self.routes(), self.view()) else { return BTreeSet::new() };
         let others = procfs.pids().into_iter().filter(|pid| !routes.is_kin(*pid));
         let numbers = others.filter_map(|pid| procfs.stat(pid)).flat_map(|stat| [stat.group, stat.session]);
+        // The ids of migrated threads are reserved in the same way.
+        let numbers = numbers.chain(routes.threads.iter().copied());
         numbers.filter(|number| routes.origin(*number).is_some_and(|node| node != self.node)).collect()
     }
 

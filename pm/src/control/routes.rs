@@ -38,7 +38,9 @@ pub struct Routes {
     pub(super) nodes: Nodes,
     pub(super) books: Books,
     pub(super) hosted: BTreeSet<u32>,
-    /// Which of these are in a process group of their own, which stands for that at their home.
+    /// Threads that have migrated here with their process.
+    pub(super) threads: BTreeSet<u32>,
+    /// Which hosted processes are in a process group of their own, which stands for that at their home.
     pub(super) alone: BTreeSet<u32>,
     /// Every child shadow here, whatever its number, and where its process runs.
     pub(super) seized: BTreeMap<u32, NodeId>,
@@ -50,14 +52,26 @@ pub struct Routes {
 impl Routes {
     /// Nothing is away and nothing is hosted.
     pub fn new(node: NodeId, regions: PidRegions) -> Routes {
-        let (books, hosted, alone, seized, kin, launchers) = Default::default();
-        Routes { node, regions, nodes: Nodes::default(), books, hosted, alone, seized, kin, launchers }
+        let (books, hosted, threads, alone, seized, kin, launchers) = Default::default();
+        Routes {
+            node,
+            regions,
+            nodes: Nodes::default(),
+            books,
+            hosted,
+            threads,
+            alone,
+            seized,
+            kin,
+            launchers,
+        }
     }
 
     /// The route of a kill(2) that a process of this node made: `target` as kill(2) takes it, not 0 or -1.
     pub fn from_here(&self, target: i32) -> Route {
         let id = target.unsigned_abs();
-        let Some(origin) = self.origin(id).filter(|_| !self.hosted.contains(&id)) else { return Route::Here };
+        let is_here = self.hosted.contains(&id) || self.threads.contains(&id);
+        let Some(origin) = self.origin(id).filter(|_| !is_here) else { return Route::Here };
         if !self.keeps(origin) {
             return match self.nodes.keeper(origin) {
                 Some(keeper) => Route::Node(keeper.node),

@@ -160,6 +160,11 @@ impl Core {
         };
         match report {
             Report::Task(state) => self.found(task, state),
+            Report::Left(()) => {
+                if let Some(Hosted { started: Some(started), .. }) = self.hosted.remove(&task) {
+                    self.leave_route(&started);
+                }
+            }
             Report::ShadowSignals(piece) => self.shadow_signals(task, piece),
             Report::ShadowGone(status) => {
                 self.shadow_gone(task, Parting { killed: status & 0x7f == libc::SIGKILL as u32 });
@@ -185,6 +190,10 @@ impl Core {
         match state.orphan && ended {
             true => self.drop_hosted(task),
             false => self.announce(task),
+        }
+        if self.settled && task.home != self.config.node.0 && !self.routes.nodes.is_alive(NodeId(task.home)) {
+            // It has migrated here while its home went down.
+            self.drop_home(NodeId(task.home));
         }
     }
 
@@ -226,6 +235,8 @@ impl Core {
             | Report::Errno(_)
             | Report::Called(_)
             | Report::Kin(_)
+            | Report::Migration(_)
+            | Report::Left(())
             | Report::Pids(_) => return,
             Report::ShadowSignals(_) | Report::ShadowGone(_) | Report::Shadow(_) => return,
         };
@@ -283,6 +294,10 @@ impl Core {
     }
 
     fn enter_route(&mut self, started: &Started) {
+        if !started.threads.is_empty() {
+            self.routes.threads.extend(&started.threads);
+            self.routes_version += 1;
+        }
         if let Some(agent) = started.agent.filter(|agent| self.routes.origin(agent.launcher).is_some()) {
             self.routes.launchers.insert(started.pid, agent.launcher);
             self.routes_version += 1;
@@ -302,6 +317,9 @@ impl Core {
             self.routes_version += 1;
         }
         self.routes.alone.remove(&started.pid);
+        for thread in &started.threads {
+            self.routes_version += u64::from(self.routes.threads.remove(thread));
+        }
         if self.routes.hosted.remove(&started.pid) {
             self.routes_version += 1;
             self.tell_moved(started, true);

@@ -106,6 +106,10 @@ impl Core {
 
     /// The shadow does what the task did, also one whose client has not claimed the task: while it is stopped it cannot.
     pub(super) fn mirror(&mut self, id: TaskId, change: Change) {
+        if change.returned.is_some() {
+            // The process lives on: the shadow keeps collecting its signals until the client lets go.
+            return;
+        }
         let found = self.found_shadows.get(&id).copied();
         let Some(pid) = self.task(id).map_or(found, |task| task.shadow) else { return };
         self.order_init(

@@ -7,6 +7,7 @@ use super::accounts::Accounts;
 use super::calls::{Outgoing, Posters};
 use super::frames::Frames;
 use super::lane::Ticket;
+use super::migration::movers::Movers;
 use super::outbox::Outbox;
 use super::reserve::find_groups;
 use super::routes::Routes;
@@ -92,6 +93,7 @@ pub(crate) struct Shared {
     pub(super) init: Outbox,
     pub(super) init_process: OwnedFd,
     pub(super) watches: Watches,
+    pub(crate) movers: Movers,
     pub(super) accounts: Accounts,
     pub(crate) held: Held,
     pub(super) frames: Mutex<Frames>,
@@ -144,6 +146,7 @@ impl Pm {
             init: Outbox::new(stream.clone()),
             init_process,
             watches: Watches::default(),
+            movers: Movers::default(),
             accounts,
             held: Held::default(),
             frames: Mutex::default(),

@@ -42,6 +42,7 @@ impl Shared {
     }
 
     fn take_report(self: &Arc<Self>, report: FromInit) {
+        let Some(report) = self.movers.take_reply(report) else { return };
         let called = match report.report {
             Some(Report::Errno(errno)) => Some(Called::failed(errno)),
             Some(Report::Called(ref called)) => Some(called.clone()),
@@ -55,7 +56,10 @@ impl Shared {
             let _ = sender.send(called);
             return;
         }
-        if matches!(report.report, Some(Report::Started(_) | Report::Changed(_))) {
+        if matches!(
+            report.report,
+            Some(Report::Started(_) | Report::Changed(_) | Report::Task(_) | Report::Left(()))
+        ) {
             self.regrouped.notify_one();
         }
         match report.report {
@@ -70,7 +74,7 @@ impl Shared {
         self.order_init(&ToInit { task: None, request_id: 0, request: Some(request) });
     }
 
-    fn order_init(&self, message: &ToInit) {
+    pub(super) fn order_init(&self, message: &ToInit) {
         self.frames.lock().for_init(message);
         self.send_frames();
     }

@@ -315,7 +315,7 @@ impl Shared {
     }
 
     /// A pidfd that `ssi-init` opens.
-    async fn order_pidfd(&self, errand: Errand) -> Result<OwnedFd, Errno> {
+    pub(super) async fn order_pidfd(&self, errand: Errand) -> Result<OwnedFd, Errno> {
         let called = self.ask_init(Request::Kin(KinOrder { errand: Some(errand) })).await;
         if called.errno != 0 {
             return Err(told(called.errno));

@@ -1,7 +1,8 @@
 //! The supervisor and its children: starting them, hearing how they do, reaping orphans.
 
 use super::endpoint::Endpoint;
-use super::launch::Refused;
+use super::frame::Place;
+use super::launch::{Launch, Refused};
 use super::server::{Server, Source};
 use super::task::{Launching, Task, Verdict};
 use crate::sys::memory;
@@ -49,6 +50,19 @@ impl Server {
         self.tidy_pids();
         self.give_way(spec.keep_pid);
         let (pid, launch, place) = self.bear(&spec, doors)?;
+        self.attach(id, spec, pid, launch, place)
+    }
+
+    /// Makes a task of a process that [`Server::bear`] has started.
+    pub(super) fn attach(
+        &mut self,
+        id: TaskId,
+        spec: TaskSpec,
+        pid: u32,
+        launch: Launch,
+        place: Option<Place>,
+    ) -> Result<Task, Refused> {
+        let refused = |errno: i32, what: String| Refused { errno, what };
         let start_time = self.procfs.stat(pid).map_or(0, |stat| stat.start_time);
         let (node, on_terminal) = (self.config.node.0, launch.is_on_terminal());
         let unwatched =
@@ -59,7 +73,7 @@ impl Server {
         let alone = !leads_at_home && place.as_ref().is_some_and(|place| place.group() == pid);
         let (on_null, agent) = (spec.on_null, spec.agent);
         let started =
-            Started { pid, start_time, node, on_terminal, sips, alone, on_null, wide: false, agent };
+            Started { pid, start_time, node, on_terminal, sips, alone, on_null, agent, ..Started::default() };
         let launching = Launching { error_pipe, registration: self.poller.register(), spec };
         for endpoint in &endpoints {
             self.sources.insert(endpoint.registration().key(), Source::Endpoint(id));

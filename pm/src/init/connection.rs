@@ -1,8 +1,9 @@
 //! One daemon's connection: frames in, frames out, and the descriptors that ride with the first one.
 
 use crate::sys::socket::make_room;
-use crate::wire::init::{FromInit, ToInit};
+use crate::wire::init::FromInit;
 use base::{FrameError, FrameReader, Rope, push_frame};
+use prost::Message;
 use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
@@ -67,7 +68,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`Broken`], also when messages came before the end: then the daemon is gone and wants no answer.
-    pub fn receive(&mut self) -> Result<Vec<ToInit>, Broken> {
+    pub fn receive<M: Message + Default>(&mut self) -> Result<Vec<M>, Broken> {
         match self.reader.fill(|buffer| rustix::io::read(&self.stream, spare_capacity(buffer))) {
             Ok(0) => return Err(Broken::Closed),
             Ok(_) | Err(Errno::AGAIN | Errno::INTR) => {}
@@ -87,7 +88,7 @@ impl Connection {
     }
 
     /// Puts a message in the queue.
-    pub fn send(&mut self, message: &FromInit) {
+    pub fn send(&mut self, message: &impl Message) {
         push_frame(&mut self.waiting, message);
     }
 

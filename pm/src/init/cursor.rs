@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Invariant: pid_max of the view is the end of the range in use, except while one `clone3(set_tid)` asks for a pid
-//! beyond it. Before Linux 6.14 pid_max belongs to the whole machine: it is then only ever raised, and the cursor alone
+//! beyond it or a process with threads arrives. Before Linux 6.14 pid_max belongs to the whole machine: it is then only ever raised, and the cursor alone
 //! keeps forks inside.
 
 use super::Error;
@@ -31,6 +31,8 @@ pub struct Cursor {
     last_pid: OwnedFd,
     pid_max: OwnedFd,
     pid_max_is_ours: bool,
+    /// The highest thread id that an arriving process may ask for, or 0.
+    arriving: u32,
 }
 
 impl Cursor {
@@ -60,7 +62,7 @@ impl Cursor {
             }
             opened => opened?,
         };
-        let cursor = Cursor { range, last_pid, pid_max, pid_max_is_ours };
+        let cursor = Cursor { range, last_pid, pid_max, pid_max_is_ours, arriving: 0 };
         let failed =
             |source| Error::Start { what: format!("give the view the pids {:?}", cursor.range), source };
         cursor.begin().map_err(failed)?;
@@ -90,10 +92,19 @@ impl Cursor {
     }
 
     fn restore_fence(&self) -> io::Result<()> {
-        if self.pid_max_is_ours || read_number(&self.pid_max)? < self.range.end {
-            write_number(&self.pid_max, self.range.end)?;
+        let end = self.range.end.max(self.arriving + 1);
+        if self.pid_max_is_ours || read_number(&self.pid_max)? < end {
+            write_number(&self.pid_max, end)?;
         }
         Ok(())
+    }
+
+    /// Keeps the fence above `tid`, for the threads of arriving processes; 0 puts it back.
+    pub fn make_room_for_threads(&mut self, tid: u32) {
+        if std::mem::replace(&mut self.arriving, tid) != tid {
+            // If it cannot move, creating the thread fails and the move is refused.
+            let _ = self.restore_fence();
+        }
     }
 
     /// Moves the cursor back to the start of the range if it has left it or is about to; true if so: the range was gone through. Ids in use are

@@ -3,8 +3,9 @@
 use super::poller::{Poller, Ready, Registration};
 use super::process::Procfs;
 use super::stream::{Input, Output};
+use crate::migrate::protocol::{StreamPipe, StreamState};
 use crate::pipe;
-use crate::wire::{Mark, TO_THE_END, Window};
+use crate::wire::{Mark, Piece, TO_THE_END, Window};
 use base::rope::take_read;
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -53,6 +54,10 @@ pub struct Endpoint {
     unasked: usize,
     /// It is not read for a moment.
     gathers: bool,
+    /// Its task is migrating: it is neither read nor written.
+    paused: bool,
+    /// By this the task's end of a pipe is recognised.
+    inode: u64,
     /// Into the task.
     pub input: Option<Input>,
     /// Out of the task.
@@ -74,6 +79,8 @@ impl Endpoint {
         rustix::io::ioctl_fionbio(&fd, true)?;
         let mut endpoint = Endpoint {
             kind,
+            paused: false,
+            inode: rustix::fs::fstat(&fd)?.st_ino,
             fd: Some(fd),
             registration: poller.register(),
             closing: false,
@@ -150,14 +157,18 @@ impl Endpoint {
             !self.silent && !self.gathers && self.output.as_ref().is_some_and(|output| output.room() > 0);
         let sips = |input: &Input| self.sips && input.written() > self.drained;
         let write = self.input.as_ref().is_some_and(|input| !input.next_bytes().is_empty() || sips(input));
-        poller.watch(&mut self.registration, fd, Ready { read, write })
+        poller.watch(
+            &mut self.registration,
+            fd,
+            Ready { read: read && !self.paused, write: write && !self.paused },
+        )
     }
 
     /// Reads what there is and fits. True if the output has grown or ended.
     pub fn read(&mut self) -> bool {
         let (Some(fd), Some(output)) = (&self.fd, &mut self.output) else { return false };
         let room = output.room().min(output.window().batch);
-        if room == 0 {
+        if room == 0 || self.paused {
             return false;
         }
         let mut buffer = Vec::with_capacity(room);
@@ -203,7 +214,7 @@ impl Endpoint {
 
     /// Writes what there is and fits, and marks the end behind it.
     pub fn write(&mut self, procfs: &Procfs) {
-        let Some(input) = &mut self.input else { return };
+        let Some(input) = self.input.as_mut().filter(|_| !self.paused) else { return };
         while let Some(fd) = &self.fd
             && !input.next_bytes().is_empty()
         {
@@ -341,6 +352,57 @@ impl Endpoint {
         self.input.iter_mut().for_each(Input::widen);
         self.output.iter_mut().for_each(Output::widen);
         let _ = self.watch(poller);
+    }
+
+    /// The pipe and its stream, if this is one.
+    pub fn pipe(&self) -> Option<StreamPipe> {
+        let stream = self
+            .output
+            .as_ref()
+            .map(Output::number)
+            .or(self.input.as_ref().map(|input| input.mark().stream))?;
+        (self.kind == Kind::Pipe).then_some(StreamPipe { stream, inode: self.inode })
+    }
+
+    /// Stops or restarts reading and writing.
+    pub fn pause(&mut self, paused: bool, poller: &Poller) {
+        self.paused = paused;
+        let _ = self.watch(poller);
+    }
+
+    /// Takes all that its frozen task has written, even beyond the window, and describes the streams for another node.
+    pub fn save(&mut self) -> (StreamState, Vec<Piece>) {
+        if let (Some(fd), Some(output), false) = (&self.fd, &mut self.output, self.silent || self.deaf) {
+            // Bounded, because others may go on writing to a terminal.
+            for _ in 0..64 {
+                let mut buffer = Vec::with_capacity(Window::WIDE.batch);
+                let Ok(1..) = rustix::io::read(fd, spare_capacity(&mut buffer)) else { break };
+                output.push(take_read(&mut buffer));
+            }
+        }
+        let mut state = StreamState { drained: self.sips.then_some(self.drained), ..StreamState::default() };
+        self.input.iter().for_each(|input| input.save(&mut state));
+        let pieces = self.output.as_ref().map(|output| output.save(&mut state));
+        (state, pieces.unwrap_or_default())
+    }
+
+    /// Continues what [`Endpoint::save`] described on another node.
+    pub fn restore(&mut self, state: &StreamState, pieces: &[Piece], procfs: &Procfs) {
+        self.input = state.input.map(|_| Input::resumed(state));
+        self.output = state.output.map(|_| Output::resumed(state));
+        (self.sips, self.drained) = (state.drained.is_some(), state.drained());
+        if let Some(output) = &mut self.output {
+            pieces
+                .iter()
+                .filter(|piece| piece.stream == state.output())
+                .for_each(|piece| output.push(piece.data.clone()));
+        }
+        if state.ended {
+            self.refuse_output();
+        }
+        if state.closed && self.kind == Kind::Pipe {
+            self.close_input(procfs);
+        }
     }
 
     /// True for the wire-up channel of a job's rank.

@@ -92,6 +92,11 @@ impl Launch {
         self.ends.iter().any(|end| end.input == Some(TERMINAL))
     }
 
+    /// The input and output stream of each of our ends.
+    pub fn streams(&self) -> impl Iterator<Item = (Option<u32>, Option<u32>)> + '_ {
+        self.ends.iter().map(|end| (end.input, end.output))
+    }
+
     /// The process exists: drops what was the child's and gives back our ends, watched, and the error pipe.
     ///
     /// # Errors
@@ -151,6 +156,7 @@ fn recipe(spec: &TaskSpec, limits: &[Limit], descriptors: usize) -> Result<Recip
         standing: spec.standing,
         death_signal: spec.death_signal,
         personality: spec.personality,
+        clocks: spec.clocks.clone(),
         needs: strings(std::slice::from_ref(&spec.needs), "the program")?,
     })
 }

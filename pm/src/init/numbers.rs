@@ -45,12 +45,27 @@ impl Server {
         self.keep_free_numbers();
     }
 
+    /// The thread that this number was kept for arrives.
+    pub(super) fn free_number(&mut self, number: u32) {
+        let Some(pid) = self.numbers.members.remove(&number).filter(|pid| self.relatives.bears(*pid)) else {
+            return;
+        };
+        if let Ok(process) = native::pidfd_open(pid) {
+            signal::kill(process.as_fd());
+            self.relative_changed(pid, crate::sys::wait::end(pid).is_some());
+        }
+    }
+
     /// One that was in use here may be free by now.
     pub(super) fn keep_free_numbers(&mut self) {
         let relatives = &self.relatives;
         self.numbers.members.retain(|_, pid| relatives.bears(*pid));
         let (wanted, members) = (&self.numbers.wanted, &self.numbers.members);
-        let free = |number: &&u32| !members.contains_key(number) && self.procfs.stat(**number).is_none();
+        let free = |number: &&u32| {
+            !members.contains_key(number)
+                && !self.moves.awaits_thread(**number)
+                && self.procfs.stat(**number).is_none()
+        };
         let free: Vec<u32> = wanted.iter().filter(free).take(TRIED_MAX).copied().collect();
         for number in free {
             // Refused: a group of this node has it.

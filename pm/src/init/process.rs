@@ -114,6 +114,23 @@ impl Procfs {
         self.read(pid, "stat").is_ok_and(|text| matches!(state(&text), Some(b'T' | b't')))
     }
 
+    /// True if the process has this command name.
+    pub fn is_named(&self, pid: u32, name: &str) -> bool {
+        self.read(pid, "comm").is_ok_and(|found| found.trim_ascii_end() == name.as_bytes())
+    }
+
+    /// The effective user id; `None` if there is no such process.
+    pub fn user(&self, pid: u32) -> Option<u32> {
+        let status = String::from_utf8_lossy(&self.read(pid, "status").ok()?).into_owned();
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("Uid:"))?
+            .split_ascii_whitespace()
+            .nth(1)?
+            .parse()
+            .ok()
+    }
+
     /// The children of the first thread of a process.
     pub fn children(&self, pid: u32) -> Vec<u32> {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;

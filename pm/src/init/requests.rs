@@ -54,6 +54,7 @@ impl Server {
         match (request, task) {
             (Request::Call(call), _) => self.call(key, request_id, call),
             (Request::Kin(order), _) => self.kin(key, request_id, order),
+            (Request::Migration(order), _) => self.migration_step(request_id, order),
             (Request::Spawn(spec), Some(id)) => self.spawn(id, *spec),
             (Request::Signal(signal), task) => self.signal(key, task, request_id, signal),
             (Request::Input(piece), Some(id)) => self.input(id, &piece),
@@ -144,6 +145,7 @@ impl Server {
         for (id, state) in states {
             self.tell(id, state);
         }
+        self.tell_moves();
         self.tell_pids();
         self.tell_watches();
     }
@@ -158,6 +160,8 @@ impl Server {
         let known = signal.call.and_then(|call| self.answered.known(&call)).map(|called| called.errno);
         let errno = match known {
             Some(errno) => errno,
+            // The sender asks again, and finds it on its new node.
+            None if task.is_none() && self.moves.has_left(signal.target) => libc::ESTALE.unsigned_abs(),
             None => {
                 let delivered = match task {
                     Some(id) => self.signal_task(id, &signal),

@@ -8,6 +8,7 @@ use super::deputy::Deputies;
 use super::flow::Deferred;
 use super::freezer::Freezer;
 use super::heartbeat::Heart;
+use super::moves::Moves;
 use super::numbers::Numbers;
 use super::poller::{Key, Poller, Ready, Registration};
 use super::process::Procfs;
@@ -56,6 +57,7 @@ pub(super) enum Source {
     Deputy,
     Endpoint(TaskId),
     Relative,
+    Mover(u64),
     ErrorPipe(TaskId),
 }
 
@@ -99,6 +101,7 @@ pub(super) struct Server {
     pub(super) watches: Watches,
     pub(super) relatives: Relatives,
     pub(super) numbers: Numbers,
+    pub(super) moves: Moves,
     /// By session.
     pub(super) terminals: BTreeMap<u32, Terminal>,
     pub(super) tasks: BTreeMap<TaskId, Task>,
@@ -167,6 +170,7 @@ impl Server {
             watches: Watches::default(),
             relatives: Relatives::default(),
             numbers: Numbers::default(),
+            moves: Moves::default(),
             terminals: BTreeMap::new(),
             tasks: BTreeMap::new(),
             pids: BTreeMap::new(),
@@ -197,6 +201,7 @@ impl Server {
     pub(super) fn serve(&mut self) -> Result<(), Error> {
         while !self.ending {
             self.tell_output();
+            self.flush_movers();
             self.flush_daemons();
             let now = Instant::now();
             let due = self.heart.due().map_or(self.tidy_due, |beat| beat.min(self.tidy_due));
@@ -223,7 +228,8 @@ impl Server {
                 self.tidy_pids();
                 self.end_overdue_deputies(now);
                 self.retry_signals();
-                self.groups.tidy(self.tasks.keys().copied());
+                self.tidy_arrivals(now);
+                self.groups.tidy(self.tasks.keys().copied().chain(self.moves.arriving_tasks()));
                 self.dismiss_idle(now);
                 self.keep_free_numbers();
                 if now >= self.hear_out_due {
@@ -245,6 +251,7 @@ impl Server {
             Some(Source::Deputy) => self.hear_deputy(key),
             Some(Source::Endpoint(task)) => self.endpoint_ready(task, key, ready),
             Some(Source::Relative) => self.hear_relative(key),
+            Some(Source::Mover(id)) => self.hear_mover(id),
             Some(Source::ErrorPipe(task)) => self.judge(task),
             None => {}
         }
@@ -294,6 +301,9 @@ impl Server {
         if let Some(mut daemon) = self.daemons.remove(&key) {
             let _ = self.poller.watch(&mut daemon.registration, &daemon.connection, Ready::default());
             tracing::info!("{:?} connection ends: {why}", daemon.speaker);
+            if daemon.speaker == Speaker::Control {
+                self.abandon_moves();
+            }
         }
     }
 

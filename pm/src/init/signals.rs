@@ -13,6 +13,7 @@
 
 use super::server::Server;
 use super::stream::{Input, Output};
+use crate::migrate::protocol::StreamState;
 use crate::wire::init::Report;
 use crate::wire::record::{self, Record};
 use crate::wire::{Mark, Piece, SIGNALS, Signal, TaskId};
@@ -88,6 +89,15 @@ impl Default for Inlet {
 }
 
 impl Inlet {
+    /// For a task that has received `offset` bytes of signals on other nodes.
+    pub fn resumed(offset: u64) -> Inlet {
+        Inlet(Input::resumed(&StreamState {
+            input: Some(SIGNALS),
+            accepted: offset,
+            ..StreamState::default()
+        }))
+    }
+
     /// How far the signals were delivered.
     pub fn mark(&self) -> Mark {
         self.0.mark()
@@ -103,8 +113,8 @@ impl Server {
     }
 
     /// Delivers all that the task takes now.
-    fn deliver_signals(&mut self, id: TaskId) {
-        let Some(task) = self.tasks.get_mut(&id) else { return };
+    pub(super) fn deliver_signals(&mut self, id: TaskId) {
+        let Some(task) = self.tasks.get_mut(&id).filter(|task| !task.paused) else { return };
         let (pid, start_time) = (task.started.pid, task.started.start_time);
         let mut rest = task.signals.0.rest();
         let (mut delivered, mut blocked) = (0, false);

@@ -7,6 +7,7 @@
 //!           |  kept, not yet written into the task  |   what is accepted, the client need not keep
 //! ```
 
+use crate::migrate::protocol::StreamState;
 use crate::wire::{Mark, Piece, Window};
 use base::Rope;
 use bytes::Bytes;
@@ -35,6 +36,24 @@ impl Output {
             ended: false,
             end_sent: false,
         }
+    }
+
+    /// The stream that [`Output::save`] described, without its bytes.
+    pub fn resumed(state: &StreamState) -> Output {
+        let StreamState { acknowledged, ended, .. } = *state;
+        Output { acknowledged, sent: acknowledged, ended, ..Output::new(state.output()) }
+    }
+
+    /// Describes it for another node; returns the bytes that are kept.
+    pub fn save(&self, state: &mut StreamState) -> Vec<Piece> {
+        (state.output, state.acknowledged, state.ended) = (Some(self.stream), self.acknowledged, self.ended);
+        let mut from = 0;
+        let next = || {
+            let data = self.kept.piece(from, Window::NARROW.piece);
+            from += data.len();
+            (!data.is_empty()).then_some(Piece { stream: self.stream, data, ..Piece::default() })
+        };
+        std::iter::from_fn(next).collect()
     }
 
     /// Its number.
@@ -151,6 +170,18 @@ impl Input {
     /// Its measures now.
     pub fn window(&self) -> Window {
         Window::of(self.wide, self.stream, self.accepted)
+    }
+
+    /// The stream that [`Input::save`] described. The home node sends again what was not accepted.
+    pub fn resumed(state: &StreamState) -> Input {
+        let StreamState { accepted, written, closed, broken, .. } = *state;
+        Input { accepted, written, ends: closed, closed, broken, ..Input::new(state.input()) }
+    }
+
+    /// Describes it for another node.
+    pub fn save(&self, state: &mut StreamState) {
+        (state.input, state.accepted, state.written) = (Some(self.stream), self.accepted, self.written);
+        (state.closed, state.broken) = (self.closed, self.broken);
     }
 
     fn received(&self) -> u64 {

@@ -68,6 +68,12 @@ pub struct Task {
     pub key: u32,
     /// Its home is gone for good.
     pub orphan: bool,
+    /// How to start it again on another node, if it keeps the pid of a shadow.
+    pub spec: Option<Box<TaskSpec>>,
+    /// It is migrating: its streams and the signals from its shadow stand still.
+    pub paused: bool,
+    /// How many changes it had on other nodes.
+    pub earlier_changes: u64,
 }
 
 impl Task {
@@ -85,6 +91,9 @@ impl Task {
         let (detached, has_keys) = (launching.spec.detached, launching.spec.has_keys());
         Ok(Task {
             may_widen: launching.spec.may_widen,
+            spec: (launching.spec.keep_pid != 0).then(|| Box::new(streams_and_family(&launching.spec))),
+            paused: false,
+            earlier_changes: 0,
             started,
             launching: Some(launching),
             change: None,
@@ -111,6 +120,12 @@ impl Task {
         let mut launching = self.launching.take()?;
         let _ = poller.watch(&mut launching.registration, &launching.error_pipe, Ready::default());
         Some(launching.registration.key())
+    }
+
+    /// Stops or restarts the flow of its streams.
+    pub fn pause(&mut self, paused: bool, poller: &Poller) {
+        self.paused = paused;
+        self.endpoints.iter_mut().for_each(|endpoint| endpoint.pause(paused, poller));
     }
 
     /// True once the process is gone.
@@ -150,7 +165,7 @@ impl Task {
     pub fn changed(&mut self, waited: &Waited, lingers: bool, poller: &Poller) {
         let ended = waited.has_ended();
         let asked = std::mem::take(&mut self.asked_to_stop);
-        let sequence = self.change.as_ref().map_or(0, |last| last.sequence) + 1;
+        let sequence = self.change.as_ref().map_or(self.earlier_changes, |last| last.sequence) + 1;
         let mut change = Change { wait_status: waited.status, ended, asked, sequence, ..Change::default() };
         if ended {
             change.key = self.key;
@@ -196,5 +211,33 @@ impl Task {
     /// The endpoint whose input is this stream.
     pub fn input_of(&mut self, stream: u32) -> Option<&mut Endpoint> {
         self.endpoints.iter_mut().find(|end| end.input.as_ref().is_some_and(|i| i.mark().stream == stream))
+    }
+}
+
+/// The part of a specification that a migrating process does not carry itself.
+fn streams_and_family(spec: &TaskSpec) -> TaskSpec {
+    let &TaskSpec {
+        stdio,
+        keep_pid,
+        family,
+        detached,
+        on_terminal,
+        on_null,
+        from_directory,
+        may_widen,
+        may_return,
+        ..
+    } = spec;
+    TaskSpec {
+        stdio,
+        keep_pid,
+        family,
+        detached,
+        on_terminal,
+        on_null,
+        from_directory,
+        may_widen,
+        may_return,
+        ..TaskSpec::default()
     }
 }

@@ -125,6 +125,13 @@ impl Tracer {
         }
     }
 
+    /// Seizes a process that has just become the shadow of `task`. Its signals are kept until the daemon asks for it.
+    pub fn seize_unclaimed(&mut self, task: TaskId, wanted: &init::Shadow, parent: u32) -> Vec<Report> {
+        let reports = self.seize(task, wanted, parent);
+        self.find(task).into_iter().for_each(|(_, seized)| seized.signals.forget_daemon());
+        reports
+    }
+
     /// The control daemon is another one: it hears what a shadow is sent once it has asked for the shadow.
     pub fn forget_daemon(&mut self) {
         self.shadows.values_mut().for_each(|seized| seized.signals.forget_daemon());

@@ -49,6 +49,11 @@ impl Foreign {
         }
     }
 
+    /// See [`ProcessTable::goto`].
+    pub(crate) async fn goto(&self, pid: u32, node: String, header: &Header) -> Result<(), Errno> {
+        self.table.goto(pid, node, header.uid, header.pid).await
+    }
+
     /// See [`ProcessTable::is_shadow`].
     pub(crate) fn is_shadow(&self, pid: u32) -> bool {
         self.table.is_shadow(pid)

@@ -207,6 +207,7 @@ pub(crate) fn mode(node: Node) -> u32 {
             0o120_100 | u32::from(access & 1) << 8 | u32::from(access & 2) << 6
         }
         Node::FdInfo { .. } => 0o100_400,
+        Node::Goto { .. } => 0o100_200,
         Node::ClusterFile { .. } => 0o100_444,
     }
 }

@@ -58,6 +58,8 @@ pub(crate) enum Node {
     Cluster,
     /// A file in it, an index of [`super::resources::NAMES`].
     ClusterFile { file: u8 },
+    /// `goto` of any process: writing a node to it moves the process.
+    Goto { pid: u32 },
 }
 
 /// A file descriptor of a process.
@@ -150,6 +152,7 @@ impl Node {
             Node::Cluster => pack(18, 0, 0, 0),
             Node::ClusterFile { file } => pack(19, 0, 0, file),
             Node::Bound => pack(20, 0, 0, 0),
+            Node::Goto { pid } => pack(28, pid, 0, 0),
         }
     }
 
@@ -180,6 +183,7 @@ impl Node {
             18 => Node::Cluster,
             19 => Node::ClusterFile { file },
             20 => Node::Bound,
+            28 => Node::Goto { pid },
             _ => return None,
         };
         let is = |wanted: fn(&File) -> bool| FILES.get(usize::from(file)).is_some_and(wanted);

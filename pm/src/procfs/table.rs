@@ -50,6 +50,11 @@ pub trait ProcessTable: Send + Sync {
     /// True for a local pid that is only the shadow of a process elsewhere: it is shown as foreign.
     fn is_shadow(&self, pid: u32) -> bool;
 
+    /// Moves a process to a node, for the thread `writer` of user `uid`. It has no deadline.
+    fn goto(&self, _pid: u32, _node: String, _uid: u32, _writer: u32) -> BoxFuture<'_, Result<(), Errno>> {
+        Box::pin(std::future::ready(Err(Errno::OPNOTSUPP)))
+    }
+
     /// The parent to show for a local pid, if that is a job agent.
     fn launcher_of(&self, _pid: u32) -> Option<u32> {
         None

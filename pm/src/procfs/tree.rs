@@ -41,7 +41,14 @@ impl Tree {
                 }
                 found => answer(reply, found, |reply, entry| reply.entry(&entry)),
             },
-            Operation::GetAttr { .. } => {
+            Operation::Write { data, .. } => {
+                let moved = self.goto(node, &data, &header).await;
+                answer(reply, moved, |reply, ()| reply.written(data.len() as u32));
+            }
+            // Opening `goto` truncates it.
+            Operation::GetAttr { .. } | Operation::SetAttr(_)
+                if matches!(operation, Operation::GetAttr { .. }) || matches!(node, Node::Goto { .. }) =>
+            {
                 let owner = self.owner(node, &header).await.map_err(absent);
                 answer(reply, owner, |reply, (uid, gid)| {
                     reply.attr(&listing::attr(node, uid, gid), attr_valid(node))
@@ -115,6 +122,16 @@ impl Tree {
         }
     }
 
+    /// Moves a process to the node that `text` names.
+    async fn goto(&self, node: Node, text: &[u8], header: &Header) -> Result<(), Errno> {
+        let Node::Goto { pid } = node else { return Err(Errno::BADF) };
+        match str::from_utf8(text).map_err(|_| Errno::INVAL)?.trim_start_matches('\u{feff}').trim() {
+            // The end of the line may come in a write of its own.
+            "" => Ok(()),
+            word => self.foreign.goto(pid, word.to_owned(), header).await,
+        }
+    }
+
     async fn look_up(&self, parent: Node, name: &OsStr, header: &Header) -> Result<EntryOut, Errno> {
         let bytes = name.as_bytes();
         let text = name.to_str().unwrap_or_default();
@@ -127,6 +144,7 @@ impl Tree {
                 Some(pid) => Node::Process { pid },
             },
             Node::Bound => return self.local.entry(&[SYS, bytes].concat()),
+            Node::Local { pid } | Node::Process { pid } if text == "goto" => Node::Goto { pid },
             Node::Local { pid }
                 if parent::FILES.contains(&text) && self.foreign.launcher_of(pid).is_some() =>
             {
@@ -214,7 +232,9 @@ impl Tree {
             | Node::Cluster
             | Node::Bound
             | Node::ClusterFile { .. } => Ok((0, 0)),
-            Node::Process { pid }
+            Node::Goto { pid } if self.owner_here(pid).is_some() => self.local.owner(pid).ok_or(Errno::SRCH),
+            Node::Goto { pid }
+            | Node::Process { pid }
             | Node::ProcessFile { pid, .. }
             | Node::ProcessLink { pid, .. }
             | Node::Tasks { pid }
@@ -283,7 +303,10 @@ impl Tree {
 
     async fn open(&self, node: Node, flags: u32, header: &Header) -> Result<u64, Errno> {
         const ACCESS_MODE: u32 = 3;
-        if flags & ACCESS_MODE != 0 {
+        if matches!(node, Node::Goto { .. }) && flags & ACCESS_MODE == libc::O_WRONLY as u32 {
+            return self.handles.open(node, Opened::Unread);
+        }
+        if flags & ACCESS_MODE != 0 || matches!(node, Node::Goto { .. }) {
             return Err(Errno::ACCESS);
         }
         let content = self.content(node, header).await.map_err(absent)?;

@@ -150,6 +150,10 @@ fn prepare_and_exec(plan: &Plan, error_pipe: RawFd) -> Failure {
         .and_then(|()| if recipe.cluster_resources { mount_cluster_resources() } else { Ok(()) })
         .and_then(|()| if recipe.local_view { mount_local_view() } else { Ok(()) })
         .and_then(|()| {
+            if let Some(clocks) = &recipe.clocks {
+                // A kernel without time namespaces leaves it the node's clocks.
+                let _ = crate::migrate::clock::continue_here(clocks);
+            }
             set_limits(recipe);
             standing::take(recipe)?;
             leave_directory(recipe)?;

@@ -114,7 +114,10 @@ pub struct ToInit {
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
     /// What is asked.
-    #[prost(oneof = "Request", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 23, 24, 25")]
+    #[prost(
+        oneof = "Request",
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 23, 24, 25, 120"
+    )]
     pub request: Option<Request>,
 }
 
@@ -176,6 +179,9 @@ pub enum Request {
     /// The node has its lease until then: CLOCK_BOOTTIME, nanoseconds. The last word counts.
     #[prost(uint64, tag = "25")]
     Lease(u64),
+    /// A step of a migration, encoded; answered with [`Report::Migration`].
+    #[prost(bytes = "bytes", tag = "120")]
+    Migration(bytes::Bytes),
 }
 
 /// Consecutive pids: the node's home region, or a spare block.
@@ -199,7 +205,7 @@ pub struct FromInit {
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
     /// What is told.
-    #[prost(oneof = "Report", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18")]
+    #[prost(oneof = "Report", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18, 120, 121")]
     pub report: Option<Report>,
 }
 
@@ -251,4 +257,10 @@ pub enum Report {
     /// To a new control daemon: the shadow of `task` that is here, and where that runs.
     #[prost(message, tag = "18")]
     Shadow(Shadow),
+    /// The encoded reply to a step of a migration; to a new daemon, a migration that its predecessor left unfinished.
+    #[prost(bytes = "bytes", tag = "120")]
+    Migration(bytes::Bytes),
+    /// The task has migrated to another node.
+    #[prost(message, tag = "121")]
+    Left(()),
 }

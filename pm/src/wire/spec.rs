@@ -185,6 +185,26 @@ pub struct TaskSpec {
     /// The command that usage records show instead of `argv`.
     #[prost(bytes = "bytes", repeated, tag = "111")]
     pub accounted_as: Vec<Bytes>,
+    /// Its shadow understands [`Change::returned`](super::Change::returned).
+    #[prost(bool, tag = "120")]
+    pub may_return: bool,
+    /// Clocks that continue in the task.
+    #[prost(message, optional, tag = "121")]
+    pub clocks: Option<Clocks>,
+}
+
+/// CLOCK_MONOTONIC and CLOCK_BOOTTIME of a process.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Clocks {
+    /// The boot of the machine that it ran on.
+    #[prost(string, tag = "1")]
+    pub boot_id: String,
+    /// How far they are ahead of that machine's.
+    #[prost(sint64, repeated, tag = "2")]
+    pub offsets_ns: Vec<i64>,
+    /// What they read.
+    #[prost(sint64, repeated, tag = "3")]
+    pub values_ns: Vec<i64>,
 }
 
 /// Marks a task that forks a job's ranks on its node.

@@ -73,6 +73,9 @@ pub struct Recipe {
     /// personality(2).
     #[prost(uint32, tag = "17")]
     pub personality: u32,
+    /// Clocks that continue in the task.
+    #[prost(message, optional, tag = "18")]
+    pub clocks: Option<crate::wire::Clocks>,
 }
 
 /// Which session and process group a task is in.

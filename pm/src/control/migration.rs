@@ -1,0 +1,473 @@
+//! The migration service of `ssid`: it takes requests from commands, drives the moves that leave this node, and serves those that arrive.
+
+pub(crate) mod api;
+mod driver;
+pub(super) mod movers;
+mod pages;
+
+use super::{Event, Handle, Shared};
+use crate::migrate::protocol::{Hop, Order, Reply, Step};
+use api::{Call, Kind, Move, MoveRequest, Outcome, State};
+use base::{FrameReader, NodeId, encode_frame};
+use bytes::Bytes;
+use driver::Driver;
+use fabric::{Peer, Priority, Role, ServiceId};
+use futures_util::future::join_all;
+use pages::Memory;
+use parking_lot::Mutex;
+use prost::Message;
+use rustix::io::Errno;
+use std::collections::{HashMap, VecDeque};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+
+const FABRIC_SERVICE: ServiceId = ServiceId(28);
+/// Finished moves that a node remembers, and that a listing shows.
+const HISTORY_MAX: usize = 256;
+/// How long `Follow` waits for news, and another node may take to answer a command.
+const FOLLOW_WITHIN: Duration = Duration::from_millis(250);
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
+const CAUSE_CHARS_MAX: usize = 200;
+const REASONS_MAX: usize = 100;
+
+/// What the service needs to know of the layers above.
+pub trait MigrationConfig: Send + Sync + 'static {
+    /// The node that a user means by a number, a name or `fast`.
+    fn find_node(&self, word: &str) -> Option<NodeId>;
+    /// Why this node cannot take a process with this much memory, if it cannot.
+    fn refusal(&self, memory_bytes: u64) -> Option<String>;
+    /// The nodes of the batch job that a process belongs to, if any. `process` is its directory in a procfs. It may block.
+    fn allocation(&self, process: &Path) -> Option<Vec<NodeId>>;
+}
+
+struct Progress {
+    state: watch::Sender<Move>,
+    requester: Option<u32>,
+}
+
+struct Arriving {
+    memory: Arc<Memory>,
+    kept_alive: Instant,
+}
+
+struct Service {
+    shared: Arc<Shared>,
+    config: Box<dyn MigrationConfig>,
+    /// Moves from this node, oldest first, with whether each is only a check.
+    moves: Mutex<VecDeque<(Arc<Progress>, bool)>>,
+    arriving: Mutex<HashMap<u64, Arriving>>,
+}
+
+/// The running service. Clones are the same.
+#[derive(Clone)]
+pub struct Migration(Arc<Service>);
+
+impl std::fmt::Debug for Migration {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Migration service of node {}", self.0.shared.node)
+    }
+}
+
+impl Migration {
+    /// Starts the service, and finishes the moves that the previous daemon left.
+    pub fn start(pm: &Handle, config: impl MigrationConfig) -> Migration {
+        let shared = pm.shared.clone();
+        let service = Arc::new(Service {
+            shared,
+            config: Box::new(config),
+            moves: Mutex::default(),
+            arriving: Mutex::default(),
+        });
+        let _ = pm.shared.movers.service.set(Arc::downgrade(&service));
+        pm.shared.endpoint.serve(FABRIC_SERVICE, service.clone());
+        pm.shared.spawn(service.clone().recover());
+        Migration(service)
+    }
+
+    /// Serves a command that asked for [`api::SERVICE`]. `requester` is its user, unless that may move any process.
+    pub async fn serve(
+        self,
+        mut stream: UnixStream,
+        mut frames: FrameReader,
+        requester: Option<u32>,
+    ) -> Option<()> {
+        let mut buffer = [0; 1_024];
+        loop {
+            while let Some(call) = frames.next::<Call>().ok()? {
+                let outcome = self.0.for_command(Call { requester, ..call }).await;
+                stream.write_all(&encode_frame(&outcome)).await.ok()?;
+            }
+            let length = stream.read(&mut buffer).await.ok().filter(|length| *length > 0)?;
+            frames.push(&buffer[..length]);
+        }
+    }
+
+    /// See [`MigrationConfig::allocation`].
+    pub fn allocation(&self, process: &Path) -> Option<Vec<NodeId>> {
+        self.0.config.allocation(process)
+    }
+
+    /// Moves a process, and returns when that is over.
+    ///
+    /// # Errors
+    /// The move could not begin, or its source stopped answering.
+    pub async fn run(&self, request: MoveRequest) -> Result<Move, Errno> {
+        let outcome = self
+            .0
+            .start_and_wait(Call { requester: request.requester, request: Some(request), ..Call::default() })
+            .await;
+        outcome.moves.first().cloned().ok_or_else(|| super::calls::told(outcome.errno))
+    }
+}
+
+impl Shared {
+    /// A write to `/proc/PID/goto` by the thread `writer`, whose user is `uid`.
+    pub(crate) async fn goto(&self, pid: u32, word: &str, uid: u32, writer: u32) -> Result<(), Errno> {
+        let service =
+            Migration(self.movers.service.get().and_then(std::sync::Weak::upgrade).ok_or(Errno::AGAIN)?);
+        let target = service.0.config.find_node(word).ok_or(Errno::INVAL)?;
+        let requester = (uid != 0).then_some(uid);
+        let request =
+            MoveRequest { pid, target: target.0, requester, cause: "goto".into(), ..MoveRequest::default() };
+        if self.view().and_then(|procfs| procfs.owner(writer)).is_some_and(|owner| owner.process == pid) {
+            // It cannot be stopped inside this write, nor move before it has closed the file.
+            self.spawn(async move {
+                let is_still_open = |done: Move| done.reasons.iter().any(|reason| reason.ends_with("/goto"));
+                for pause in (2..12).map(|exponent| Duration::from_millis(1 << exponent)) {
+                    tokio::time::sleep(pause).await;
+                    if !service.run(request.clone()).await.is_ok_and(is_still_open) {
+                        break;
+                    }
+                }
+            });
+            return Ok(());
+        }
+        service.run(request).await?.errno().map_or(Ok(()), Err)
+    }
+}
+
+/// The reason that a move by another user gets.
+pub(crate) const NOT_OWNER: &str = "only its owner or root may move it";
+
+impl Move {
+    /// What a system call would report for this outcome.
+    pub fn errno(&self) -> Option<Errno> {
+        let is_forbidden = |reason: &String| {
+            reason == NOT_OWNER || reason.contains("(ssi cap)") || reason.contains("is pinned")
+        };
+        match self.state() {
+            State::Moved | State::Movable => None,
+            State::Refused if self.reasons.iter().any(is_forbidden) => Some(Errno::PERM),
+            State::Refused => Some(Errno::OPNOTSUPP),
+            State::Lost => Some(Errno::HOSTDOWN),
+            State::Moving => Some(Errno::INPROGRESS),
+        }
+    }
+}
+
+impl fabric::Service for Service {
+    fn handle(self: Arc<Self>, from: Peer, request: fabric::Message) -> fabric::Reply {
+        fabric::Reply::later(async move {
+            let outcome = match Call::decode(request.head) {
+                Ok(call) if from.role == Role::Control && from.node != NodeId(0) => {
+                    self.answer(call, request.bulk).await
+                }
+                _ => Outcome::failed(Errno::INVAL, "malformed request"),
+            };
+            fabric::Message { head: outcome.encode_to_vec().into(), ..fabric::Message::default() }
+        })
+    }
+}
+
+impl Service {
+    fn is_alive(&self, node: NodeId) -> bool {
+        self.shared.routes().nodes().is_alive(node)
+    }
+
+    async fn ask(self: &Arc<Self>, node: NodeId, call: &Call, bulk: Bytes, limit: Duration) -> Outcome {
+        if node == self.shared.node {
+            return self.answer(call.clone(), bulk).await;
+        }
+        let priority = if bulk.is_empty() { Priority::Meta } else { Priority::Data };
+        let message = fabric::Message { head: call.encode_to_vec().into(), bulk };
+        match self
+            .shared
+            .endpoint
+            .call(Peer { node, role: Role::Control }, FABRIC_SERVICE, priority, message, limit)
+            .await
+        {
+            Ok(reply) => Outcome::decode(reply.head).unwrap_or_else(|_| {
+                Outcome::failed(Errno::PROTO, format!("node {node} sent a malformed reply"))
+            }),
+            Err(error) => Outcome::failed(Errno::HOSTUNREACH, format!("node {node} did not answer: {error}")),
+        }
+    }
+
+    async fn call(
+        self: &Arc<Self>,
+        node: NodeId,
+        call: &Call,
+        bulk: Bytes,
+        limit: Duration,
+    ) -> Result<Outcome, String> {
+        let outcome = self.ask(node, call, bulk, limit).await;
+        if outcome.error.is_empty() { Ok(outcome) } else { Err(outcome.error) }
+    }
+
+    /// Passes a command's request to the node that it concerns.
+    async fn for_command(self: &Arc<Self>, call: Call) -> Outcome {
+        match call.kind() {
+            Kind::Start if call.request.as_ref().is_some_and(|request| request.caller.is_some()) => {
+                self.start_and_wait(call).await
+            }
+            Kind::Start => self.start_anywhere(&call).await,
+            Kind::Follow | Kind::Proceed => {
+                self.ask(NodeId(call.node), &call, Bytes::new(), ANSWER_WITHIN).await
+            }
+            Kind::History => {
+                let nodes: Vec<NodeId> = self.shared.routes().nodes().alive().collect();
+                let outcomes = join_all(
+                    nodes.into_iter().map(|node| self.ask(node, &call, Bytes::new(), FOLLOW_WITHIN * 4)),
+                )
+                .await;
+                let mut moves: Vec<Move> = outcomes.into_iter().flat_map(|outcome| outcome.moves).collect();
+                moves.sort_by_key(|found| found.began_ms);
+                Outcome {
+                    moves: moves.split_off(moves.len().saturating_sub(HISTORY_MAX)),
+                    ..Outcome::default()
+                }
+            }
+            Kind::Step | Kind::Pages | Kind::FindRunner => {
+                Outcome::failed(Errno::PERM, "only daemons may ask this")
+            }
+        }
+    }
+
+    async fn start_anywhere(self: &Arc<Self>, call: &Call) -> Outcome {
+        let pid = call.request.as_ref().map_or(0, |request| request.pid);
+        match self.shared.where_pid(pid).await {
+            Ok(node) => self.ask(node, call, Bytes::new(), ANSWER_WITHIN).await,
+            Err(Errno::SRCH) => Outcome::failed(Errno::SRCH, "no such process"),
+            Err(_) => Outcome::failed(Errno::HOSTUNREACH, "its node does not answer"),
+        }
+    }
+
+    async fn start_and_wait(self: &Arc<Self>, call: Call) -> Outcome {
+        let mut outcome = self.start_anywhere(&call).await;
+        while let Some(known) = outcome.moves.first().filter(|known| known.state() == State::Moving) {
+            let follow = Call { requester: call.requester, ..Call::of(Kind::Follow, known.id) };
+            outcome = self.ask(NodeId(known.source), &follow, Bytes::new(), ANSWER_WITHIN).await;
+        }
+        outcome
+    }
+
+    async fn answer(self: &Arc<Self>, call: Call, bulk: Bytes) -> Outcome {
+        self.shared.until_known().await;
+        let may_see = |progress: &Progress| call.requester.is_none_or(|uid| progress.requester == Some(uid));
+        match call.kind() {
+            Kind::Start => {
+                self.start(MoveRequest { requester: call.requester, ..call.request.unwrap_or_default() })
+            }
+            Kind::Follow | Kind::Proceed => {
+                let found = self
+                    .moves
+                    .lock()
+                    .iter()
+                    .find(|(known, _)| known.state.borrow().id == call.id && may_see(known))
+                    .cloned();
+                let Some((progress, _)) = found else {
+                    return Outcome::failed(Errno::STALE, "ssid was restarted during the move");
+                };
+                if call.kind() == Kind::Proceed {
+                    progress.state.send_modify(|state| state.waiting = false);
+                }
+                let mut states = progress.state.subscribe();
+                let _ = tokio::time::timeout(
+                    FOLLOW_WITHIN,
+                    states.wait_for(|state| state.waiting || state.state() != State::Moving),
+                )
+                .await;
+                Outcome { moves: vec![brief(&progress.state.borrow(), REASONS_MAX)], ..Outcome::default() }
+            }
+            Kind::History => {
+                let moves = self.moves.lock();
+                let moves = moves
+                    .iter()
+                    .filter(|(_, is_check)| !is_check)
+                    .map(|(known, _)| brief(&known.state.borrow(), 1));
+                Outcome {
+                    moves: moves.filter(|found| call.requester.is_none_or(|uid| found.uid == uid)).collect(),
+                    ..Outcome::default()
+                }
+            }
+            Kind::Step => match Order::decode(&call.order[..]) {
+                Ok(order) => {
+                    Outcome { reply: self.arrival_step(order).await.encode_to_vec(), ..Outcome::default() }
+                }
+                Err(_) => Outcome::failed(Errno::INVAL, "malformed order"),
+            },
+            Kind::Pages => self.take_pages(call, bulk).await,
+            Kind::FindRunner => match self.shared.drive(Event::FindRunner(call.task.unwrap_or_default())) {
+                Some(answer) if answer.errno == 0 => Outcome { node: answer.node, ..Outcome::default() },
+                _ => Outcome::failed(Errno::AGAIN, "the task's shadow has not reconnected"),
+            },
+        }
+    }
+
+    fn start(self: &Arc<Self>, request: MoveRequest) -> Outcome {
+        let (routes, target) = (self.shared.routes(), NodeId(request.target));
+        if let Some(refusal) =
+            routes.nodes().refusal(target).filter(|_| request.target != 0 || !request.check)
+        {
+            return Outcome::failed(refusal.reason(), refusal.what);
+        }
+        if routes.origin(request.pid).is_none() {
+            return Outcome::failed(Errno::OPNOTSUPP, "its pid is node-local");
+        }
+        let mut id = [0; 8];
+        if let Err(errno) = rustix::rand::getrandom(&mut id, rustix::rand::GetRandomFlags::empty()) {
+            return Outcome::failed(errno, "no random numbers");
+        }
+        let progress = self.register(u64::from_ne_bytes(id).max(1), &request);
+        if target == self.shared.node {
+            progress.state.send_modify(|state| {
+                state.set_state(if request.check { State::Movable } else { State::Moved })
+            });
+            self.moves.lock().retain(|(known, _)| !Arc::ptr_eq(known, &progress));
+        } else {
+            self.shared.spawn(Driver::new(self.clone(), progress.clone(), request).run());
+        }
+        Outcome { moves: vec![progress.state.borrow().clone()], ..Outcome::default() }
+    }
+
+    fn register(&self, id: u64, request: &MoveRequest) -> Arc<Progress> {
+        let state = Move {
+            id,
+            pid: request.pid,
+            source: self.shared.node.0,
+            target: request.target,
+            cause: request
+                .cause
+                .chars()
+                .filter(|letter| !letter.is_control())
+                .take(CAUSE_CHARS_MAX)
+                .collect(),
+            began_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
+            ..Move::default()
+        };
+        let progress = Arc::new(Progress { state: watch::Sender::new(state), requester: request.requester });
+        let mut moves = self.moves.lock();
+        if moves.len() >= HISTORY_MAX
+            && let Some(oldest) =
+                moves.iter().position(|(known, _)| known.state.borrow().state() != State::Moving)
+        {
+            moves.remove(oldest);
+        }
+        moves.push_back((progress.clone(), request.check));
+        progress
+    }
+
+    fn record(&self, done: &Move, is_check: bool) {
+        let Move { pid, name, target, cause, .. } = done;
+        let reasons = done.reasons.iter().take(3).cloned().collect::<Vec<_>>().join("; ");
+        match done.state() {
+            _ if is_check => {}
+            State::Moved => tracing::info!(
+                "moved process {pid} ({name}) to node {target} ({cause}): {} KiB sent, frozen for {} ms",
+                done.sent_bytes >> 10,
+                done.frozen_us / 1_000
+            ),
+            State::Lost => tracing::error!(
+                "process {pid} ({name}) was lost on its way to node {target} ({cause}): {reasons}"
+            ),
+            _ => tracing::info!("process {pid} ({name}) did not move to node {target} ({cause}): {reasons}"),
+        }
+    }
+
+    async fn recover(self: Arc<Self>) {
+        loop {
+            let Reply { id, plan, committed, .. } = self.shared.movers.next_interrupted().await;
+            // Until then a live target could pass for DOWN.
+            self.shared.until_known().await;
+            let plan = plan.unwrap_or_default();
+            let request = MoveRequest {
+                pid: plan.pid,
+                target: plan.target,
+                cause: "begun before a restart".into(),
+                ..MoveRequest::default()
+            };
+            let progress = self.register(id, &request);
+            self.shared.spawn(Driver::new(self.clone(), progress, request).recover(plan, committed));
+        }
+    }
+
+    async fn arrival_step(&self, order: Order) -> Reply {
+        let (id, step) = (order.id, order.step());
+        if let Some(reason) = order.offer.as_ref().and_then(|offer| self.config.refusal(offer.memory_bytes)) {
+            return Reply::refusal(reason);
+        }
+        if matches!(step, Step::Restore | Step::Abort) {
+            self.arriving.lock().remove(&id);
+        }
+        if step == Step::Activate {
+            // A dying mover takes the copy along; found out now, that still lets the original resume.
+            self.shared.step(&Order::new(id, Step::KeepAlive)).await;
+        }
+        let mut reply = self.shared.step(&order).await;
+        if step == Step::Stage && reply.reasons.is_empty() {
+            let memory = match Memory::open(&self.shared, reply.stub).await {
+                Ok(memory) => Arc::new(memory),
+                Err(error) => return Reply::refusal(format!("cannot open the stub's memory: {error}")),
+            };
+            let mut arriving = self.arriving.lock();
+            arriving.retain(|_, other| other.memory.is_alive());
+            arriving.insert(id, Arriving { memory, kept_alive: Instant::now() });
+        }
+        // Only now does this daemon route the copy's signals to itself correctly.
+        if step == Step::Activate && reply.activated && order.plan.is_some_and(|plan| plan.hop() != Hop::Home)
+        {
+            reply.reasons = self.shared.step(&Order::new(id, Step::Resume)).await.reasons;
+        }
+        reply
+    }
+
+    async fn take_pages(&self, call: Call, content: Bytes) -> Outcome {
+        let found = self.arriving.lock().get_mut(&call.id).map(|arriving| {
+            let is_due = arriving.kept_alive.elapsed() >= KEEP_ALIVE_EVERY;
+            if is_due {
+                arriving.kept_alive = Instant::now();
+            }
+            (arriving.memory.clone(), is_due)
+        });
+        let node = self.shared.node;
+        let Some((memory, is_due)) = found else {
+            return Outcome::failed(Errno::STALE, format!("on node {node}: the move was abandoned"));
+        };
+        if is_due {
+            self.shared.step(&Order::new(call.id, Step::KeepAlive)).await;
+        }
+        crate::sys::memory::keep_for_streams();
+        let written = tokio::task::spawn_blocking(move || memory.write(&call.pages, &content)).await;
+        match written.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => Outcome::default(),
+            Err(error) => {
+                Outcome::failed(Errno::NOMEM, format!("on node {node}: cannot write its memory: {error}"))
+            }
+        }
+    }
+}
+
+/// A move with a bounded number of reasons.
+fn brief(whole: &Move, reasons_max: usize) -> Move {
+    let mut brief = whole.clone();
+    if brief.reasons.len() > reasons_max {
+        brief.reasons.truncate(reasons_max);
+        brief.reasons.push(format!("and {} more", whole.reasons.len() - reasons_max));
+    }
+    brief
+}

@@ -1,0 +1,316 @@
+//! What commands and other daemons ask of the migration service, and a blocking client for it.
+
+use crate::migrate::ranges::Range;
+use crate::wire::TaskId;
+use base::{FrameReader, ServiceHello, encode_frame};
+use rustix::net::SendFlags;
+use std::io::Read;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+/// The service's name on the admin socket.
+pub const SERVICE: &str = "migration";
+
+/// A request to move a process.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct MoveRequest {
+    /// The process.
+    #[prost(uint32, tag = "1")]
+    pub pid: u32,
+    /// Where to; 0 in a check that is for no particular node.
+    #[prost(uint32, tag = "2")]
+    pub target: u32,
+    /// Only find out whether it could move.
+    #[prost(bool, tag = "3")]
+    pub check: bool,
+    /// Freeze it for the whole transfer.
+    #[prost(bool, tag = "4")]
+    pub stop_and_copy: bool,
+    /// Wait for [`Client::proceed`] before each phase.
+    #[prost(bool, tag = "5")]
+    pub stepwise: bool,
+    /// Why, for the log.
+    #[prost(string, tag = "6")]
+    pub cause: String,
+    /// The user who asks, unless that is root. Filled in by `ssid`.
+    #[prost(uint32, optional, tag = "7")]
+    pub requester: Option<u32>,
+    /// The descriptor over which the process itself asks.
+    #[prost(uint32, optional, tag = "8")]
+    pub caller: Option<u32>,
+    /// Mark it for load levelling on the target, where the parent that it inherited that from is not.
+    #[prost(bool, tag = "9")]
+    pub levelled: bool,
+}
+
+/// The phases of a move, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum Phase {
+    /// The source inspects the process.
+    Check = 0,
+    /// The target checks that it fits.
+    Offer = 1,
+    /// The target starts an empty process.
+    Stage = 2,
+    /// Memory is copied while the process runs.
+    Precopy = 3,
+    /// The process is stopped.
+    Freeze = 4,
+    /// The target maps its address space.
+    Layout = 5,
+    /// The remaining memory is copied.
+    Copy = 6,
+    /// The target restores the rest. The commit point follows at once.
+    Restore = 7,
+    /// The copy starts to run.
+    Activate = 8,
+    /// The original is removed.
+    Finish = 9,
+}
+
+/// What has become of a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum State {
+    /// It is under way.
+    Moving = 0,
+    /// The process runs on the target.
+    Moved = 1,
+    /// A check found no obstacle.
+    Movable = 2,
+    /// The process runs on at the source.
+    Refused = 3,
+    /// The target failed after the commit point.
+    Lost = 4,
+}
+
+/// A move, under way or over.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Move {
+    /// Its random id.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The process.
+    #[prost(uint32, tag = "2")]
+    pub pid: u32,
+    /// Its command name.
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// The node that it leaves.
+    #[prost(uint32, tag = "4")]
+    pub source: u32,
+    /// The node that it goes to.
+    #[prost(uint32, tag = "5")]
+    pub target: u32,
+    /// See [`MoveRequest::cause`].
+    #[prost(string, tag = "6")]
+    pub cause: String,
+    /// See [`State`].
+    #[prost(enumeration = "State", tag = "7")]
+    pub state: i32,
+    /// See [`Phase`].
+    #[prost(enumeration = "Phase", tag = "8")]
+    pub phase: i32,
+    /// It waits for [`Client::proceed`].
+    #[prost(bool, tag = "9")]
+    pub waiting: bool,
+    /// Why it was refused or lost.
+    #[prost(string, repeated, tag = "10")]
+    pub reasons: Vec<String>,
+    /// The private memory of the process.
+    #[prost(uint64, tag = "11")]
+    pub memory_bytes: u64,
+    /// Memory sent so far, repeated pages included.
+    #[prost(uint64, tag = "12")]
+    pub sent_bytes: u64,
+    /// How long the process did not run.
+    #[prost(uint64, tag = "13")]
+    pub frozen_us: u64,
+    /// How long the whole move took.
+    #[prost(uint64, tag = "14")]
+    pub elapsed_us: u64,
+    /// When it began, in milliseconds since the epoch.
+    #[prost(uint64, tag = "15")]
+    pub began_ms: u64,
+    /// The process's owner.
+    #[prost(uint32, tag = "16")]
+    pub uid: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum Kind {
+    Start = 0,
+    /// Waits briefly for a move to end or pause.
+    Follow = 1,
+    Proceed = 2,
+    History = 3,
+    /// The rest is only for daemons: a step for the target's mover.
+    Step = 4,
+    /// Pages, with their content as bulk.
+    Pages = 5,
+    /// Where a task runs, according to its home.
+    FindRunner = 6,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Call {
+    #[prost(enumeration = "Kind", tag = "1")]
+    pub kind: i32,
+    /// The source of the move.
+    #[prost(uint32, tag = "2")]
+    pub node: u32,
+    #[prost(uint64, tag = "3")]
+    pub id: u64,
+    #[prost(message, optional, tag = "4")]
+    pub request: Option<MoveRequest>,
+    /// An encoded `Order`.
+    #[prost(bytes = "vec", tag = "5")]
+    pub order: Vec<u8>,
+    #[prost(message, repeated, tag = "6")]
+    pub pages: Vec<Range>,
+    #[prost(message, optional, tag = "7")]
+    pub task: Option<TaskId>,
+    #[prost(uint32, optional, tag = "8")]
+    pub requester: Option<u32>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Outcome {
+    /// Text and errno of a failure.
+    #[prost(string, tag = "1")]
+    pub error: String,
+    #[prost(uint32, tag = "2")]
+    pub errno: u32,
+    #[prost(message, repeated, tag = "3")]
+    pub moves: Vec<Move>,
+    /// An encoded `Reply`.
+    #[prost(bytes = "vec", tag = "4")]
+    pub reply: Vec<u8>,
+    #[prost(uint32, tag = "5")]
+    pub node: u32,
+}
+
+impl Call {
+    pub fn of(kind: Kind, id: u64) -> Call {
+        Call { kind: kind.into(), id, ..Call::default() }
+    }
+}
+
+impl Outcome {
+    pub fn failed(errno: rustix::io::Errno, error: impl Into<String>) -> Outcome {
+        Outcome { error: error.into(), errno: errno.raw_os_error().cast_unsigned(), ..Outcome::default() }
+    }
+}
+
+/// Why a request to the migration service failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The connection failed; the daemon may be restarting.
+    #[error("no answer from ssid: {0}")]
+    Connection(#[from] std::io::Error),
+    /// The daemon declined.
+    #[error("{text}")]
+    Declined {
+        /// The closest errno; ESTALE if the source's daemon no longer knows the move.
+        errno: i32,
+        /// For the user.
+        text: String,
+    },
+}
+
+/// A connection to this node's migration service.
+#[derive(Debug)]
+pub struct Client {
+    stream: UnixStream,
+    frames: FrameReader,
+}
+
+impl Client {
+    /// Connects to the `ssid` that listens at `socket`.
+    ///
+    /// # Errors
+    /// [`ClientError::Connection`].
+    pub fn connect(socket: &Path) -> Result<Client, ClientError> {
+        let client = Client { stream: UnixStream::connect(socket)?, frames: FrameReader::default() };
+        client.send(&ServiceHello { service: SERVICE.into(), version: 1 })?;
+        Ok(client)
+    }
+
+    /// Begins a move, on whichever node the process runs.
+    ///
+    /// # Errors
+    /// No such process or node, or no answer. An obstacle is no error: it ends the move as [`State::Refused`].
+    pub fn start(&mut self, request: MoveRequest) -> Result<Move, ClientError> {
+        self.one(&Call { request: Some(request), ..Call::of(Kind::Start, 0) })
+    }
+
+    /// Moves the calling process and waits. On the target the connection is gone, so success shows as [`ClientError::Connection`].
+    ///
+    /// # Errors
+    /// As [`Client::start`].
+    pub fn move_self(&mut self, target: u32) -> Result<Move, ClientError> {
+        let (pid, caller) = (std::process::id(), Some(self.stream.as_raw_fd().cast_unsigned()));
+        self.start(MoveRequest { pid, target, caller, cause: "migrate(3)".into(), ..MoveRequest::default() })
+    }
+
+    /// The state of a move when it ends or pauses, or after a fraction of a second.
+    ///
+    /// # Errors
+    /// As [`Client::start`].
+    pub fn follow(&mut self, known: &Move) -> Result<Move, ClientError> {
+        self.one(&Call { node: known.source, ..Call::of(Kind::Follow, known.id) })
+    }
+
+    /// Lets a stepwise move enter its next phase.
+    ///
+    /// # Errors
+    /// As [`Client::start`].
+    pub fn proceed(&mut self, known: &Move) -> Result<Move, ClientError> {
+        self.one(&Call { node: known.source, ..Call::of(Kind::Proceed, known.id) })
+    }
+
+    /// The latest moves of all nodes, oldest first. Users other than root get their own.
+    ///
+    /// # Errors
+    /// [`ClientError::Connection`].
+    pub fn history(&mut self) -> Result<Vec<Move>, ClientError> {
+        self.call(&Call::of(Kind::History, 0))
+    }
+
+    fn one(&mut self, call: &Call) -> Result<Move, ClientError> {
+        Ok(self.call(call)?.pop().ok_or(std::io::Error::from(std::io::ErrorKind::InvalidData))?)
+    }
+
+    fn call(&mut self, call: &Call) -> Result<Vec<Move>, ClientError> {
+        self.send(call)?;
+        let mut buffer = vec![0; 16 << 10];
+        loop {
+            match self.frames.next::<Outcome>().map_err(std::io::Error::other)? {
+                Some(outcome) if outcome.error.is_empty() => return Ok(outcome.moves),
+                Some(Outcome { error, errno, .. }) => {
+                    return Err(ClientError::Declined { errno: errno.cast_signed(), text: error });
+                }
+                None => {}
+            }
+            match self.stream.read(&mut buffer) {
+                Ok(0) => return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                length => self.frames.push(&buffer[..length?]),
+            }
+        }
+    }
+
+    fn send(&self, message: &impl prost::Message) -> std::io::Result<()> {
+        let frame = encode_frame(message);
+        let mut rest = &frame[..];
+        while !rest.is_empty() {
+            // SIGPIPE would end a C program.
+            rest = &rest
+                [rustix::io::retry_on_intr(|| rustix::net::send(&self.stream, rest, SendFlags::NOSIGNAL))?..];
+        }
+        Ok(())
+    }
+}

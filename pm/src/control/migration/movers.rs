@@ -1,0 +1,65 @@
+//! The daemon's conversation with the movers of its node, through `ssi-init`.
+
+use crate::control::Shared;
+use crate::migrate::protocol::{Order, Reply};
+use crate::wire::init::{FromInit, Report, Request, ToInit};
+use parking_lot::Mutex;
+use prost::Message;
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::sync::{OnceLock, Weak};
+use tokio::sync::{Notify, oneshot};
+
+#[derive(Default)]
+pub struct Movers {
+    waiting: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
+    /// Moves that the previous daemon left unfinished.
+    interrupted: Mutex<Vec<Reply>>,
+    has_interrupted: Notify,
+    /// The service, once it has started.
+    pub(super) service: OnceLock<Weak<super::Service>>,
+}
+
+impl Movers {
+    /// Takes a report that is about a migration, and gives any other back.
+    pub fn take_reply(&self, message: FromInit) -> Option<FromInit> {
+        let waiting =
+            (message.request_id != 0).then(|| self.waiting.lock().remove(&message.request_id)).flatten();
+        let reply = match (&message.report, &waiting) {
+            (Some(Report::Migration(reply)), _) => Reply::decode(reply.clone())
+                .unwrap_or_else(|_| Reply::refusal("ssi-init sent a malformed reply")),
+            (_, Some(_)) => Reply::refusal("ssi-init predates migration; restart the node"),
+            (_, None) => return Some(message),
+        };
+        match waiting {
+            Some(sender) => drop(sender.send(reply)),
+            None if message.request_id == 0 => {
+                self.interrupted.lock().push(reply);
+                self.has_interrupted.notify_one();
+            }
+            None => {}
+        }
+        None
+    }
+
+    pub(super) async fn next_interrupted(&self) -> Reply {
+        loop {
+            if let Some(reply) = self.interrupted.lock().pop() {
+                return reply;
+            }
+            self.has_interrupted.notified().await;
+        }
+    }
+}
+
+impl Shared {
+    /// Has this node carry out a step. `ssi-init` always answers, or this daemon ends.
+    pub(super) async fn step(&self, order: &Order) -> Reply {
+        let request_id = self.questions.fetch_add(1, Ordering::Relaxed);
+        let (sender, receiver) = oneshot::channel();
+        self.movers.waiting.lock().insert(request_id, sender);
+        let request = Some(Request::Migration(order.encode_to_vec().into()));
+        self.order_init(&ToInit { task: None, request_id, request });
+        receiver.await.expect("the sender is kept until it has sent")
+    }
+}

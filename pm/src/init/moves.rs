@@ -1,0 +1,228 @@
+//! The migrations that this node takes part in, and their movers. `departure` and `arrival` do `ssi-init`'s share of each step.
+//!
+//! Invariant: when the control daemon goes, every move is undone that is neither committed nor activated.
+
+use super::arrival::Arrival;
+use super::connection::Connection;
+use super::departure::Departure;
+use super::poller::{Ready, Registration};
+use super::server::{Server, Source};
+use crate::migrate::mover;
+use crate::migrate::protocol::{Order, Plan, Reply, Step};
+use crate::sys::kin;
+use crate::wire::TaskId;
+use crate::wire::init::{FromInit, Report};
+use crate::wire::kin::News;
+use bytes::Bytes;
+use prost::Message;
+use std::collections::{BTreeMap, VecDeque};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+
+/// Movers at the same time on one node.
+const MOVERS_MAX: usize = 32;
+
+#[derive(Debug)]
+struct Mover {
+    connection: Connection,
+    registration: Registration,
+    /// Unanswered steps and the daemon's requests for them; 0 if nobody waits.
+    waiting: VecDeque<(Step, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    movers: BTreeMap<u64, Mover>,
+    pub departures: BTreeMap<u64, Departure>,
+    pub arrivals: BTreeMap<u64, Arrival>,
+    /// The latest moves whose copies were activated here.
+    pub activated: VecDeque<u64>,
+    /// Departures that were undone when a daemon went; the next one tells their targets.
+    abandoned: Vec<(u64, Plan)>,
+}
+
+impl Moves {
+    pub fn arriving_tasks(&self) -> impl Iterator<Item = TaskId> + '_ {
+        self.arrivals.values().filter_map(|arrival| arrival.plan.task)
+    }
+
+    pub fn awaits_thread(&self, tid: u32) -> bool {
+        self.arrivals.values().any(|arrival| arrival.threads.contains(&tid))
+    }
+
+    /// True if the process with this pid is an original that is being ended.
+    pub fn has_left(&self, pid: i32) -> bool {
+        self.departures
+            .values()
+            .any(|departure| departure.is_ending() && departure.plan.pid.cast_signed() == pid)
+    }
+
+    pub fn has_mover(&self, id: u64) -> bool {
+        self.movers.contains_key(&id)
+    }
+
+    pub fn is_busy(&self, id: u64) -> bool {
+        self.movers.get(&id).is_some_and(|mover| !mover.waiting.is_empty())
+    }
+
+    /// Makes `request` wait for the step that is under way.
+    pub fn join(&mut self, id: u64, request: u64) -> Option<()> {
+        self.movers.get_mut(&id)?.waiting.back_mut().map(|waiting| waiting.1 = request)
+    }
+}
+
+/// What `ssi-init` does with an order after its own share.
+pub(super) enum Next {
+    /// Start a mover for it.
+    Start(Box<Order>),
+    Forward(Box<Order>),
+    Answer(Box<Reply>),
+    /// The answer follows with that to an earlier order.
+    Wait,
+}
+
+impl Next {
+    pub fn refuse(reason: impl Into<String>) -> Next {
+        Next::answer(Reply::refusal(reason))
+    }
+
+    pub fn answer(reply: Reply) -> Next {
+        Next::Answer(Box::new(reply))
+    }
+}
+
+impl Server {
+    pub(super) fn migration_step(&mut self, request: u64, order: Bytes) {
+        match Order::decode(order) {
+            Ok(order) => self.take_step(request, order),
+            Err(error) => self.answer_step(request, Reply::refusal(format!("malformed order: {error}"))),
+        }
+    }
+
+    pub(super) fn take_step(&mut self, request: u64, order: Order) {
+        let (id, step) = (order.id, order.step());
+        let next = match step {
+            Step::Begin => self.begin_departure(order),
+            _ if self.moves.departures.contains_key(&id) => self.departure_step(order),
+            // The previous daemon saw to it.
+            Step::Finish => Next::answer(Reply::default()),
+            _ => self.arrival_step(request, order),
+        };
+        let sent = match next {
+            Next::Answer(reply) => return self.answer_step(request, *reply),
+            Next::Wait => return,
+            Next::Start(order) => self.start_mover(*order),
+            Next::Forward(order) => {
+                let mover = self.moves.movers.get_mut(&id);
+                mover
+                    .map(|mover| mover.connection.send(&*order))
+                    .ok_or_else(|| "its mover has died".to_owned())
+            }
+        };
+        match (sent, self.moves.movers.get_mut(&id)) {
+            (Ok(()), Some(mover)) => mover.waiting.push_back((step, request)),
+            (sent, _) => {
+                self.take_reply(id, step, request, Reply::refusal(sent.err().unwrap_or_default()));
+                self.mover_gone(id);
+            }
+        }
+    }
+
+    fn start_mover(&mut self, first: Order) -> Result<(), String> {
+        if self.moves.movers.len() >= MOVERS_MAX {
+            return Err(format!("{MOVERS_MAX} moves are under way already"));
+        }
+        let (id, mount) = (first.id, self.config.fs_mount.clone());
+        let start = || {
+            let (ours, theirs) = UnixStream::pair()?;
+            let (connection, mut registration) = (Connection::new(ours)?, self.poller.register());
+            let pid = kin::start(None, &[theirs.as_fd()], || mover::serve(&theirs, first, mount))?;
+            self.poller.watch(&mut registration, &connection, Ready::READ)?;
+            Ok::<_, std::io::Error>((pid, Mover { connection, registration, waiting: VecDeque::new() }))
+        };
+        let (pid, mover) = start().map_err(|error| format!("cannot start a mover: {error}"))?;
+        self.hide(pid);
+        self.sources.insert(mover.registration.key(), Source::Mover(id));
+        self.moves.movers.insert(id, mover);
+        Ok(())
+    }
+
+    /// Hides a process from /proc and from signals to groups, like a placeholder, until it ends.
+    pub(super) fn hide(&mut self, pid: u32) {
+        self.relatives.borne.insert(pid);
+        self.tell_kin(News::Borne(pid));
+    }
+
+    pub(super) fn hear_mover(&mut self, id: u64) {
+        let Some(mover) = self.moves.movers.get_mut(&id) else { return };
+        let Ok(replies) = mover.connection.receive::<Reply>() else { return self.mover_gone(id) };
+        let answered: Vec<_> =
+            replies.into_iter().filter_map(|reply| Some((mover.waiting.pop_front()?, reply))).collect();
+        for ((step, request), reply) in answered {
+            self.take_reply(id, step, request, reply);
+        }
+    }
+
+    fn take_reply(&mut self, id: u64, step: Step, request: u64, mut reply: Reply) {
+        self.departure_reply(id, step, &mut reply);
+        self.arrival_reply(id, step, &reply);
+        self.answer_step(request, reply);
+    }
+
+    fn mover_gone(&mut self, id: u64) {
+        if let Some(mut mover) = self.moves.movers.remove(&id) {
+            self.sources.remove(&mover.registration.key());
+            let _ = self.poller.watch(&mut mover.registration, &mover.connection, Ready::default());
+            for (step, request) in mover.waiting {
+                self.take_reply(id, step, request, Reply::refusal("its mover has died"));
+            }
+        }
+        if self.moves.departures.get(&id).is_some_and(|departure| !departure.is_committed()) {
+            self.undo_departure(id);
+        }
+        self.drop_arrival(id);
+    }
+
+    fn answer_step(&mut self, request_id: u64, reply: Reply) {
+        if request_id != 0 {
+            self.tell_step(request_id, Reply { incarnation: self.config.incarnation.0, ..reply });
+        }
+    }
+
+    fn tell_step(&mut self, request_id: u64, reply: Reply) {
+        let report = Some(Report::Migration(reply.encode_to_vec().into()));
+        self.tell_control(FromInit { task: None, request_id, report });
+    }
+
+    pub(super) fn flush_movers(&mut self) {
+        for mover in self.moves.movers.values_mut() {
+            // A broken connection is noticed by reading.
+            let _ = mover.connection.flush();
+            let wanted = Ready { read: true, write: mover.connection.is_waiting() };
+            let _ = self.poller.watch(&mut mover.registration, &mover.connection, wanted);
+        }
+    }
+
+    /// The control daemon is gone.
+    pub(super) fn abandon_moves(&mut self) {
+        self.moves.movers.values_mut().flat_map(|mover| &mut mover.waiting).for_each(|waiting| waiting.1 = 0);
+        let undecided = self.moves.departures.iter().filter(|(_, departure)| !departure.is_committed());
+        let undecided: Vec<(u64, Plan)> = undecided.map(|(id, departure)| (*id, departure.plan)).collect();
+        let ids: Vec<u64> =
+            undecided.iter().map(|found| found.0).chain(self.moves.arrivals.keys().copied()).collect();
+        self.moves.abandoned.extend(undecided);
+        ids.into_iter().for_each(|id| self.take_step(0, Order::new(id, Step::Abort)));
+    }
+
+    /// What a new daemon has to finish.
+    pub(super) fn tell_moves(&mut self) {
+        for (id, plan) in std::mem::take(&mut self.moves.abandoned) {
+            self.tell_step(0, Reply { id, plan: Some(plan), ..Reply::default() });
+        }
+        let committed = self.moves.departures.iter().filter(|(_, departure)| departure.is_committed());
+        for (id, plan) in committed.map(|(id, departure)| (*id, departure.plan)).collect::<Vec<_>>() {
+            self.announce_shadow(&plan);
+            self.tell_step(0, Reply { id, plan: Some(plan), committed: true, ..Reply::default() });
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Moves running processes between nodes. docs/design/migration.md has the protocol and its failure cases.
+//!
+//! ```text
+//!  source node                                        target node
+//!  ssid (driver) ======== fabric: steps, pages =====> ssid
+//!    '- ssi-init -- mover --ptrace--> process           '- ssi-init -- mover --ptrace--> stub, which becomes the process
+//! ```
+//!
+//! A *mover* is a fork of `ssi-init` that serves one side of one move, so a daemon may die at any step. This module is what runs in it.
+//!
+//! Invariant: the copy runs only after the source has committed, and the original never runs after that, unless the target has
+//! confirmed that it discarded the copy.
+
+pub(crate) mod arch;
+mod capture;
+pub(crate) mod clock;
+mod descriptors;
+mod files;
+pub(crate) mod image;
+mod memory;
+pub(crate) mod mover;
+mod process;
+pub(crate) mod protocol;
+pub(crate) mod ranges;
+mod rebuild;
+mod restore;
+mod source;
+mod survey;
+mod target;
+mod tracee;
+mod tracking;
+
+pub use crate::control::migration::api::{
+    Client, ClientError, Move, MoveRequest, Phase, SERVICE, State as MoveState,
+};
+pub use crate::control::migration::{Migration, MigrationConfig};
+
+/// A program that only waits. It is set-user-id root, because restoring thread ids and clocks needs capabilities that a shadow lacks.
+pub(crate) const STUB: &str = "/run/ssi/restore/ssi-stub";
+/// The first argument of `ssi-shadow` when a process that has just left executes it.
+pub const SHADOW_FLAG: &str = "--migrated";
+
+/// Why a step of a move failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// The process has something that cannot move; one entry for each.
+    #[error("{}", .0.join("; "))]
+    Refused(Vec<String>),
+    #[error("cannot {what}: {source}")]
+    System { what: String, source: std::io::Error },
+    #[error("the process has ended")]
+    Ended,
+}
+
+impl Error {
+    pub(crate) fn refused(reason: impl Into<String>) -> Error {
+        Error::Refused(vec![reason.into()])
+    }
+
+    pub(crate) fn reasons(self) -> Vec<String> {
+        match self {
+            Error::Refused(reasons) => reasons,
+            other => vec![other.to_string()],
+        }
+    }
+}
+
+/// Names the operation that a system error belongs to.
+pub(crate) trait Context<T> {
+    fn context(self, what: impl Into<String>) -> Result<T, Error>;
+}
+
+impl<T, E: Into<std::io::Error>> Context<T> for Result<T, E> {
+    fn context(self, what: impl Into<String>) -> Result<T, Error> {
+        self.map_err(|source| Error::System { what: what.into(), source: source.into() })
+    }
+}
+
+/// Fails with all `reasons`, if there are any.
+fn refuse_if_any(reasons: Vec<String>) -> Result<(), Error> {
+    if reasons.is_empty() { Ok(()) } else { Err(Error::Refused(reasons)) }
+}

@@ -1,0 +1,222 @@
+//! Registers, system call conventions and injected code on x86-64.
+
+pub const PAGE: u64 = 4_096;
+/// User addresses end here unless a program asks for more.
+pub const ADDRESSES_END: u64 = 0x7fff_ffff_f000;
+/// The ptrace register set with the XSAVE area (`NT_X86_XSTATE`), and more than its size on any processor.
+pub const EXTENDED_SET: u64 = 0x202;
+pub const EXTENDED_BYTES_MAX: usize = 32 << 10;
+/// The `syscall` instruction.
+pub const SYSCALL: [u8; 2] = [0x0f, 0x05];
+/// arch_prctl(2), and its requests that read and ask for permission to use AMX.
+pub const FEATURE_CALL: libc::c_long = 158;
+pub const GET_FEATURES: u64 = 0x1022;
+pub const REQUEST_FEATURE: u64 = 0x1023;
+pub const OPTIONAL_FEATURE: u64 = 18;
+
+/// Runs the list of system calls from r12 to r13, then traps. An entry is eight words: the number, six arguments, and a word that is
+/// nonzero if failure stops the list and receives the result.
+#[rustfmt::skip]
+pub const RUN_LIST: [u8; 69] = [
+    0x4d, 0x39, 0xec,                   // next: cmp r12, r13
+    0x73, 0x3f,                         //       jae done
+    0x49, 0x8b, 0x04, 0x24,             //       mov rax, [r12]
+    0x49, 0x8b, 0x7c, 0x24, 0x08,       //       mov rdi, [r12 + 8]
+    0x49, 0x8b, 0x74, 0x24, 0x10,       //       mov rsi, [r12 + 16]
+    0x49, 0x8b, 0x54, 0x24, 0x18,       //       mov rdx, [r12 + 24]
+    0x4d, 0x8b, 0x54, 0x24, 0x20,       //       mov r10, [r12 + 32]
+    0x4d, 0x8b, 0x44, 0x24, 0x28,       //       mov r8, [r12 + 40]
+    0x4d, 0x8b, 0x4c, 0x24, 0x30,       //       mov r9, [r12 + 48]
+    0x0f, 0x05,                         //       syscall
+    0x49, 0x8b, 0x4c, 0x24, 0x38,       //       mov rcx, [r12 + 56]
+    0x49, 0x89, 0x44, 0x24, 0x38,       //       mov [r12 + 56], rax
+    0x49, 0x83, 0xc4, 0x40,             //       add r12, 64
+    0x48, 0x3d, 0x01, 0xf0, 0xff, 0xff, //       cmp rax, -4095
+    0x72, 0xc1,                         //       jb next
+    0x48, 0x85, 0xc9,                   //       test rcx, rcx
+    0x74, 0xbc,                         //       jz next
+    0xcc,                               // done: int3
+];
+
+const R13: usize = 2;
+const R12: usize = 3;
+const RAX: usize = 10;
+const ORIG_RAX: usize = 15;
+const RIP: usize = 16;
+const CS: usize = 17;
+const FLAGS: usize = 18;
+/// rdi, rsi, rdx, r10, r8, r9.
+const ARGUMENTS: [usize; 6] = [14, 13, 12, 7, 9, 8];
+const TRAP_FLAG: u64 = 0x100;
+const CODE_SEGMENT_64: u64 = 0x33;
+
+const POLL: u64 = 7;
+const NANOSLEEP: u64 = 35;
+const SIGTIMEDWAIT: u64 = 128;
+const FUTEX: u64 = 202;
+const RESTART_SYSCALL: u64 = 219;
+const CLOCK_NANOSLEEP: u64 = 230;
+/// Results that make the kernel repeat a call unless a signal handler runs: with the same arguments, or from the thread's restart block.
+const RESTART_NO_HANDLER: u64 = 514u64.wrapping_neg();
+const RESTART_BLOCK: u64 = 516u64.wrapping_neg();
+
+/// `struct user_regs_struct`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Registers(pub [u64; 27]);
+
+/// A relative sleep that was interrupted after the kernel stored its remaining time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sleep {
+    pub clock: u64,
+    pub remaining: u64,
+}
+
+impl Registers {
+    pub fn is_native(&self) -> bool {
+        self.0[CS] == CODE_SEGMENT_64
+    }
+
+    pub fn instruction(&self) -> u64 {
+        self.0[RIP]
+    }
+
+    pub fn set_instruction(&mut self, address: u64) {
+        self.0[RIP] = address;
+    }
+
+    pub fn result(&self) -> u64 {
+        self.0[RAX]
+    }
+
+    /// The address behind the last list entry that [`RUN_LIST`] ran.
+    pub fn list_position(&self) -> u64 {
+        self.0[R12]
+    }
+
+    fn jumping_to(mut self, address: u64) -> Registers {
+        (self.0[RIP], self.0[ORIG_RAX]) = (address, u64::MAX);
+        self.0[FLAGS] &= !TRAP_FLAG;
+        self
+    }
+
+    /// Set up to make one call with the [`SYSCALL`] instruction at `address`.
+    pub fn calling(self, address: u64, number: libc::c_long, arguments: [u64; 6]) -> Registers {
+        let mut registers = self.jumping_to(address);
+        registers.0[RAX] = number as u64;
+        ARGUMENTS.into_iter().zip(arguments).for_each(|(place, value)| registers.0[place] = value);
+        registers
+    }
+
+    /// Set up to run [`RUN_LIST`], which is at `code`.
+    pub fn running(self, code: u64, first: u64, end: u64) -> Registers {
+        let mut registers = self.jumping_to(code);
+        (registers.0[R12], registers.0[R13]) = (first, end);
+        registers
+    }
+
+    /// True if the thread may be about to execute restart_syscall(2): the next instruction tells.
+    pub fn may_be_restarting(&self) -> bool {
+        self.0[RAX] == RESTART_SYSCALL
+    }
+
+    /// Goes back to just before the kernel set up that restart.
+    pub fn undo_restart(&mut self) {
+        (self.0[RIP], self.0[RAX]) = (self.0[RIP] + SYSCALL.len() as u64, RESTART_BLOCK);
+        if ![POLL, NANOSLEEP, FUTEX, CLOCK_NANOSLEEP].contains(&self.0[ORIG_RAX]) {
+            self.0[ORIG_RAX] = RESTART_SYSCALL;
+        }
+    }
+
+    /// Prepares an interrupted call to continue without the kernel's restart block, which cannot be read. Only a [`Sleep`] still needs one.
+    ///
+    /// A call that was restarted before has lost its number; `wait_channel`, the kernel function it slept in, tells it. False if that
+    /// does not.
+    pub fn detach_from_restart_block(&mut self, wait_channel: &str) -> bool {
+        let [first, second, third, ..] = ARGUMENTS.map(|place| self.0[place]);
+        if self.0[ORIG_RAX] == SIGTIMEDWAIT && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
+            self.0[RAX] = RESTART_NO_HANDLER;
+        }
+        if self.0[RAX] != RESTART_BLOCK || self.0[ORIG_RAX] == u64::MAX {
+            return true;
+        }
+        if self.0[ORIG_RAX] == RESTART_SYSCALL {
+            let has_clock = first < 16;
+            self.0[ORIG_RAX] = match wait_channel {
+                name if name.contains("futex") => FUTEX,
+                name if name.contains("poll") => POLL,
+                name if name.contains("nanosleep") && !has_clock => NANOSLEEP,
+                name if name.contains("nanosleep") => CLOCK_NANOSLEEP,
+                // No timeout of poll(2) is that large.
+                _ if has_clock && second == 0 && (1 << 32..ADDRESSES_END).contains(&third) => CLOCK_NANOSLEEP,
+                // Nor is a futex operation or a count of descriptors.
+                _ if (1 << 32..ADDRESSES_END).contains(&second) => NANOSLEEP,
+                _ => return false,
+            };
+        }
+        if self.sleep().is_none() {
+            self.0[RAX] = RESTART_NO_HANDLER;
+        }
+        true
+    }
+
+    /// The sleep to continue, if the thread is in one.
+    pub fn sleep(&self) -> Option<Sleep> {
+        let [first, second, _, fourth, ..] = ARGUMENTS.map(|place| self.0[place]);
+        let sleep = match self.0[ORIG_RAX] {
+            NANOSLEEP => Sleep { clock: libc::CLOCK_MONOTONIC as u64, remaining: second },
+            CLOCK_NANOSLEEP => Sleep { clock: first, remaining: fourth },
+            _ => return None,
+        };
+        (self.0[RAX] == RESTART_BLOCK && sleep.remaining != 0).then_some(sleep)
+    }
+
+    /// The interrupted call has ended successfully.
+    pub fn complete(&mut self) {
+        self.0[RAX] = 0;
+    }
+}
+
+/// The size of the XSAVE area for the features that the kernel has enabled. The C library remembers it.
+pub fn extended_bytes() -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    return crate::sys::inject::xsave_bytes();
+    #[cfg(not(target_arch = "x86_64"))]
+    0
+}
+
+/// A static executable that calls pause(2) for ever.
+pub fn stub_program() -> Vec<u8> {
+    const BASE: u64 = 0x40_0000;
+    const HEADERS: u64 = 64 + 56;
+    // mov eax, 34; syscall; jmp back.
+    const CODE: [u8; 9] = [0xb8, 0x22, 0, 0, 0, 0x0f, 0x05, 0xeb, 0xf7];
+    let size = HEADERS + CODE.len() as u64;
+    // The ELF header of an x86-64 executable with one program header, then that: load all of it, readable and executable.
+    let header = [0x0001_0102_464c_457f, 0, 0x1_003e_0002, BASE + HEADERS, 64, 0, 0x38_0040_0000_0000, 1];
+    let segment = [0x5_0000_0001, 0, BASE, BASE, size, size, PAGE];
+    header.into_iter().chain(segment).flat_map(u64::to_le_bytes).chain(CODE).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn interrupted(number: u64, arguments: [u64; 6]) -> Registers {
+        let mut registers = Registers::default().calling(0, 0, arguments);
+        (registers.0[ORIG_RAX], registers.0[RAX]) = (number, RESTART_BLOCK);
+        registers
+    }
+
+    #[test]
+    fn only_a_sleep_with_a_remainder_keeps_its_restart_block() {
+        let stack = 0x7ffe_0000_0000;
+        let mut sleep = interrupted(RESTART_SYSCALL, [1, 0, stack, stack + 16, 0, 0]);
+        assert!(sleep.detach_from_restart_block("0"));
+        assert_eq!(sleep.sleep(), Some(Sleep { clock: 1, remaining: stack + 16 }));
+
+        let mut poll = interrupted(RESTART_SYSCALL, [stack, 1, 500, 0, 0, 0]);
+        assert!(!poll.clone().detach_from_restart_block("0"));
+        assert!(poll.detach_from_restart_block("do_sys_poll"));
+        assert_eq!((poll.0[ORIG_RAX], poll.result()), (POLL, RESTART_NO_HANDLER));
+    }
+}

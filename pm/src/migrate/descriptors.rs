@@ -1,0 +1,308 @@
+//! Sorts the descriptors of a process into what can be reopened, what the shadow relays, and what prevents a move.
+
+use super::files::{self, Files};
+use super::image::{Description, Descriptor, FileId, Image, Kind, Pipe};
+use super::process::{Process, Status, shown};
+use super::protocol::StreamPipe;
+use super::{Context, Error};
+use crate::procfs::stat::TERMINAL;
+use crate::sys::inject;
+use rustix::fs::{FlockOperation, OFlags, major, makedev, minor};
+use rustix::pipe::{SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
+use std::collections::BTreeMap;
+use std::fs::{File, Metadata};
+use std::io::Read;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+
+/// `/dev/null`, `zero`, `full`, `random` and `urandom`, by minor number.
+const DEVICES: [(u32, &str); 5] =
+    [(3, "/dev/null"), (5, "/dev/zero"), (7, "/dev/full"), (8, "/dev/random"), (9, "/dev/urandom")];
+/// The index of a terminal that no standard stream leads to.
+pub const NO_STREAM: u32 = 3;
+
+/// The standard streams of the process.
+#[derive(Clone, Debug)]
+pub enum Streams {
+    /// Its descriptors 0 to 2, which its shadow will keep.
+    Own,
+    /// It is a task: these pipes, and its terminal for the streams in this bit set.
+    OfTask { pipes: Vec<StreamPipe>, on_terminal: u32 },
+}
+
+#[derive(Debug)]
+struct Open {
+    number: u32,
+    path: Vec<u8>,
+    metadata: Metadata,
+    flags: OFlags,
+    offset: u64,
+    is_locked: bool,
+}
+
+impl Open {
+    fn read(process: Process, number: u32) -> Result<Open, Error> {
+        let name = format!("fd/{number}");
+        let info = Status(process.text(&format!("fdinfo/{number}"))?);
+        Ok(Open {
+            number,
+            path: process.link(&name)?,
+            metadata: std::fs::metadata(process.path(&name))
+                .context(format!("inspect descriptor {number}"))?,
+            flags: OFlags::from_bits_retain(info.number("flags", 8) as u32),
+            offset: info.number("pos", 10),
+            is_locked: !info.field("lock").is_empty(),
+        })
+    }
+
+    fn access(&self) -> OFlags {
+        self.flags & OFlags::RWMODE
+    }
+
+    fn device(&self) -> Option<u64> {
+        self.metadata.file_type().is_char_device().then(|| self.metadata.rdev())
+    }
+}
+
+/// Finds what each descriptor of one process is.
+#[derive(Debug)]
+pub struct Classifier {
+    process: Process,
+    streams: Streams,
+    /// The connection over which the process asked to be moved.
+    caller: Option<u32>,
+    /// Another process that has the same pipe or open file, by descriptor and path. A process without children gains no such sharer.
+    sharers: BTreeMap<(u32, Vec<u8>), Option<u32>>,
+}
+
+impl Classifier {
+    pub fn new(process: Process, streams: Streams, caller: Option<u32>) -> Classifier {
+        Classifier { process, streams, caller, sharers: BTreeMap::new() }
+    }
+
+    /// Fills in the descriptors of `image`; pipes get their content only if `is_frozen`.
+    pub fn classify(
+        &mut self,
+        files: &mut Files,
+        is_frozen: bool,
+        image: &mut Image,
+        reasons: &mut Vec<String>,
+    ) -> Result<(), Error> {
+        let mut all = Vec::new();
+        for number in self.process.list("fd")? {
+            match Open::read(self.process, number) {
+                Ok(open) => all.push(open),
+                Err(error) if is_frozen => return Err(error),
+                Err(_) => {}
+            }
+        }
+        self.find_sharers(&all);
+        let [terminal] = self.process.stat([TERMINAL])?;
+        let mut first_of: Vec<&Open> = Vec::new();
+        let mut pipes: Vec<&Open> = Vec::new();
+        for open in &all {
+            let pid = self.process.0;
+            let is_same = |other: &&Open| {
+                other.path == open.path
+                    && inject::same_description((pid, other.number), (pid, open.number)).unwrap_or(false)
+            };
+            // Each standard stream is relayed by itself, even if it is a duplicate.
+            let is_stream = |index: &usize| {
+                open.number <= 2 && matches!(image.descriptions[*index].kind(), Kind::Stream | Kind::Terminal)
+            };
+            let known = first_of.iter().position(is_same).filter(|index| !is_stream(index));
+            let description = known.unwrap_or(first_of.len());
+            if known.is_none() {
+                let found =
+                    self.describe(open, &all, terminal as u64, files, &mut pipes).unwrap_or_else(|what| {
+                        reasons.push(format!("descriptor {} is {what}: {}", open.number, shown(&open.path)));
+                        Description::default()
+                    });
+                image.descriptions.push(found);
+                first_of.push(open);
+            }
+            image.descriptors.push(Descriptor {
+                number: open.number,
+                description: description as u32,
+                ..Descriptor::default()
+            });
+        }
+        if is_frozen {
+            image.pipes = pipes.iter().map(|open| self.content(open)).collect::<Result<_, _>>()?;
+            let is_input = |(found, open): &(&Description, &&Open)| {
+                found.kind() == Kind::Stream && found.index == 0 && open.metadata.file_type().is_fifo()
+            };
+            let input = image.descriptions.iter().zip(&first_of).find(is_input);
+            let input = input.filter(|_| matches!(self.streams, Streams::OfTask { .. }));
+            image.input = input.map(|(_, open)| self.content(open)).transpose()?;
+        }
+        Ok(())
+    }
+
+    /// The description of `open`, or what it is that cannot move.
+    fn describe<'a>(
+        &self,
+        open: &'a Open,
+        all: &[Open],
+        terminal: u64,
+        files: &mut Files,
+        pipes: &mut Vec<&'a Open>,
+    ) -> Result<Description, String> {
+        let flags = open.flags.difference(OFlags::CLOEXEC).bits();
+        let of_kind =
+            |kind: Kind, index| Description { kind: kind.into(), index, flags, ..Description::default() };
+        let device = |path: &str| {
+            let file = Some(FileId { path: path.into(), ..FileId::default() });
+            Description { file, ..of_kind(Kind::Device, 0) }
+        };
+        if self.caller == Some(open.number) {
+            return Ok(device("/dev/null"));
+        }
+        if open.is_locked {
+            return Err("a locked file".into());
+        }
+        if open.flags.contains(OFlags::ASYNC) {
+            return Err("set up for signal-driven I/O".into());
+        }
+        if files::is_of_kernel(&open.path) {
+            return Err("a file that describes this node".into());
+        }
+        let stateless = open.device().filter(|device| major(*device) == 1);
+        if let Some((_, path)) = DEVICES.iter().find(|known| stateless.map(minor) == Some(known.0)) {
+            return Ok(device(path));
+        }
+        let is_terminal =
+            terminal != 0 && open.device().is_some_and(|own| own == terminal || own == makedev(5, 0));
+        let sharer = self.sharers.get(&(open.number, open.path.clone())).copied().flatten();
+        let is_own_stream = matches!(self.streams, Streams::Own) && open.number <= 2;
+        if is_terminal {
+            let index = match self.streams {
+                Streams::Own => open.number.min(NO_STREAM),
+                Streams::OfTask { on_terminal, .. }
+                    if open.number <= 2 && on_terminal >> open.number & 1 == 1 =>
+                {
+                    open.number
+                }
+                Streams::OfTask { on_terminal, .. } => on_terminal.trailing_zeros().min(NO_STREAM),
+            };
+            return Ok(of_kind(Kind::Terminal, index));
+        }
+        if let Streams::OfTask { pipes, .. } = &self.streams
+            && let Some(pipe) = pipes
+                .iter()
+                .find(|pipe| open.metadata.file_type().is_fifo() && pipe.inode == open.metadata.ino())
+        {
+            return match sharer {
+                Some(pid) => Err(format!("a stream shared with process {pid}")),
+                None => Ok(of_kind(Kind::Stream, pipe.stream)),
+            };
+        }
+        let is_shared_file =
+            files.is_shared(&open.path) && (open.metadata.is_file() || open.metadata.is_dir());
+        if is_shared_file && is_locked_in_cluster(self.process, open) {
+            return Err("a locked file".into());
+        }
+        let shares_offset =
+            sharer.filter(|_| !(open.flags.contains(OFlags::APPEND) && open.access() == OFlags::WRONLY));
+        let file = |files: &mut Files| {
+            let file = files.identify(&open.path).filter(|file| file.inode == open.metadata.ino());
+            file.map(|file| Description { file: Some(file), offset: open.offset, ..of_kind(Kind::File, 0) })
+        };
+        if is_own_stream {
+            let is_private = is_shared_file && shares_offset.is_none();
+            return Ok(is_private
+                .then(|| file(files))
+                .flatten()
+                .unwrap_or_else(|| of_kind(Kind::Stream, open.number)));
+        }
+        let kind = open.metadata.file_type();
+        if open.path.starts_with(b"pipe:") {
+            let ends = || all.iter().filter(|other| other.path == open.path).map(Open::access);
+            let has_both = ends().any(|end| end != OFlags::WRONLY) && ends().any(|end| end != OFlags::RDONLY);
+            let is_relayed = matches!(self.streams, Streams::Own)
+                && all.iter().any(|other| other.number <= 2 && other.path == open.path);
+            if !has_both || sharer.is_some() || is_relayed || open.flags.contains(OFlags::DIRECT) {
+                return Err("a pipe to another process".into());
+            }
+            let index = pipes.iter().position(|known| known.path == open.path).unwrap_or_else(|| {
+                pipes.push(open);
+                pipes.len() - 1
+            });
+            return Ok(of_kind(Kind::Pipe, index as u32));
+        }
+        Err(match shares_offset {
+            _ if kind.is_socket() => "a socket".into(),
+            _ if kind.is_fifo() => "a named pipe".into(),
+            _ if kind.is_char_device() || kind.is_block_device() => "a device".into(),
+            _ if !open.path.starts_with(b"/") => "a kernel object".into(),
+            _ if !is_shared_file && kind.is_dir() => "a node-local directory".into(),
+            _ if !is_shared_file && open.access() != OFlags::RDONLY => "a writable node-local file".into(),
+            Some(pid) => format!("a file whose offset is shared with process {pid}"),
+            None => return file(files).ok_or_else(|| "a deleted file".into()),
+        })
+    }
+
+    /// Searches the node's other processes, once for each pipe and file.
+    fn find_sharers(&mut self, all: &[Open]) {
+        let is_relayed = |open: &Open| open.number <= 2 && matches!(self.streams, Streams::Own);
+        let matters = |open: &&Open| {
+            open.metadata.is_file() || open.metadata.file_type().is_fifo() && !is_relayed(open)
+        };
+        let key = |open: &Open| (open.number, open.path.clone());
+        let new: Vec<&Open> =
+            all.iter().filter(matters).filter(|open| !self.sharers.contains_key(&key(open))).collect();
+        if new.is_empty() {
+            return;
+        }
+        self.sharers.extend(new.iter().map(|open| (key(open), None)));
+        // `ssi-init` has the other end of a task's streams.
+        for other in Process::all().into_iter().filter(|pid| ![1, self.process.0].contains(pid)).map(Process)
+        {
+            for number in other.list("fd").unwrap_or_default() {
+                let Ok(path) = other.link(&format!("fd/{number}")) else { continue };
+                for open in new.iter().filter(|open| open.path == path) {
+                    let same = || inject::same_description((self.process.0, open.number), (other.0, number));
+                    if open.metadata.file_type().is_fifo() || same().unwrap_or(true) {
+                        self.sharers.insert(key(open), Some(other.0));
+                    }
+                }
+            }
+        }
+    }
+
+    /// What a pipe holds, which stays in it.
+    fn content(&self, open: &Open) -> Result<Pipe, Error> {
+        let peek = || -> std::io::Result<Pipe> {
+            let pipe = open_again(self.process, open)?;
+            let (capacity, length) =
+                (fcntl_getpipe_size(&pipe)?, rustix::io::ioctl_fionread(&pipe)? as usize);
+            let mut content = vec![0; length];
+            if length > 0 {
+                let (mut reader, writer) = std::io::pipe()?;
+                fcntl_setpipe_size(&writer, capacity)?;
+                rustix::pipe::tee(&pipe, &writer, length, SpliceFlags::NONBLOCK)?;
+                drop(writer);
+                reader.read_exact(&mut content)?;
+            }
+            Ok(Pipe { capacity: capacity as u32, content })
+        };
+        peek().context(format!("read the pipe at descriptor {}", open.number))
+    }
+}
+
+fn open_again(process: Process, open: &Open) -> std::io::Result<File> {
+    File::options()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(process.path(&format!("fd/{}", open.number)))
+}
+
+/// The kernel does not know who holds a lock on the cluster filesystem, so any lock on the file counts.
+fn is_locked_in_cluster(process: Process, open: &Open) -> bool {
+    let Ok(file) = open_again(process, open) else { return false };
+    if open.metadata.is_file() && inject::has_record_lock(file.as_fd()).unwrap_or(true) {
+        return true;
+    }
+    let probe = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
+    probe.and_then(|()| rustix::fs::flock(&file, FlockOperation::Unlock)).is_err()
+}

@@ -1,0 +1,143 @@
+//! Recognises the same file on two nodes: on the cluster filesystem by its inode number, elsewhere by its content.
+
+use super::image::FileId;
+use super::process::{Process, shown};
+use super::{Context, Error};
+use crate::sys::inject;
+use crate::wire::Credentials;
+use rustix::fs::{Mode, OFlags};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{File, Metadata};
+use std::io::Read;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Their files describe the node, whatever they contain now.
+const KERNEL_FILESYSTEMS: [&str; 3] = ["/proc", "/sys", crate::procfs::LOCAL_PROC];
+
+pub fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+pub fn is_of_kernel(path: &[u8]) -> bool {
+    KERNEL_FILESYSTEMS.iter().any(|root| as_path(path).starts_with(root))
+}
+
+/// Opens the file behind a descriptor anew.
+pub fn reopen(file: &impl AsRawFd, flags: OFlags) -> rustix::io::Result<OwnedFd> {
+    let path = Process::own().path(&format!("fd/{}", file.as_raw_fd()));
+    rustix::fs::open(
+        path,
+        flags.difference(OFlags::NOFOLLOW) | OFlags::CLOEXEC | OFlags::NOCTTY,
+        Mode::empty(),
+    )
+}
+
+#[derive(Debug, Default)]
+pub struct Files {
+    mount: Option<PathBuf>,
+    /// The other node is another machine, so node-local files need digests.
+    pub compares_content: bool,
+    /// By device, inode, size and modification time.
+    digests: BTreeMap<(u64, u64, u64, i64), Vec<u8>>,
+}
+
+impl Files {
+    /// `mount` is where the cluster filesystem is.
+    pub fn new(mount: Option<PathBuf>) -> Files {
+        Files { mount, ..Files::default() }
+    }
+
+    pub fn is_shared(&self, path: &[u8]) -> bool {
+        self.mount.as_ref().is_some_and(|mount| as_path(path).starts_with(mount))
+    }
+
+    /// The regular file or directory that has this path now.
+    pub fn identify(&mut self, path: &[u8]) -> Option<FileId> {
+        let handle = rustix::fs::open(as_path(path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
+        self.describe(path, &handle.into())
+    }
+
+    fn describe(&mut self, path: &[u8], handle: &File) -> Option<FileId> {
+        let metadata = handle.metadata().ok().filter(|found| found.is_file() || found.is_dir())?;
+        let mut id = FileId {
+            path: path.to_vec(),
+            shared: self.is_shared(path),
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            size: metadata.size(),
+            modified_ns: modified_ns(&metadata),
+            digest: Vec::new(),
+        };
+        if self.compares_content && !id.shared && metadata.is_file() {
+            let key = (id.device, id.inode, id.size, id.modified_ns);
+            if let std::collections::btree_map::Entry::Vacant(unknown) = self.digests.entry(key) {
+                unknown.insert(digest(reopen(handle, OFlags::RDONLY).ok()?.into()).ok()?);
+            }
+            id.digest.clone_from(&self.digests[&key]);
+        }
+        Some(id)
+    }
+
+    /// Opens this node's instance of `wanted`. A node-local file must be accessible to `user`; a shared one is the very file that the
+    /// process has open, whatever its mode is now.
+    pub fn open(&mut self, wanted: &FileId, flags: OFlags, user: &Credentials) -> Result<OwnedFd, Error> {
+        if wanted.shared {
+            return self.open_same(wanted, flags);
+        }
+        as_user(user, || self.open_same(wanted, flags))
+    }
+
+    fn open_same(&mut self, wanted: &FileId, flags: OFlags) -> Result<OwnedFd, Error> {
+        let what = || format!("open {}", shown(&wanted.path));
+        let handle = rustix::fs::open(as_path(&wanted.path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+        let handle = File::from(handle.context(what())?);
+        let is_same = self.describe(&wanted.path, &handle).is_some_and(|found| match wanted.shared {
+            true => found.inode == wanted.inode && self.is_on_mount(&found),
+            false if self.compares_content => !found.digest.is_empty() && found.digest == wanted.digest,
+            false => found == *wanted,
+        });
+        if !is_same {
+            return Err(Error::refused(format!("{} is a different file there", shown(&wanted.path))));
+        }
+        reopen(&handle, flags).context(what())
+    }
+
+    /// A symbolic link may have taken the place of a directory in the path.
+    fn is_on_mount(&self, file: &FileId) -> bool {
+        self.mount
+            .as_ref()
+            .and_then(|mount| mount.metadata().ok())
+            .is_some_and(|mount| mount.dev() == file.device)
+    }
+}
+
+/// Runs `work` with the file permissions of `user`.
+pub fn as_user<T>(user: &Credentials, work: impl FnOnce() -> T) -> T {
+    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    if user.uid == uid {
+        return work();
+    }
+    inject::access_files_as(user.uid, user.gid, &user.groups);
+    let outcome = work();
+    inject::access_files_as(uid, gid, &[]);
+    outcome
+}
+
+fn modified_ns(metadata: &Metadata) -> i64 {
+    metadata.mtime().wrapping_mul(1_000_000_000).wrapping_add(metadata.mtime_nsec())
+}
+
+fn digest(mut file: File) -> std::io::Result<Vec<u8>> {
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; 256 << 10]);
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(hash.finalize().to_vec()),
+            length => hash.update(&buffer[..length]),
+        }
+    }
+}

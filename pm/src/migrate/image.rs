@@ -1,0 +1,253 @@
+//! The state of a frozen process, except the content of its memory.
+
+use super::ranges::Range;
+use crate::wire::{Limit, Schedule};
+
+/// A file that the process has open or mapped.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct FileId {
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: Vec<u8>,
+    /// It is on the cluster filesystem, where the inode number identifies it.
+    #[prost(bool, tag = "2")]
+    pub shared: bool,
+    #[prost(uint64, tag = "3")]
+    pub device: u64,
+    #[prost(uint64, tag = "4")]
+    pub inode: u64,
+    #[prost(uint64, tag = "5")]
+    pub size: u64,
+    #[prost(sint64, tag = "6")]
+    pub modified_ns: i64,
+    /// SHA-256 of a node-local file, if the target is another machine.
+    #[prost(bytes = "vec", tag = "7")]
+    pub digest: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Mapping {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    #[prost(uint32, tag = "3")]
+    pub protection: u32,
+    /// As mmap(2) takes them.
+    #[prost(uint32, tag = "4")]
+    pub flags: u32,
+    /// Absent for anonymous memory, and for a file that travels as a copy.
+    #[prost(message, optional, tag = "5")]
+    pub file: Option<FileId>,
+    #[prost(uint64, tag = "6")]
+    pub offset: u64,
+    /// The name of a mapping that the kernel provides, such as `[vdso]`.
+    #[prost(string, tag = "7")]
+    pub special: String,
+    /// madvise(2) values in force.
+    #[prost(uint32, repeated, tag = "8")]
+    pub advice: Vec<u32>,
+    #[prost(bool, tag = "9")]
+    pub locked: bool,
+    /// Writes were tracked since pre-copy began, so the pages already sent are valid.
+    #[prost(bool, tag = "10")]
+    pub tracked: bool,
+}
+
+impl Mapping {
+    pub fn range(&self) -> Range {
+        Range { start: self.start, end: self.end }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum Kind {
+    /// A regular file or a directory.
+    File = 0,
+    /// `/dev/null` or a similar stateless device.
+    Device = 1,
+    /// The standard stream `index`, which the shadow relays.
+    Stream = 2,
+    /// The controlling terminal. `index` is a standard stream that leads there, or 3.
+    Terminal = 3,
+    /// An end of [`Image::pipes`]`[index]`.
+    Pipe = 4,
+}
+
+/// An open file description.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Description {
+    #[prost(enumeration = "Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    /// As open(2) takes them.
+    #[prost(uint32, tag = "3")]
+    pub flags: u32,
+    #[prost(uint64, tag = "4")]
+    pub offset: u64,
+    #[prost(message, optional, tag = "5")]
+    pub file: Option<FileId>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Descriptor {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// An index into [`Image::descriptions`].
+    #[prost(uint32, tag = "2")]
+    pub description: u32,
+    #[prost(bool, tag = "3")]
+    pub close_on_exec: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Pipe {
+    #[prost(uint32, tag = "1")]
+    pub capacity: u32,
+    #[prost(bytes = "vec", tag = "2")]
+    pub content: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Thread {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(uint64, repeated, tag = "2")]
+    pub registers: Vec<u64>,
+    /// Floating-point and vector registers.
+    #[prost(bytes = "vec", tag = "3")]
+    pub extended: Vec<u8>,
+    #[prost(uint64, tag = "4")]
+    pub blocked: u64,
+    /// One `siginfo_t` each.
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub pending: Vec<Vec<u8>>,
+    /// A `stack_t`.
+    #[prost(bytes = "vec", tag = "6")]
+    pub alternate_stack: Vec<u8>,
+    /// Address, length and signature of its restartable sequence area.
+    #[prost(uint64, repeated, tag = "7")]
+    pub rseq: Vec<u64>,
+    /// Address and length of its robust futex list.
+    #[prost(uint64, repeated, tag = "8")]
+    pub robust_list: Vec<u64>,
+    #[prost(uint64, tag = "9")]
+    pub clear_tid: u64,
+    #[prost(bytes = "vec", tag = "10")]
+    pub name: Vec<u8>,
+    #[prost(sint32, tag = "11")]
+    pub nice: i32,
+    #[prost(message, optional, tag = "12")]
+    pub schedule: Option<Schedule>,
+    #[prost(uint64, tag = "13")]
+    pub timer_slack: u64,
+    #[prost(uint32, tag = "14")]
+    pub death_signal: u32,
+    #[prost(uint32, tag = "15")]
+    pub personality: u32,
+}
+
+/// A POSIX timer.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Timer {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(sint32, tag = "2")]
+    pub clock: i32,
+    /// A `struct sigevent`.
+    #[prost(bytes = "vec", tag = "3")]
+    pub event: Vec<u8>,
+    /// A `struct itimerspec`.
+    #[prost(bytes = "vec", tag = "4")]
+    pub setting: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Credentials {
+    /// Real, effective, saved and filesystem id.
+    #[prost(uint32, repeated, tag = "1")]
+    pub uids: Vec<u32>,
+    #[prost(uint32, repeated, tag = "2")]
+    pub gids: Vec<u32>,
+    #[prost(uint32, repeated, tag = "3")]
+    pub groups: Vec<u32>,
+    /// Effective, permitted, inheritable, bounding and ambient set.
+    #[prost(uint64, repeated, tag = "4")]
+    pub capabilities: Vec<u64>,
+    #[prost(bool, tag = "5")]
+    pub no_new_privs: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Image {
+    #[prost(message, repeated, tag = "1")]
+    pub mappings: Vec<Mapping>,
+    #[prost(message, repeated, tag = "2")]
+    pub descriptions: Vec<Description>,
+    /// In ascending order.
+    #[prost(message, repeated, tag = "3")]
+    pub descriptors: Vec<Descriptor>,
+    #[prost(message, repeated, tag = "4")]
+    pub pipes: Vec<Pipe>,
+    /// The pipe of a task's standard input, with what the task has not read.
+    #[prost(message, optional, tag = "5")]
+    pub input: Option<Pipe>,
+    /// The leader comes first.
+    #[prost(message, repeated, tag = "6")]
+    pub threads: Vec<Thread>,
+    /// The kernel's `struct sigaction` for signals 1 to 64.
+    #[prost(bytes = "vec", tag = "7")]
+    pub actions: Vec<u8>,
+    #[prost(bytes = "vec", repeated, tag = "8")]
+    pub pending: Vec<Vec<u8>>,
+    /// A `struct itimerval` for each of the three interval timers.
+    #[prost(bytes = "vec", tag = "9")]
+    pub interval_timers: Vec<u8>,
+    #[prost(message, repeated, tag = "10")]
+    pub timers: Vec<Timer>,
+    #[prost(message, optional, tag = "11")]
+    pub credentials: Option<Credentials>,
+    #[prost(message, repeated, tag = "12")]
+    pub limits: Vec<Limit>,
+    #[prost(message, optional, tag = "13")]
+    pub directory: Option<FileId>,
+    #[prost(message, optional, tag = "14")]
+    pub program: Option<FileId>,
+    /// The eleven addresses of `struct prctl_mm_map`.
+    #[prost(uint64, repeated, tag = "15")]
+    pub layout: Vec<u64>,
+    #[prost(bytes = "vec", tag = "16")]
+    pub auxv: Vec<u8>,
+    #[prost(uint32, tag = "17")]
+    pub umask: u32,
+    #[prost(bool, tag = "18")]
+    pub dumpable: bool,
+    #[prost(bool, tag = "19")]
+    pub subreaper: bool,
+    #[prost(bool, tag = "20")]
+    pub keeps_capabilities: bool,
+    #[prost(bool, tag = "21")]
+    pub huge_pages_disabled: bool,
+    #[prost(sint32, tag = "22")]
+    pub oom_score_adj: i32,
+    /// The membarrier(2) commands it has registered for.
+    #[prost(uint32, tag = "23")]
+    pub barriers: u32,
+    /// The processor features it has asked permission for.
+    #[prost(uint64, tag = "24")]
+    pub features: u64,
+}
+
+/// What a process can depend on in the machine it runs on.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Machine {
+    #[prost(string, tag = "1")]
+    pub boot_id: String,
+    #[prost(string, tag = "2")]
+    pub processor: String,
+    #[prost(uint32, tag = "3")]
+    pub extended_bytes: u32,
+    #[prost(bytes = "vec", tag = "4")]
+    pub vdso: Vec<u8>,
+}

@@ -1,0 +1,268 @@
+//! The address space of a process: its mappings, and which pages must travel.
+
+use super::arch::{ADDRESSES_END, PAGE};
+use super::files::Files;
+use super::image::Mapping;
+use super::process::{Process, shown};
+use super::ranges::{self, Range};
+use super::tracee::SCRATCH_BYTES;
+use super::{Context, Error};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+/// Flags of `smaps` that madvise(2) sets.
+const ADVICE: [(&str, i32); 8] = [
+    ("dc", libc::MADV_DONTFORK),
+    ("dd", libc::MADV_DONTDUMP),
+    ("wf", libc::MADV_WIPEONFORK),
+    ("hg", libc::MADV_HUGEPAGE),
+    ("nh", libc::MADV_NOHUGEPAGE),
+    ("sr", libc::MADV_SEQUENTIAL),
+    ("rr", libc::MADV_RANDOM),
+    ("mg", libc::MADV_MERGEABLE),
+];
+/// Flags of `smaps` that prevent a move.
+const UNMOVABLE: [(&str, &str); 7] = [
+    ("io", "device memory"),
+    ("pf", "device memory"),
+    ("ht", "hugetlb memory"),
+    ("ss", "a shadow stack"),
+    ("sl", "sealed memory"),
+    ("gu", "guard pages set by madvise"),
+    ("um", "memory that a userfaultfd handles"),
+];
+const SPECIAL: [&[u8]; 3] = [b"[vdso]", b"[vvar]", b"[vvar_vclock]"];
+/// MAP_DROPPABLE, which the C library uses for the state of getrandom(3).
+const DROPPABLE: i32 = 0x08;
+
+/// An entry of `/proc/PID/smaps`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Area {
+    pub range: Range,
+    permissions: String,
+    offset: u64,
+    inode: u64,
+    path: Vec<u8>,
+    flags: String,
+    /// Bytes of its own: anonymous, or copied on write.
+    pub private_bytes: u64,
+    has_key: bool,
+}
+
+impl Area {
+    fn has(&self, flag: &str) -> bool {
+        self.flags.split(' ').any(|own| own == flag)
+    }
+
+    fn is_shared(&self) -> bool {
+        self.permissions.ends_with('s')
+    }
+
+    pub fn is_special(&self) -> bool {
+        SPECIAL.contains(&&self.path[..])
+    }
+
+    /// True for plain anonymous memory, which pre-copy can send.
+    pub fn is_trackable(&self) -> bool {
+        self.inode == 0 && !self.is_special() && self.private_bytes > 0 && !self.has("gd") && !self.has("dp")
+    }
+
+    fn obstacle(&self) -> Option<&'static str> {
+        let flagged = UNMOVABLE.iter().find(|(flag, _)| self.has(flag)).map(|(_, what)| *what);
+        match flagged {
+            _ if self.is_special() => None,
+            Some(what) => Some(what),
+            None if self.is_shared() && self.has("mw") => Some("writable shared memory"),
+            None if self.has_key => Some("memory with a protection key"),
+            None if self.range.end > ADDRESSES_END => Some("memory above the usual address space"),
+            None => None,
+        }
+    }
+
+    /// The mapping without its file.
+    pub fn mapping(&self) -> Mapping {
+        let bits = [('r', libc::PROT_READ), ('w', libc::PROT_WRITE), ('x', libc::PROT_EXEC)];
+        let protection: i32 =
+            bits.iter().filter(|(letter, _)| self.permissions.contains(*letter)).map(|bit| bit.1).sum();
+        let sharing = match () {
+            () if self.is_shared() => libc::MAP_SHARED,
+            () if self.has("dp") => DROPPABLE,
+            () => libc::MAP_PRIVATE,
+        };
+        let options = [("gd", libc::MAP_GROWSDOWN), ("nr", libc::MAP_NORESERVE)];
+        let options: i32 = options.iter().filter(|(flag, _)| self.has(flag)).map(|option| option.1).sum();
+        Mapping {
+            start: self.range.start,
+            end: self.range.end,
+            protection: protection as u32,
+            flags: (sharing | options) as u32,
+            file: None,
+            offset: self.offset,
+            special: if self.is_special() { shown(&self.path) } else { String::new() },
+            advice: ADVICE.iter().filter(|(flag, _)| self.has(flag)).map(|advice| advice.1 as u32).collect(),
+            locked: self.has("lo"),
+            tracked: self.has("uw"),
+        }
+    }
+}
+
+/// Parses `maps` or `smaps`.
+fn parse(text: &[u8]) -> Vec<Area> {
+    let mut areas: Vec<Area> = Vec::new();
+    for line in text.split(|byte| *byte == b'\n') {
+        match (line.first(), areas.last_mut()) {
+            (Some(b'0'..=b'9' | b'a'..=b'f'), _) => areas.extend(parse_header(line)),
+            (Some(b'A' | b'S' | b'P' | b'V'), Some(area)) => {
+                let value = |name: &[u8]| line.strip_prefix(name).and_then(|rest| str::from_utf8(rest).ok());
+                let number = |text: &str| text.trim().trim_end_matches(" kB").parse::<u64>().unwrap_or(0);
+                if let Some(kib) = value(b"Anonymous:").or_else(|| value(b"Swap:")) {
+                    area.private_bytes = area.private_bytes.saturating_add(number(kib).saturating_mul(1_024));
+                } else if let Some(key) = value(b"ProtectionKey:") {
+                    area.has_key = number(key) != 0;
+                } else if let Some(flags) = value(b"VmFlags:") {
+                    area.flags = flags.to_owned();
+                }
+            }
+            _ => {}
+        }
+    }
+    areas.retain(|area| area.path != b"[vsyscall]");
+    areas
+}
+
+fn parse_header(line: &[u8]) -> Option<Area> {
+    let mut words = line.splitn(6, |byte| *byte == b' ');
+    let mut word = || str::from_utf8(words.next()?).ok();
+    let ((start, end), permissions, offset, _device, inode) =
+        (word()?.split_once('-')?, word()?, word()?, word()?, word()?);
+    let hex = |text| u64::from_str_radix(text, 16).ok();
+    Some(Area {
+        range: Range { start: hex(start)?, end: hex(end)? },
+        permissions: permissions.to_owned(),
+        offset: hex(offset)?,
+        inode: inode.parse().ok()?,
+        path: words.next().unwrap_or_default().trim_ascii_start().to_vec(),
+        ..Area::default()
+    })
+}
+
+pub fn areas(process: Process) -> Result<Vec<Area>, Error> {
+    Ok(parse(&process.read("smaps")?))
+}
+
+/// The mappings that the kernel provides.
+pub fn special(process: Process) -> Result<Vec<Mapping>, Error> {
+    Ok(parse(&process.read("maps")?).iter().filter(|area| area.is_special()).map(Area::mapping).collect())
+}
+
+pub fn vdso(mappings: &[Mapping]) -> Result<Range, Error> {
+    let found = mappings.iter().find(|mapping| mapping.special == "[vdso]");
+    found.map(Mapping::range).ok_or_else(|| Error::refused("it has no vDSO"))
+}
+
+/// One mapping for each area. A private one whose file is deleted, or is among `missing`, has no file and travels as a copy.
+pub fn mappings(
+    areas: &[Area],
+    files: &mut Files,
+    missing: &[Vec<u8>],
+    reasons: &mut Vec<String>,
+) -> Vec<Mapping> {
+    let mut describe = |area: &Area| {
+        let mut mapping = area.mapping();
+        let mut obstacle = area.obstacle();
+        if obstacle.is_none() && area.inode != 0 {
+            let file = files.identify(&area.path).filter(|file| file.inode == area.inode);
+            mapping.file = file.filter(|file| area.is_shared() || !missing.contains(&file.path));
+            obstacle = (mapping.file.is_none() && area.is_shared()).then_some("shared memory");
+        }
+        if let Some(what) = obstacle {
+            reasons.push(
+                format!("it has {what} at {:#x} {}", area.range.start, shown(&area.path)).trim_end().into(),
+            );
+        }
+        mapping
+    };
+    areas.iter().map(&mut describe).collect()
+}
+
+/// An address for scratch memory, far from where the kernel puts programs, heaps and libraries.
+pub fn free_address(areas: &[Area]) -> Result<u64, Error> {
+    let is_free = |start: &u64| {
+        areas.iter().all(|area| area.range.end <= *start || area.range.start >= start + 2 * SCRATCH_BYTES)
+    };
+    let mut candidates = (0x1357_0000_0000..ADDRESSES_END).step_by(1 << 36);
+    candidates.find(is_free).ok_or_else(|| Error::refused("its address space is full"))
+}
+
+/// The pages that the target cannot get from a file.
+#[derive(Debug, Default)]
+pub struct Pages {
+    pub all: Vec<Range>,
+    /// Those not written since they were last write-protected.
+    pub clean: Vec<Range>,
+}
+
+/// Finds the pages of a stopped process. `mappings` correspond to `areas`.
+pub fn pages(process: Process, areas: &[Area], mappings: &[Mapping]) -> Result<Pages, Error> {
+    const PRESENT_OR_SWAPPED: u64 = 0b11 << 62;
+    const OF_FILE: u64 = 1 << 61;
+    const PROTECTED: u64 = 1 << 57;
+    let pagemap = File::open(process.path("pagemap")).context("open the page map")?;
+    let memory = File::open(process.path("mem")).context("open the process's memory")?;
+    let (mut pages, mut entries) = (Pages::default(), vec![0; 128 << 10]);
+    for (area, mapping) in areas.iter().zip(mappings).filter(|(area, _)| !area.is_special()) {
+        if area.inode != 0 && mapping.file.is_none() {
+            // Pages beyond the end of the file cannot be read.
+            let mut copied = area.range;
+            while copied.len() > 0 && memory.read_exact_at(&mut [0], copied.end - PAGE).is_err() {
+                copied.end -= PAGE;
+            }
+            ranges::push(&mut pages.all, copied);
+            continue;
+        }
+        let mut address = area.range.start;
+        while area.private_bytes > 0 && !area.has("dp") && address < area.range.end {
+            let length = ((area.range.end - address) / PAGE * 8).min(entries.len() as u64) as usize;
+            pagemap.read_exact_at(&mut entries[..length], address / PAGE * 8).context("read the page map")?;
+            // The flags are in the last byte of an entry.
+            for run in entries[..length].as_chunks::<8>().0.chunk_by(|one, other| one[7] == other[7]) {
+                let (entry, end) = (u64::from_le_bytes(run[0]), address + run.len() as u64 * PAGE);
+                if entry & PRESENT_OR_SWAPPED != 0 && (area.inode == 0 || entry & OF_FILE == 0) {
+                    ranges::push(&mut pages.all, Range { start: address, end });
+                    if mapping.tracked && entry & PROTECTED != 0 {
+                        ranges::push(&mut pages.clean, Range { start: address, end });
+                    }
+                }
+                address = end;
+            }
+        }
+    }
+    Ok(pages)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SMAPS: &[u8] = b"1000-3000 rw-s 00002000 00:01 77    /dev/shm/a b (deleted)\nAnonymous:  0 kB\nVmFlags: rd wr sh mw \n\
+        4000-8000 rw-p 00000000 00:00 0 \nAnonymous:  8 kB\nAnonHugePages: 4 kB\nSwap: 4 kB\nSwapPss: 4 kB\nVmFlags: rd wr mw nr hg \n";
+
+    #[test]
+    fn smaps_gives_sizes_flags_and_obstacles() {
+        let [shared, heap] = &parse(SMAPS)[..] else { panic!("two areas") };
+        assert_eq!((&shared.path[..], shared.offset), (&b"/dev/shm/a b (deleted)"[..], 0x2000));
+        assert_eq!((shared.obstacle(), heap.obstacle()), (Some("writable shared memory"), None));
+        assert_eq!((heap.private_bytes, heap.mapping().advice), (12 << 10, vec![libc::MADV_HUGEPAGE as u32]));
+        assert_eq!(heap.mapping().flags as i32, libc::MAP_PRIVATE | libc::MAP_NORESERVE);
+    }
+
+    #[test]
+    fn damaged_text_never_yields_more_areas_than_lines() {
+        let mut prng = base::Prng::new(28);
+        for _ in 0..2_000 {
+            let mut text = SMAPS.to_vec();
+            text[prng.below(SMAPS.len() as u64) as usize] = prng.below(256) as u8;
+            assert!(parse(&text).iter().map(Area::mapping).count() <= 3);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The main loop of a mover: it answers the orders of `ssi-init` until its side of the move is over.
+
+use super::Error;
+use super::files::Files;
+use super::protocol::{Order, Reply, Step};
+use super::source::Source;
+use super::target::Target;
+use base::{FrameReader, encode_frame};
+use prost::Message;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+
+/// Leaves room in a frame for what `ssi-init` adds.
+const REPLY_BYTES_MAX: usize = 2_816 << 10;
+
+/// `first` is `Begin` or `Offer`; `mount` is where the cluster filesystem is.
+pub fn serve(socket: &UnixStream, first: Order, mount: Option<PathBuf>) {
+    let _ = rustix::thread::set_name(c"ssi-mover");
+    // A frozen process waits for this one. Only root may ask for that.
+    let _ = rustix::process::setpriority_process(None, -10);
+    let files = Files::new(mount);
+    if first.step() == Step::Begin {
+        let mut source = Source::new(&first, files);
+        answer(socket, first, |order| source.step(order));
+    } else {
+        let mut target = Target::new(&first, files);
+        answer(socket, first, |order| target.step(order));
+    }
+}
+
+fn answer(
+    mut socket: &UnixStream,
+    mut order: Order,
+    mut step: impl FnMut(Order) -> Result<Reply, Error>,
+) -> Option<()> {
+    let (mut frames, mut buffer) = (FrameReader::default(), vec![0; 64 << 10]);
+    loop {
+        let is_last = matches!(order.step(), Step::Abort | Step::Finish | Step::Resume);
+        let reply =
+            step(order).unwrap_or_else(|error| Reply { reasons: error.reasons(), ..Reply::default() });
+        let reply = if reply.encoded_len() <= REPLY_BYTES_MAX {
+            reply
+        } else {
+            Reply::refusal("it has too many files or mappings")
+        };
+        socket.write_all(&encode_frame(&reply)).ok().filter(|()| !is_last)?;
+        order = loop {
+            if let Some(order) = frames.next().ok()? {
+                break order;
+            }
+            let length = socket.read(&mut buffer).ok().filter(|length| *length > 0)?;
+            frames.push(&buffer[..length]);
+        };
+    }
+}

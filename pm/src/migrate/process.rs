@@ -1,0 +1,111 @@
+//! Reads a process through the node's own procfs.
+
+use super::image::Credentials;
+use super::{Context, Error};
+use crate::procfs::LOCAL_PROC;
+use crate::procfs::stat::Fields;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+
+/// A process or thread of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Process(pub u32);
+
+/// The text of `/proc/PID/status`, or of another file of `name: value` lines.
+#[derive(Debug)]
+pub struct Status(pub String);
+
+impl Process {
+    pub fn own() -> Process {
+        Process(std::process::id())
+    }
+
+    pub fn all() -> Vec<u32> {
+        numbers_in(LOCAL_PROC.into()).unwrap_or_default()
+    }
+
+    pub fn path(self, name: &str) -> PathBuf {
+        format!("{LOCAL_PROC}/{}/{name}", self.0).into()
+    }
+
+    pub fn read(self, name: &str) -> Result<Vec<u8>, Error> {
+        let mut bytes = Vec::with_capacity(16 << 10);
+        let read = File::open(self.path(name)).and_then(|mut file| file.read_to_end(&mut bytes));
+        self.outcome(name, read.map(|_| bytes))
+    }
+
+    pub fn text(self, name: &str) -> Result<String, Error> {
+        Ok(String::from_utf8_lossy(&self.read(name)?).into_owned())
+    }
+
+    pub fn link(self, name: &str) -> Result<Vec<u8>, Error> {
+        self.outcome(name, std::fs::read_link(self.path(name))).map(|path| path.into_os_string().into_vec())
+    }
+
+    /// The numeric entries of a directory, in ascending order.
+    pub fn list(self, name: &str) -> Result<Vec<u32>, Error> {
+        self.outcome(name, numbers_in(self.path(name)))
+    }
+
+    pub fn status(self) -> Result<Status, Error> {
+        self.text("status").map(Status)
+    }
+
+    /// Fields of `stat`, numbered as in proc_pid_stat(5).
+    pub fn stat<const N: usize>(self, fields: [usize; N]) -> Result<[i64; N], Error> {
+        let text = self.read("stat")?;
+        let parsed = Fields::parse(&text).ok_or(Error::Ended)?;
+        Ok(fields.map(|field| parsed.number(field).unwrap_or(0)))
+    }
+
+    pub fn exists(self) -> bool {
+        self.path("").exists()
+    }
+
+    fn outcome<T>(self, name: &str, result: std::io::Result<T>) -> Result<T, Error> {
+        match result {
+            Err(_) if !self.exists() => Err(Error::Ended),
+            Err(error) => Err(error).context(format!("read /proc/{}/{name}", self.0)),
+            Ok(value) => Ok(value),
+        }
+    }
+}
+
+fn numbers_in(directory: PathBuf) -> std::io::Result<Vec<u32>> {
+    let entries = std::fs::read_dir(directory)?.flatten();
+    let mut numbers: Vec<u32> =
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+impl Status {
+    pub fn field(&self, name: &str) -> &str {
+        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().trim()
+    }
+
+    /// The first word of a field; 0 if there is none.
+    pub fn number(&self, name: &str, radix: u32) -> u64 {
+        let word = self.field(name).split_ascii_whitespace().next().unwrap_or_default();
+        u64::from_str_radix(word, radix).unwrap_or(0)
+    }
+
+    pub fn credentials(&self) -> Credentials {
+        let ids = |name| self.field(name).split_ascii_whitespace().filter_map(|id| id.parse().ok()).collect();
+        let sets = ["CapEff", "CapPrm", "CapInh", "CapBnd", "CapAmb"];
+        Credentials {
+            uids: ids("Uid"),
+            gids: ids("Gid"),
+            groups: ids("Groups"),
+            capabilities: sets.map(|name| self.number(name, 16)).into(),
+            no_new_privs: self.field("NoNewPrivs") == "1",
+        }
+    }
+}
+
+/// A path or name for a message, with control characters escaped.
+pub fn shown(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).escape_debug().to_string()
+}

@@ -1,0 +1,331 @@
+//! Gives a stub, whose memory is in place, the rest of a process's state.
+//!
+//! The stub has root's capabilities until its credentials are restored, which comes after every step that needs them.
+
+use super::arch::{self, Registers};
+use super::capture::{ACTION_BYTES, TIMER_BYTES};
+use super::image::{Credentials, Image, Kind, Thread};
+use super::rebuild::MOVER;
+use super::source::word;
+use super::tracee::{Calls, Saved, Tracee};
+use super::{Context, Error, clock};
+use crate::sys::inject;
+use crate::wire::Clocks;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+const THREAD_FLAGS: i32 = libc::CLONE_VM
+    | libc::CLONE_FS
+    | libc::CLONE_FILES
+    | libc::CLONE_SIGHAND
+    | libc::CLONE_THREAD
+    | libc::CLONE_SYSVSEM;
+const CAPABILITY_VERSION_3: u64 = 0x2008_0522;
+/// Descriptors that a stub needs above the highest of the process.
+pub const SPARE_DESCRIPTORS: u32 = 8;
+
+/// Files that the mover has opened for the stub.
+#[derive(Debug)]
+pub struct Opened {
+    /// One for each description; none for streams and terminals.
+    pub descriptions: Vec<Option<OwnedFd>>,
+    pub directory: OwnedFd,
+    pub program: Option<OwnedFd>,
+}
+
+/// Leaves the process stopped, ready to be released.
+pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clocks) -> Result<(), Error> {
+    let credentials = image.credentials.clone().unwrap_or_default();
+    if credentials.uids.len() != 4 || credentials.gids.len() != 4 || credentials.capabilities.len() != 5 {
+        return Err(Error::refused("the image has no credentials"));
+    }
+    let leader = tracee.leader();
+    continue_clocks(tracee, clocks)?;
+    // Only an administrator may lower it, and it only guides the kernel.
+    let _ = std::fs::write(tracee.process.path("oom_score_adj"), image.oom_score_adj.to_string());
+    let mut calls = tracee.calls();
+    set_attributes(&mut calls, image, opened);
+    place_descriptors(&mut calls, tracee, image, opened)?;
+    set_limits(&mut calls, tracee, image)?;
+    for thread in image.threads.iter().filter(|thread| thread.id != leader) {
+        let tid = calls.words(&[thread.id.into()]);
+        let arguments = calls.words(&[THREAD_FLAGS as u64, 0, 0, 0, 0, 0, 0, 0, tid, 1]);
+        calls.must("create a thread with its id", libc::SYS_clone3, &[arguments, 80]);
+    }
+    tracee.run(leader, &calls)?;
+    let current = tracee.process.status()?.credentials();
+    for thread in &image.threads {
+        if thread.id != leader {
+            tracee.adopt(thread.id)?;
+        }
+        let mut calls = tracee.calls();
+        set_schedule(&mut calls, thread);
+        set_credentials(&mut calls, &credentials, &current, image.keeps_capabilities);
+        set_thread(&mut calls, leader, thread);
+        tracee.run(thread.id, &calls)?;
+    }
+    if tracee.process.status()?.credentials().uids != credentials.uids {
+        return Err(Error::refused("its credentials cannot be restored"));
+    }
+    let mut calls = tracee.calls();
+    calls.must(
+        "restore a process attribute",
+        libc::SYS_prctl,
+        &[libc::PR_SET_DUMPABLE as u64, image.dumpable.into()],
+    );
+    for info in &image.pending {
+        let arguments = [leader.into(), word(info, 0).into(), calls.bytes(info)];
+        calls.must("queue a signal", libc::SYS_rt_sigqueueinfo, &arguments);
+    }
+    set_timers(&mut calls, image);
+    tracee.run(leader, &calls)?;
+    image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
+    tracee.put_back()
+}
+
+fn continue_clocks(tracee: &mut Tracee, clocks: &Clocks) -> Result<(), Error> {
+    let Some(offsets) = clock::adjustment(clocks, tracee.leader()) else { return Ok(()) };
+    tracee.call("create a time namespace", libc::SYS_unshare, [libc::CLONE_NEWTIME as u64, 0, 0, 0, 0, 0])?;
+    std::fs::write(tracee.process.path("timens_offsets"), offsets).context("set the clocks")?;
+    let namespace =
+        std::fs::File::open(tracee.process.path("ns/time_for_children")).context("set the clocks")?;
+    let mut calls = tracee.calls();
+    with_file(&mut calls, &namespace, |calls, number| {
+        calls.must("enter a time namespace", libc::SYS_setns, &[number, libc::CLONE_NEWTIME as u64]);
+    });
+    tracee.run(tracee.leader(), &calls).map(drop)
+}
+
+/// Lends the stub a file of the mover's.
+fn with_file(calls: &mut Calls, file: &impl AsRawFd, work: impl FnOnce(&mut Calls, u64)) {
+    calls.must("take a file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
+    work(calls, MOVER + 1);
+    calls.may(libc::SYS_close, &[MOVER + 1]);
+}
+
+fn set_attributes(calls: &mut Calls, image: &Image, opened: &Opened) {
+    with_file(calls, &opened.directory, |calls, number| {
+        calls.must("enter the working directory", libc::SYS_fchdir, &[number]);
+    });
+    calls.may(libc::SYS_umask, &[image.umask.into()]);
+    // struct prctl_mm_map ends with the auxiliary vector, its size and the program's descriptor.
+    let set_layout = |calls: &mut Calls, what, program: u64| {
+        let auxv = calls.bytes(&image.auxv);
+        let map =
+            calls.words(&[&image.layout[..], &[auxv, program << 32 | image.auxv.len() as u64]].concat());
+        calls.must(what, libc::SYS_prctl, &[libc::PR_SET_MM as u64, libc::PR_SET_MM_MAP as u64, map, 104]);
+    };
+    set_layout(calls, "restore the memory layout", u32::MAX.into());
+    if let Some(program) = &opened.program {
+        with_file(calls, program, |calls, number| set_layout(calls, "", number));
+    }
+    for (signal, action) in (1..).zip(image.actions.chunks(ACTION_BYTES)) {
+        if ![libc::SIGKILL, libc::SIGSTOP].contains(&signal) {
+            let arguments = [signal as u64, calls.bytes(action), 0, 8];
+            calls.must("restore a signal handler", libc::SYS_rt_sigaction, &arguments);
+        }
+    }
+    calls.may(libc::SYS_prctl, &[libc::PR_SET_CHILD_SUBREAPER as u64, image.subreaper.into()]);
+    calls.may(libc::SYS_prctl, &[libc::PR_SET_THP_DISABLE as u64, image.huge_pages_disabled.into()]);
+    for command in (0..32).map(|bit| 1 << bit).filter(|command| image.barriers & command != 0) {
+        calls.must("register for memory barriers", libc::SYS_membarrier, &[command.into()]);
+    }
+    if image.features >> arch::OPTIONAL_FEATURE & 1 == 1 {
+        calls.must(
+            "enable a processor feature",
+            arch::FEATURE_CALL,
+            &[arch::REQUEST_FEATURE, arch::OPTIONAL_FEATURE],
+        );
+    }
+    for mapping in image.mappings.iter().filter(|mapping| mapping.locked) {
+        let arguments = [mapping.start, mapping.range().len(), libc::MLOCK_ONFAULT.into()];
+        calls.must("lock memory", libc::SYS_mlock2, &arguments);
+    }
+}
+
+fn place_descriptors(
+    calls: &mut Calls,
+    tracee: &Tracee,
+    image: &Image,
+    opened: &Opened,
+) -> Result<(), Error> {
+    let is_terminal =
+        |number: u32| number <= 2 && tracee.descriptor(number).is_ok_and(rustix::termios::isatty);
+    // The streams and the mover's pidfd go out of the way first.
+    let parked = image.descriptors.last().map_or(0, |last| u64::from(last.number)).max(MOVER) + 1;
+    for number in 0..=MOVER {
+        calls.must("move a descriptor", libc::SYS_dup3, &[number, parked + number, 0]);
+    }
+    calls.must("close descriptors", libc::SYS_close_range, &[0, MOVER, 0]);
+    let (terminal, mut lowest_free) = (calls.bytes(b"/dev/tty"), 0);
+    for descriptor in &image.descriptors {
+        let (number, index) = (u64::from(descriptor.number), descriptor.description as usize);
+        let description =
+            image.descriptions.get(index).ok_or_else(|| Error::refused("the image is malformed"))?;
+        let flags = u64::from(description.flags);
+        let copied = match (&opened.descriptions[index], description.kind()) {
+            (Some(file), _) => {
+                calls.must(
+                    "take a file",
+                    libc::SYS_pidfd_getfd,
+                    &[parked + MOVER, file.as_raw_fd() as u64, 0],
+                );
+                lowest_free
+            }
+            (None, Kind::Terminal) if !is_terminal(description.index) => {
+                calls.must("open the terminal", libc::SYS_openat, &[0, terminal, flags]);
+                lowest_free
+            }
+            (None, _) => {
+                let stream = parked + u64::from(description.index);
+                if flags & libc::O_NONBLOCK as u64 != 0 {
+                    let on = calls.words(&[1]);
+                    calls.may(libc::SYS_ioctl, &[stream, libc::FIONBIO, on]);
+                }
+                stream
+            }
+        };
+        if copied != number {
+            calls.must("move a descriptor", libc::SYS_dup3, &[copied, number, 0]);
+            if copied == lowest_free {
+                calls.may(libc::SYS_close, &[copied]);
+            }
+        }
+        calls.must(
+            "set descriptor flags",
+            libc::SYS_fcntl,
+            &[number, libc::F_SETFD as u64, descriptor.close_on_exec.into()],
+        );
+        lowest_free += u64::from(number == lowest_free);
+    }
+    calls.must("close descriptors", libc::SYS_close_range, &[parked, u32::MAX.into(), 0]);
+    Ok(())
+}
+
+/// A limit above what this node's root may set is cut to that, as for a remote command.
+fn set_limits(calls: &mut Calls, tracee: &Tracee, image: &Image) -> Result<(), Error> {
+    for (wanted, own) in image.limits.iter().zip(crate::limits::in_text(&tracee.process.text("limits")?)) {
+        let cut = calls.words(&[wanted.soft.min(own.hard), wanted.hard.min(own.hard)]);
+        calls.must("restore a limit", libc::SYS_prlimit64, &[0, wanted.resource.into(), cut, 0]);
+        if wanted.hard > own.hard {
+            let whole = calls.words(&[wanted.soft, wanted.hard]);
+            calls.may(libc::SYS_prlimit64, &[0, wanted.resource.into(), whole, 0]);
+        }
+    }
+    Ok(())
+}
+
+/// What this node's root may not set stays as it is, as for a remote command.
+fn set_schedule(calls: &mut Calls, thread: &Thread) {
+    let schedule = thread.schedule.unwrap_or_default();
+    let priority = calls.words(&[schedule.priority.into()]);
+    calls.may(libc::SYS_sched_setscheduler, &[0, schedule.policy.into(), priority]);
+    calls.may(libc::SYS_setpriority, &[0, 0, i64::from(thread.nice).cast_unsigned()]);
+    calls.may(libc::SYS_ioprio_set, &[1, 0, schedule.io_priority.into()]);
+}
+
+fn set_credentials(calls: &mut Calls, wanted: &Credentials, current: &Credentials, keeps_capabilities: bool) {
+    let prctl = |calls: &mut Calls, option: i32, arguments: [u64; 2]| {
+        calls.must("restore capabilities", libc::SYS_prctl, &[option as u64, arguments[0], arguments[1]]);
+    };
+    let members = |set: u64| (0..64).filter(move |capability| set >> capability & 1 == 1);
+    let [effective, permitted, inheritable, bounding, ambient] =
+        std::array::from_fn(|set| wanted.capabilities[set]);
+    for capability in members(current.capabilities[3] & !bounding) {
+        prctl(calls, libc::PR_CAPBSET_DROP, [capability, 0]);
+    }
+    if wanted.groups != current.groups {
+        let groups =
+            calls.bytes(&wanted.groups.iter().flat_map(|group| group.to_ne_bytes()).collect::<Vec<u8>>());
+        calls.must("restore groups", libc::SYS_setgroups, &[wanted.groups.len() as u64, groups]);
+    }
+    let ids = |ids: &[u32]| ids.iter().map(|id| u64::from(*id)).collect::<Vec<_>>();
+    let (uids, gids) = (ids(&wanted.uids), ids(&wanted.gids));
+    prctl(calls, libc::PR_SET_KEEPCAPS, [1, 0]);
+    calls.must("restore the group id", libc::SYS_setresgid, &gids[..3]);
+    calls.may(libc::SYS_setfsgid, &gids[3..]);
+    calls.must("restore the user id", libc::SYS_setresuid, &uids[..3]);
+    calls.may(libc::SYS_setfsuid, &uids[3..]);
+    let halves = [0, 32]
+        .map(|shift| [effective, permitted, inheritable].map(|set| ((set >> shift) as u32).to_ne_bytes()));
+    let arguments = [calls.words(&[CAPABILITY_VERSION_3]), calls.bytes(halves.as_flattened().as_flattened())];
+    calls.must("restore capabilities", libc::SYS_capset, &arguments);
+    for capability in members(ambient) {
+        prctl(calls, libc::PR_CAP_AMBIENT, [libc::PR_CAP_AMBIENT_RAISE as u64, capability]);
+    }
+    prctl(calls, libc::PR_SET_KEEPCAPS, [keeps_capabilities.into(), 0]);
+    if wanted.no_new_privs {
+        prctl(calls, libc::PR_SET_NO_NEW_PRIVS, [1, 0]);
+    }
+}
+
+fn set_thread(calls: &mut Calls, leader: u32, thread: &Thread) {
+    let mut stack = thread.alternate_stack.clone();
+    if let Some(flags) = stack.get_mut(8) {
+        // The kernel derives this flag from the stack pointer.
+        *flags &= !(libc::SS_ONSTACK as u8);
+    }
+    let (stack, name) = (calls.bytes(&stack), calls.bytes(&thread.name));
+    calls.must("restore a signal stack", libc::SYS_sigaltstack, &[stack, 0]);
+    calls.may(libc::SYS_set_tid_address, &[thread.clear_tid]);
+    if let [list @ (1..), length] = thread.robust_list[..] {
+        calls.must("restore a robust futex list", libc::SYS_set_robust_list, &[list, length]);
+    }
+    if let [area @ (1..), length, signature] = thread.rseq[..] {
+        calls.must("restore a restartable sequence", libc::SYS_rseq, &[area, length, 0, signature]);
+    }
+    calls.may(libc::SYS_prctl, &[libc::PR_SET_NAME as u64, name]);
+    calls.may(libc::SYS_prctl, &[libc::PR_SET_TIMERSLACK as u64, thread.timer_slack]);
+    calls.may(libc::SYS_prctl, &[libc::PR_SET_PDEATHSIG as u64, thread.death_signal.into()]);
+    calls.may(libc::SYS_personality, &[thread.personality.into()]);
+    for info in &thread.pending {
+        let arguments = [leader.into(), thread.id.into(), word(info, 0).into(), calls.bytes(info)];
+        calls.must("queue a signal", libc::SYS_rt_tgsigqueueinfo, &arguments);
+    }
+}
+
+fn set_timers(calls: &mut Calls, image: &Image) {
+    for (which, setting) in (0..).zip(image.interval_timers.chunks(TIMER_BYTES)) {
+        let mut setting = setting.to_vec();
+        if setting.len() == TIMER_BYTES && setting[16..].iter().all(|byte| *byte == 0) {
+            // A periodic timer reads as expired until its signal is delivered.
+            setting.copy_within(..16, 16);
+        }
+        let arguments = [which, calls.bytes(&setting), 0];
+        calls.must("restore an interval timer", libc::SYS_setitimer, &arguments);
+    }
+    let chooses_ids = inject::can_choose_timer_ids();
+    calls.may(libc::SYS_prctl, &[inject::RESTORE_TIMER_IDS, 1]);
+    let mut next = 0;
+    for timer in &image.timers {
+        let (id, event) = (calls.words(&[timer.id.into()]), calls.bytes(&timer.event));
+        // Otherwise ids are given out in sequence.
+        for unused in (next..timer.id).filter(|_| !chooses_ids) {
+            calls.must("restore a timer", libc::SYS_timer_create, &[libc::CLOCK_MONOTONIC as u64, 0, id]);
+            calls.must("restore a timer", libc::SYS_timer_delete, &[unused.into()]);
+        }
+        calls.must(
+            "restore a timer",
+            libc::SYS_timer_create,
+            &[i64::from(timer.clock).cast_unsigned(), event, id],
+        );
+        let arguments = [timer.id.into(), 0, calls.bytes(&timer.setting), 0];
+        calls.must("restore a timer", libc::SYS_timer_settime, &arguments);
+        next = timer.id + 1;
+    }
+    calls.may(libc::SYS_prctl, &[inject::RESTORE_TIMER_IDS, 0]);
+}
+
+fn set_registers(tracee: &mut Tracee, thread: &Thread) -> Result<(), Error> {
+    let words =
+        thread.registers[..].try_into().map_err(|_| Error::refused("the image is of another processor"))?;
+    let mut registers = Registers(words);
+    if let Some(sleep) = registers.sleep()
+        && !tracee.begin_sleep(thread.id, sleep)?
+    {
+        registers.complete();
+    }
+    inject::set_registers(thread.id, arch::EXTENDED_SET, &thread.extended)
+        .context("restore vector registers")?;
+    tracee.threads.insert(thread.id, Saved { registers, blocked: thread.blocked });
+    Ok(())
+}

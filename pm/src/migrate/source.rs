@@ -1,0 +1,433 @@
+//! The mover on the node that a process leaves.
+
+use super::descriptors::{Classifier, Streams};
+use super::files::Files;
+use super::image::{Image, Kind};
+use super::memory::{self, Area};
+use super::process::Process;
+use super::protocol::{Hop, Offer, Order, Plan, Reply, Step};
+use super::ranges::Range;
+use super::survey::{self, Survey};
+use super::tracee::Tracee;
+use super::tracking::Tracker;
+use super::{Context, Error, SHADOW_FLAG, capture, clock, refuse_if_any};
+use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
+use crate::sys::{inject, native};
+use crate::wire::kin::Family;
+use crate::wire::modes::TerminalModes;
+use crate::wire::{Credentials, Signal, Stdio, TaskSpec};
+use prost::Message;
+use rustix::fs::{FileType, OFlags, fstat};
+use rustix::termios::{isatty, tcgetattr, tcgetwinsize};
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+
+const SHADOW: &str = "/run/ssi/bin/ssi-shadow";
+/// Ranges in one reply.
+const RANGES_MAX: usize = 16_384;
+/// An encoded image; it must fit into one frame with a page list and some output.
+const IMAGE_BYTES_MAX: usize = 2 << 20;
+
+#[derive(Debug)]
+pub struct Source {
+    plan: Plan,
+    process: Process,
+    start_time: i64,
+    files: Files,
+    classifier: Classifier,
+    /// The task's specification, if it is one.
+    spec: Option<TaskSpec>,
+    /// The streams and relatives that the target was told of.
+    offered: Option<TaskSpec>,
+    areas: Vec<Area>,
+    tracker: Option<Tracker>,
+    /// Pages that no reply has named yet.
+    unlisted: Vec<Range>,
+    frozen: Option<(Tracee, Image)>,
+}
+
+impl Source {
+    pub fn new(begin: &Order, files: Files) -> Source {
+        let plan = begin.plan.unwrap_or_default();
+        let process = Process(plan.pid);
+        let streams = begin.spec.as_ref().map_or(Streams::Own, |spec| Streams::OfTask {
+            pipes: begin.pipes.clone(),
+            on_terminal: if spec.stdio() == Stdio::Pty { 0b111 } else { spec.on_terminal() },
+        });
+        Source {
+            plan,
+            process,
+            start_time: process.stat([START_TIME]).map_or(0, |fields| fields[0]),
+            files,
+            classifier: Classifier::new(process, streams, begin.caller),
+            spec: begin.spec.clone(),
+            offered: None,
+            areas: Vec::new(),
+            tracker: None,
+            unlisted: Vec::new(),
+            frozen: None,
+        }
+    }
+
+    pub fn step(&mut self, order: Order) -> Result<Reply, Error> {
+        if let Some(tracker) = &mut self.tracker {
+            tracker.unsent(&order.ranges);
+        }
+        match order.step() {
+            Step::Begin => self.offer(order.requester),
+            Step::Digest => {
+                self.files.compares_content = true;
+                self.offer(None)
+            }
+            Step::Track => {
+                self.check_identity()?;
+                self.tracker = Tracker::start(self.process, &self.areas)?;
+                let mappings = self.tracker.as_ref().map(|tracker| tracker.mappings.clone());
+                Ok(Reply { mappings: mappings.unwrap_or_default(), ..Reply::default() })
+            }
+            Step::Scan => {
+                self.unlisted = self.tracker.as_mut().map_or(Ok(Vec::new()), Tracker::scan)?;
+                Ok(self.next_pages())
+            }
+            Step::More => Ok(self.next_pages()),
+            Step::Freeze => self.freeze(&order.missing),
+            Step::Commit => {
+                self.frozen.as_ref().ok_or(Error::Ended)?.0.kill_on_exit(true).map(|()| Reply::default())
+            }
+            Step::Finish => self.finish(),
+            Step::Abort => {
+                self.frozen.take().into_iter().for_each(|(tracee, _)| tracee.release());
+                Ok(Reply::default())
+            }
+            step => Err(Error::refused(format!("{step:?} is no step of the source"))),
+        }
+    }
+
+    /// The pid may belong to another process by now.
+    fn check_identity(&self) -> Result<(), Error> {
+        if self.process.stat([START_TIME])? == [self.start_time] { Ok(()) } else { Err(Error::Ended) }
+    }
+
+    fn survey(&mut self, missing: &[Vec<u8>], is_frozen: bool) -> Result<Survey, Error> {
+        let mut survey =
+            survey::survey(self.process, &mut self.files, &mut self.classifier, missing, is_frozen)?;
+        self.check_identity()?;
+        let uids = survey.status.credentials().uids;
+        if self.plan.hop() == Hop::First
+            && uids.iter().any(|uid| Some(*uid) != self.plan.task.map(|task| task.uid))
+        {
+            survey.reasons.push("it runs set-user-id".into());
+        }
+        Ok(survey)
+    }
+
+    fn offer(&mut self, requester: Option<u32>) -> Result<Reply, Error> {
+        let credentials = self.process.status()?.credentials();
+        if requester.is_some_and(|uid| credentials.uids.iter().any(|own| *own != uid)) {
+            return Err(Error::refused(crate::control::migration::NOT_OWNER));
+        }
+        let mut survey = self.survey(&[], false)?;
+        let timers = capture::timers(self.process).unwrap_or_else(|error| {
+            survey.reasons.extend(error.reasons());
+            Vec::new()
+        });
+        let (required, mapped) = survey.files();
+        let offer = Offer {
+            name: survey.name(),
+            machine: Some(survey::machine()?),
+            memory_bytes: survey.areas.iter().map(|area| area.private_bytes).sum(),
+            required,
+            mapped,
+            special: survey
+                .image
+                .mappings
+                .iter()
+                .filter(|mapping| !mapping.special.is_empty())
+                .cloned()
+                .collect(),
+            scratch: memory::free_address(&survey.areas)?,
+            threads: survey.threads.clone(),
+            timers: timers.last().map_or(0, |timer| timer.id + 1),
+            descriptor_max: survey.image.descriptors.last().map_or(0, |last| last.number),
+        };
+        let mut spec = match self.spec.clone() {
+            Some(spec) => self.onward(spec)?,
+            None => self.first(&survey.image)?,
+        };
+        let id = |ids: &[u32]| ids.get(1).copied().unwrap_or(u32::MAX);
+        let (uid, gid) = (id(&credentials.uids), id(&credentials.gids));
+        spec.credentials = Some(Credentials { uid, gid, groups: credentials.groups });
+        (self.areas, self.offered) = (survey.areas, Some(streams_of(&spec)));
+        let (plan, reasons) = (Some(self.plan), survey.reasons);
+        Ok(Reply { reasons, plan, offer: Some(offer), spec: Some(spec), ..Reply::default() })
+    }
+
+    fn family(&self) -> Result<Family, Error> {
+        let [parent, group, session, terminal, front] =
+            self.process.stat([PARENT, GROUP, SESSION, TERMINAL, FOREGROUND])?;
+        let (terminal, foreground) = (terminal != 0, terminal != 0 && front == group);
+        Ok(Family {
+            parent: parent as u32,
+            group: group as u32,
+            session: session as u32,
+            terminal,
+            foreground,
+        })
+    }
+
+    /// The task that the process becomes. Its shadow will come to the same conclusions about its streams (`client::Front`).
+    fn first(&self, image: &Image) -> Result<TaskSpec, Error> {
+        let family = self.family()?;
+        let pidfd = native::pidfd_open(self.process.0).context("open the process")?;
+        let copy = |number: u32| {
+            rustix::process::pidfd_getfd(&pidfd, number as i32, rustix::process::PidfdGetfdFlags::empty())
+                .ok()
+        };
+        let relayed = relayed_streams(image);
+        let streams = [0, 1, 2].map(|number| copy(number).filter(|_| relayed >> number & 1 == 1));
+        let stats = streams.each_ref().map(|stream| stream.as_ref().and_then(|stream| fstat(stream).ok()));
+        let identity = |number: usize| stats[number].map(|stat| (stat.st_dev, stat.st_ino));
+        let stdio = match streams.iter().all(|stream| stream.as_ref().is_some_and(isatty)) {
+            true => Stdio::Pty,
+            false if identity(1) == identity(2) => Stdio::Merged,
+            false => Stdio::Pipes,
+        };
+        let of_terminal =
+            image.descriptors.iter().filter(|open| kind_of(image, open.number) == Some(Kind::Terminal));
+        let on_terminal =
+            of_terminal.clone().filter(|open| open.number <= 2).map(|open| 1 << open.number).sum();
+        let terminal: Option<OwnedFd> = match stdio {
+            Stdio::Pty => copy(0),
+            _ => of_terminal.clone().next().and_then(|open| copy(open.number)),
+        };
+        let size = terminal.as_ref().and_then(|terminal| tcgetwinsize(terminal).ok());
+        Ok(TaskSpec {
+            stdio: stdio.into(),
+            rows: size.map_or(0, |size| size.ws_row.into()),
+            columns: size.map_or(0, |size| size.ws_col.into()),
+            modes: terminal.and_then(|terminal| tcgetattr(terminal).ok()).as_ref().map(TerminalModes::of),
+            keep_pid: self.process.0,
+            family: Some(family),
+            detached: family.session > 1 && !family.terminal,
+            on_terminal: (family.terminal && stdio != Stdio::Pty).then_some(on_terminal),
+            sips: stats[0].is_some_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo),
+            on_null: !relayed & 0b111,
+            may_widen: stdio != Stdio::Pty,
+            may_return: true,
+            ..TaskSpec::default()
+        })
+    }
+
+    /// The task's specification, with what has changed about its relatives since it started.
+    fn onward(&self, mut spec: TaskSpec) -> Result<TaskSpec, Error> {
+        let (now, pid) = (self.family()?, self.process.0);
+        if let Some(family) = &mut spec.family {
+            family.foreground = now.foreground;
+            if now.parent == 1 {
+                family.parent = 1;
+            }
+            if now.session == pid {
+                (family.session, family.group, family.terminal) = (pid, pid, now.terminal);
+            } else if now.group == pid && (spec.on_terminal.is_none() || now.foreground) {
+                family.group = pid;
+            }
+        }
+        Ok(spec)
+    }
+
+    fn next_pages(&mut self) -> Reply {
+        let pages = self.unlisted.drain(..self.unlisted.len().min(RANGES_MAX)).collect();
+        Reply { pages, more: !self.unlisted.is_empty(), ..Reply::default() }
+    }
+
+    fn freeze(&mut self, missing: &[Vec<u8>]) -> Result<Reply, Error> {
+        self.check_identity()?;
+        let wait_channel = |tid| (tid, Process(tid).text("wchan").unwrap_or_default());
+        let wait_channels: BTreeMap<u32, String> =
+            self.process.list("task")?.into_iter().map(wait_channel).collect();
+        let mut tracee = Tracee::stop(self.process, true)?;
+        match self.capture(&mut tracee, &wait_channels, missing) {
+            Ok((image, discard)) => {
+                let clocks = Some(clock::read(self.process.0));
+                self.frozen = Some((tracee, image.clone()));
+                Ok(Reply { image: Some(image), discard, clocks, ..self.next_pages() })
+            }
+            Err(error) => {
+                tracee.release();
+                Err(error)
+            }
+        }
+    }
+
+    /// The image, and the pages that the target must discard.
+    fn capture(
+        &mut self,
+        tracee: &mut Tracee,
+        wait_channels: &BTreeMap<u32, String>,
+        missing: &[Vec<u8>],
+    ) -> Result<(Image, Vec<Range>), Error> {
+        if tracee.is_stopped {
+            return Err(Error::refused("it is stopped; continue it first"));
+        }
+        let Survey { mut image, areas, mut reasons, .. } = self.survey(missing, true)?;
+        if self.spec.is_none() && self.offered != Some(streams_of(&self.first(&image)?)) {
+            reasons.push("its standard streams or its relatives changed during the move".into());
+        }
+        for (tid, saved) in &mut tracee.threads {
+            if !saved.registers.is_native() {
+                reasons.push("it is a 32-bit program".into());
+            } else if !saved
+                .registers
+                .detach_from_restart_block(wait_channels.get(tid).map_or("", String::as_str))
+            {
+                reasons.push(format!("thread {tid} is in a system call that cannot be continued"));
+            }
+        }
+        refuse_if_any(reasons)?;
+        capture::capture(tracee, &mut image)?;
+        let pages = memory::pages(self.process, &areas, &image.mappings)?;
+        let (unlisted, discard) = match &self.tracker {
+            Some(tracker) => tracker.remainder(&pages),
+            None => (pages.all, Vec::new()),
+        };
+        if image.encoded_len() > IMAGE_BYTES_MAX || discard.len() > RANGES_MAX {
+            return Err(Error::refused(
+                "its mappings, threads and pipe contents take more than 2 MiB to describe",
+            ));
+        }
+        self.unlisted = unlisted;
+        Ok((image, discard))
+    }
+
+    fn finish(&mut self) -> Result<Reply, Error> {
+        let (mut tracee, image) = self.frozen.take().ok_or(Error::Ended)?;
+        let mut late = self.late_signals(&tracee, &image);
+        if self.plan.hop() != Hop::First {
+            tracee.kill();
+            return Ok(Reply { late, ..Reply::default() });
+        }
+        // Those for the process or its leader stay pending, and the shadow passes them on.
+        late.retain(|signal| signal.thread != 0 && signal.thread != self.process.0);
+        match self.become_shadow(&mut tracee, &image) {
+            Ok(()) => tracee.release(),
+            Err(error) => {
+                tracee.kill();
+                return Err(error);
+            }
+        }
+        Ok(Reply { late, ..Reply::default() })
+    }
+
+    fn late_signals(&self, tracee: &Tracee, image: &Image) -> Vec<Signal> {
+        let base = Signal { target: self.process.0.cast_signed(), privileged: true, ..Signal::default() };
+        let Ok(queues) = capture::pending(image) else {
+            return vec![Signal { number: libc::SIGKILL as u32, ..base }];
+        };
+        let captured = [(0, &image.pending)]
+            .into_iter()
+            .chain(image.threads.iter().map(|thread| (thread.id, &thread.pending)));
+        let mut late: Vec<Signal> =
+            tracee.deferred.iter().map(|number| Signal { number: *number as u32, ..base.clone() }).collect();
+        for ((thread, captured), queue) in captured.zip(&queues) {
+            for info in queue.iter().skip(captured.len()).filter(|info| !is_from_timer(info)) {
+                let [number, _, code, _, sender, sender_uid, low, high] =
+                    std::array::from_fn(|index| word(info, index));
+                // Only a queued signal may name its sender and code.
+                let code =
+                    Some(code.cast_signed()).filter(|code| *code < 0 && *code != libc::SI_TKILL).unwrap_or(0);
+                let value = u64::from(high) << 32 | u64::from(low);
+                late.push(Signal { number, code, sender, sender_uid, value, thread, ..base.clone() });
+            }
+        }
+        late
+    }
+
+    /// Makes the process execute `ssi-shadow`, with all signals blocked and without those that its copy has.
+    fn become_shadow(&self, tracee: &mut Tracee, image: &Image) -> Result<(), Error> {
+        let (leader, task) = (tracee.leader(), self.plan.task.unwrap_or_default());
+        let relayed = relayed_streams(image);
+        for number in (0..3).filter(|number| relayed >> number & 1 == 1) {
+            // The copy cannot clear the flag any more for the others who use this stream.
+            let stream = tracee.descriptor(number)?;
+            let _ = rustix::fs::fcntl_getfl(&stream)
+                .and_then(|flags| rustix::fs::fcntl_setfl(&stream, flags - OFlags::NONBLOCK));
+        }
+        tracee.take_control(memory::vdso(&image.mappings)?)?;
+        tracee.map_scratch(0)?;
+        let mut calls = tracee.calls();
+        let (zero, null) = (calls.buffer(capture::TIMER_BYTES), calls.bytes(b"/dev/null"));
+        for which in 0..3 {
+            calls.may(libc::SYS_setitimer, &[which, zero, 0]);
+        }
+        for timer in &image.timers {
+            calls.may(libc::SYS_timer_settime, &[timer.id.into(), 0, zero, 0]);
+        }
+        calls.may(libc::SYS_close_range, &[3, u32::MAX.into(), 0]);
+        for number in (0..3).filter(|number| relayed >> number & 1 == 0) {
+            calls.may(libc::SYS_close, &[number]);
+            calls.must("open /dev/null", libc::SYS_openat, &[0, null, libc::O_RDWR as u64]);
+        }
+        for number in 0..3 {
+            calls.may(libc::SYS_fcntl, &[number, libc::F_SETFD as u64, 0]);
+        }
+        for resource in [libc::RLIMIT_AS, libc::RLIMIT_DATA, libc::RLIMIT_NOFILE] {
+            let hard =
+                image.limits.iter().find(|limit| limit.resource == resource).map_or(0, |limit| limit.hard);
+            let limit = calls.words(&[hard, hard]);
+            calls.may(libc::SYS_prlimit64, &[0, resource.into(), limit, 0]);
+        }
+        let root = calls.bytes(b"/");
+        calls.may(libc::SYS_chdir, &[root]);
+        tracee.run(leader, &calls)?;
+
+        let mut calls = tracee.calls();
+        let zero = calls.buffer(16);
+        for (shared, captured) in [(false, &image.threads[0].pending), (true, &image.pending)] {
+            let queue = inject::pending(leader, shared).context("read pending signals")?;
+            let carried = queue
+                .iter()
+                .enumerate()
+                .filter(|(index, info)| *index < captured.len() || is_from_timer(info));
+            for (_, info) in carried {
+                let set = calls.words(&[1 << (word(info, 0) - 1)]);
+                calls.may(libc::SYS_rt_sigtimedwait, &[set, 0, zero, 8]);
+            }
+        }
+        let numbers = [u64::from(self.plan.target), task.session].map(|number| number.to_string());
+        let words = [SHADOW, SHADOW_FLAG, &numbers[0], &numbers[1]].map(|word| calls.bytes(word.as_bytes()));
+        let name = calls.bytes(&image.threads[0].name);
+        let arguments = calls.words(&[&words[..], &[name]].concat());
+        tracee.run(leader, &calls)?;
+        tracee.call("execute the shadow", libc::SYS_execve, [words[0], arguments, zero, 0, 0, 0])?;
+        inject::set_mask(leader, u64::MAX).context("block signals")
+    }
+}
+
+fn kind_of(image: &Image, number: u32) -> Option<Kind> {
+    let descriptor = image.descriptors.iter().find(|descriptor| descriptor.number == number)?;
+    Some(image.descriptions.get(descriptor.description as usize)?.kind())
+}
+
+/// The standard streams that the shadow relays, as a bit set.
+fn relayed_streams(image: &Image) -> u32 {
+    let is_relayed = |number: &u32| matches!(kind_of(image, *number), Some(Kind::Stream | Kind::Terminal));
+    (0..3).filter(is_relayed).map(|number| 1 << number).sum()
+}
+
+/// The part of a specification that the target has already acted on.
+fn streams_of(spec: &TaskSpec) -> TaskSpec {
+    let family = spec.family.map(|family| Family { foreground: false, ..family });
+    TaskSpec { family, modes: None, rows: 0, columns: 0, credentials: None, ..spec.clone() }
+}
+
+/// A 32-bit word of a `siginfo_t`.
+pub fn word(info: &[u8], index: usize) -> u32 {
+    info.as_chunks().0.get(index).copied().map_or(0, u32::from_ne_bytes)
+}
+
+/// The copy's timers send such a signal again.
+fn is_from_timer(info: &[u8]) -> bool {
+    let (number, code) = (word(info, 0).cast_signed(), word(info, 2).cast_signed());
+    code == libc::SI_TIMER
+        || code == libc::SI_KERNEL && [libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF].contains(&number)
+}

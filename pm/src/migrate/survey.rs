@@ -1,0 +1,192 @@
+//! Inspects a process through procfs alone: what it consists of, and everything that prevents a move.
+
+use super::descriptors::Classifier;
+use super::files::Files;
+use super::image::{FileId, Image, Kind, Machine};
+use super::memory::{self, Area};
+use super::process::{Process, Status, shown};
+use super::{Context, Error, arch, clock};
+use crate::rights::{Placement, Right, Rights};
+use crate::sys::{inject, signal};
+use std::os::unix::fs::{FileExt, MetadataExt};
+
+pub const THREADS_MAX: usize = 1_024;
+const NAMESPACES: [&str; 8] = ["mnt", "pid", "pid_for_children", "net", "user", "ipc", "uts", "cgroup"];
+
+/// The part of an image that procfs shows.
+#[derive(Debug)]
+pub struct Survey {
+    pub image: Image,
+    pub areas: Vec<Area>,
+    pub status: Status,
+    pub threads: Vec<u32>,
+    pub reasons: Vec<String>,
+}
+
+/// `missing` are mapped files that the target lacks.
+pub fn survey(
+    process: Process,
+    files: &mut Files,
+    classifier: &mut Classifier,
+    missing: &[Vec<u8>],
+    is_frozen: bool,
+) -> Result<Survey, Error> {
+    let (status, threads) = (process.status()?, process.list("task")?);
+    if status.field("State").starts_with('Z') {
+        return Err(Error::refused("its main thread has exited"));
+    }
+    let mut image = Image {
+        credentials: Some(status.credentials()),
+        limits: crate::limits::in_text(&process.text("limits")?),
+        umask: status.number("Umask", 8) as u32,
+        ..Image::default()
+    };
+    let mut reasons = Vec::new();
+    check_process(process, &status, &image, is_frozen, &mut reasons)?;
+    check_threads(process, &threads, &image, &mut reasons)?;
+    let areas = memory::areas(process)?;
+    image.mappings = memory::mappings(&areas, files, missing, &mut reasons);
+    classifier.classify(files, is_frozen, &mut image, &mut reasons)?;
+    let mut linked = |name: &str| {
+        let inode = std::fs::metadata(process.path(name)).ok()?.ino();
+        files.identify(&process.link(name).ok()?).filter(|file| file.inode == inode)
+    };
+    image.program = linked("exe").filter(|program| !missing.contains(&program.path));
+    image.directory = linked("cwd");
+    if image.directory.is_none() {
+        reasons.push("its working directory was deleted".into());
+    }
+    Ok(Survey { image, areas, status, threads, reasons })
+}
+
+fn check_process(
+    process: Process,
+    status: &Status,
+    image: &Image,
+    is_frozen: bool,
+    reasons: &mut Vec<String>,
+) -> Result<(), Error> {
+    let mut refuse_if = |is_so: bool, reason: &str| reasons.extend(is_so.then(|| reason.to_owned()));
+    refuse_if(!arch::SUPPORTED, "only x86-64 processes can move");
+    let locks =
+        image.limits.iter().find(|limit| limit.resource == libc::RLIMIT_LOCKS).cloned().unwrap_or_default();
+    refuse_if(
+        !Rights::from_limit(locks.hard).include(Right::Migrate),
+        "it lacks the right to migrate (ssi cap)",
+    );
+    refuse_if(Placement::from_limit(locks.soft) == Placement::Pinned, "it is pinned (migrate --unpin)");
+    let is_pin = |variable: &[u8]| variable.starts_with(b"SSI_PINNED=");
+    refuse_if(process.read("environ")?.split(|byte| *byte == 0).any(is_pin), "it is pinned (onnode --pin)");
+    refuse_if(status.field("State").starts_with('T'), "it is stopped; continue it first");
+    let tracer = status.number("TracerPid", 10);
+    refuse_if(!is_frozen && tracer != 0, &format!("process {tracer} traces it"));
+    let trap = signal::bit(libc::SIGTRAP);
+    let has_trap = ["SigIgn", "ShdPnd"].iter().any(|set| status.number(set, 16) & trap != 0);
+    refuse_if(has_trap, "it ignores SIGTRAP or has it pending");
+    refuse_if(process.link("root")? != b"/", "it runs in a chroot");
+    for name in NAMESPACES {
+        let link = |of: Process| of.link(&format!("ns/{name}")).ok();
+        refuse_if(link(process) != link(Process::own()), &format!("it has its own {name} namespace"));
+    }
+    Ok(())
+}
+
+fn check_threads(
+    process: Process,
+    threads: &[u32],
+    image: &Image,
+    reasons: &mut Vec<String>,
+) -> Result<(), Error> {
+    if threads.len() > THREADS_MAX {
+        reasons.push(format!("it has more than {THREADS_MAX} threads"));
+        return Ok(());
+    }
+    let own = Process::own().status()?;
+    let mut found = std::collections::BTreeSet::new();
+    for &tid in threads {
+        // A thread of a running process may have exited.
+        let (Ok(status), Ok(children)) =
+            (Process(tid).status(), process.text(&format!("task/{tid}/children")))
+        else {
+            continue;
+        };
+        let differs = |name: &str| status.field(name) != own.field(name);
+        let checks = [
+            (!children.is_empty(), format!("it has child processes: {}", children.trim())),
+            (differs("Seccomp_filters"), "it has a seccomp filter of its own".into()),
+            (differs("Cpus_allowed"), "it is pinned to processors (taskset)".into()),
+            (status.field("x86_Thread_features").contains("shstk"), "it uses a shadow stack".into()),
+            (status.number("SigPnd", 16) & signal::bit(libc::SIGTRAP) != 0, "it has SIGTRAP pending".into()),
+            (
+                Some(status.credentials()) != image.credentials,
+                "its threads have different credentials".into(),
+            ),
+            (!inject::shares_files(process.0, tid), "a thread has its own descriptors or directory".into()),
+        ];
+        found.extend(checks.into_iter().filter(|check| check.0).map(|check| check.1));
+    }
+    reasons.extend(found);
+    Ok(())
+}
+
+impl Survey {
+    /// Files that the target must have, and privately mapped ones that it may lack.
+    pub fn files(&self) -> (Vec<FileId>, Vec<FileId>) {
+        let open = self.image.descriptions.iter().filter(|open| open.kind() == Kind::File);
+        let mut required: Vec<FileId> = open.filter_map(|open| open.file.clone()).collect();
+        let mut mapped = Vec::new();
+        for mapping in &self.image.mappings {
+            let list = if mapping.flags as i32 & libc::MAP_SHARED == 0 { &mut mapped } else { &mut required };
+            list.extend(mapping.file.clone().filter(|file| !list.contains(file)));
+        }
+        (required, mapped)
+    }
+
+    pub fn name(&self) -> String {
+        shown(self.status.field("Name").as_bytes())
+    }
+}
+
+/// This machine.
+pub fn machine() -> Result<Machine, Error> {
+    let range = memory::vdso(&memory::special(Process::own())?)?;
+    let mut vdso = vec![0; range.len() as usize];
+    let memory = std::fs::File::open(Process::own().path("mem"));
+    memory.and_then(|memory| memory.read_exact_at(&mut vdso, range.start)).context("read the vDSO")?;
+    Ok(Machine {
+        boot_id: clock::boot_id(),
+        processor: crate::client::processor(),
+        extended_bytes: arch::extended_bytes(),
+        vdso,
+    })
+}
+
+/// Why a process from `source` cannot run on `target`.
+pub fn incompatibilities(source: &Machine, target: &Machine) -> Vec<String> {
+    let lacks = |flag: &&str| !target.processor.split(' ').any(|own| own == *flag);
+    let lacking: Vec<&str> = source.processor.split(' ').filter(lacks).collect();
+    let checks = [
+        (!lacking.is_empty(), format!("the processor lacks {}", lacking.join(" "))),
+        (source.extended_bytes != target.extended_bytes, "the processor has other vector registers".into()),
+        (source.vdso != target.vdso, "the kernel is another build (its vDSO differs)".into()),
+    ];
+    checks.into_iter().filter(|check| check.0).map(|check| check.1).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_needs_every_processor_feature_and_the_same_kernel() {
+        let machine = |processor: &str, extended_bytes, vdso: u8| Machine {
+            processor: processor.into(),
+            extended_bytes,
+            vdso: vec![vdso],
+            ..Machine::default()
+        };
+        assert!(incompatibilities(&machine("sse avx", 832, 1), &machine("sse avx fma", 832, 1)).is_empty());
+        let reasons = incompatibilities(&machine("sse avx avx2", 832, 1), &machine("sse avx2", 576, 2));
+        assert_eq!((reasons.len(), &reasons[0][..]), (3, "the processor lacks avx"));
+    }
+}

@@ -1,0 +1,290 @@
+//! The mover on the node that a process goes to.
+//!
+//! A process that returns home must end up in its shadow, which is in use until the commit point. So a stub with another pid receives
+//! the memory, and the shadow takes it over afterwards. Everything that could fail then is opened or checked before.
+
+use super::capture::TIMER_ID_MAX;
+use super::files::{self, Files};
+use super::image::{Description, FileId, Image, Kind, Pipe};
+use super::process::{Process, shown};
+use super::protocol::{Hop, Offer, Order, Plan, Reply, Step};
+use super::rebuild::Stub;
+use super::restore::{self, Opened, SPARE_DESCRIPTORS};
+use super::{Context, Error, STUB, clock, refuse_if_any, survey};
+use crate::procfs::LOCAL_PROC;
+use crate::sys::{inject, native, signal};
+use crate::wire::{Clocks, Credentials};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Mode, OFlags, SeekFrom};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
+
+const STUB_WITHIN: Duration = Duration::from_secs(10);
+/// CAP_SETGID, CAP_SETUID, CAP_SETPCAP, CAP_SYS_PTRACE and CAP_SYS_ADMIN.
+const NEEDED_CAPABILITIES: u64 = 0b111 << 6 | 1 << 19 | 1 << 21;
+
+#[derive(Debug)]
+pub struct Target {
+    plan: Plan,
+    files: Files,
+    user: Credentials,
+    offer: Offer,
+    /// The shadow, for a return home.
+    shadow: Option<OwnedFd>,
+    stub: Option<Stub>,
+    image: Image,
+    mapped: BTreeMap<Vec<u8>, OwnedFd>,
+    opened: Option<Opened>,
+    clocks: Option<(Clocks, Instant)>,
+}
+
+impl Target {
+    pub fn new(offer: &Order, files: Files) -> Target {
+        let plan = offer.plan.unwrap_or_default();
+        Target {
+            plan,
+            files,
+            user: offer.spec.as_ref().and_then(|spec| spec.credentials.clone()).unwrap_or_default(),
+            offer: Offer::default(),
+            shadow: native::pidfd_open(plan.pid).ok().filter(|_| plan.hop() == Hop::Home),
+            stub: None,
+            image: Image::default(),
+            mapped: BTreeMap::new(),
+            opened: None,
+            clocks: None,
+        }
+    }
+
+    pub fn step(&mut self, order: Order) -> Result<Reply, Error> {
+        match order.step() {
+            Step::Offer => return self.check(order.offer.unwrap_or_default()),
+            Step::Stage => {
+                let process = Process(order.stub);
+                let pidfd = native::pidfd_open(process.0).context("open the stub")?;
+                await_stub(process, &pidfd, Some(Instant::now() + STUB_WITHIN))?;
+                let stub = self.stub.insert(Stub::clear(process, self.offer.scratch, &self.offer.special)?);
+                stub.stage(&order.mappings)?;
+                return Ok(Reply { stub: process.0, ..Reply::default() });
+            }
+            Step::Layout => {
+                self.image = order.image.unwrap_or_default();
+                self.open_files()?;
+                self.stub.as_mut().ok_or(Error::Ended)?.lay_out(
+                    &self.image.mappings,
+                    &order.ranges,
+                    &self.mapped,
+                )?;
+            }
+            Step::KeepAlive => {}
+            Step::Restore => self.restore(order.clocks.unwrap_or_default())?,
+            Step::Resume if self.plan.hop() == Hop::Home => self.replace_shadow()?,
+            Step::Resume => self.stub.take().ok_or(Error::Ended)?.tracee.release(),
+            Step::Abort => self.stub.take().into_iter().for_each(|stub| stub.tracee.kill()),
+            step => return Err(Error::refused(format!("{step:?} is no step of the target"))),
+        }
+        Ok(Reply::default())
+    }
+
+    fn check(&mut self, offer: Offer) -> Result<Reply, Error> {
+        let (source, own) = (offer.machine.clone().unwrap_or_default(), survey::machine()?);
+        let mut reasons = survey::incompatibilities(&source, &own);
+        self.files.compares_content = source.boot_id != own.boot_id;
+        let has_digests = offer.required.iter().chain(&offer.mapped).any(|file| !file.digest.is_empty());
+        let has_local_files = offer.required.iter().chain(&offer.mapped).any(|file| !file.shared);
+        if self.files.compares_content && has_local_files && !has_digests && reasons.is_empty() {
+            return Ok(Reply { wants_digests: true, ..Reply::default() });
+        }
+        let meminfo = std::fs::read_to_string(format!("{LOCAL_PROC}/meminfo")).unwrap_or_default();
+        let available = super::process::Status(meminfo).number("MemAvailable", 10) << 10;
+        if offer.memory_bytes > available {
+            reasons.push(format!(
+                "it needs {} MiB of memory, and {} MiB are available",
+                offer.memory_bytes >> 20,
+                available >> 20
+            ));
+        }
+        for file in &offer.required {
+            reasons.extend(
+                self.files.open(file, OFlags::PATH, &self.user).err().into_iter().flat_map(Error::reasons),
+            );
+        }
+        let is_missing = |file: &&FileId| self.files.open(file, OFlags::RDONLY, &self.user).is_err();
+        let missing = offer.mapped.iter().filter(is_missing).map(|file| file.path.clone()).collect();
+        reasons.extend(self.obstacles(offer.timers, offer.descriptor_max)?);
+        self.offer = offer;
+        Ok(Reply { reasons, missing, ..Reply::default() })
+    }
+
+    /// What the stub, or the shadow in its place, could not restore. `timers` is above the highest timer id.
+    fn obstacles(&self, timers: u32, descriptor_max: u32) -> Result<Vec<String>, Error> {
+        let is_home = self.plan.hop() == Hop::Home;
+        let restorer = if is_home { Process(self.plan.pid) } else { Process::own() };
+        let credentials = restorer.status()?.credentials();
+        let limits = crate::limits::in_text(&restorer.text("limits")?);
+        let descriptors = limits.get(libc::RLIMIT_NOFILE as usize).map_or(0, |limit| limit.hard);
+        let is_root = credentials.uids.get(1) == Some(&0);
+        let is_confined = credentials.no_new_privs && !is_root
+            || credentials.capabilities[3] & NEEDED_CAPABILITIES != NEEDED_CAPABILITIES
+            || ["ns/mnt", "ns/user", "root"]
+                .iter()
+                .any(|name| restorer.link(name).ok() != Process::own().link(name).ok());
+        let checks = [
+            (
+                is_confined,
+                "its shadow cannot gain the privileges to restore it (no_new_privs, bounding set or namespace)",
+            ),
+            (
+                u64::from(descriptor_max + SPARE_DESCRIPTORS) > descriptors,
+                "it has a descriptor too close to the limit",
+            ),
+            (
+                !inject::can_choose_timer_ids() && timers > if is_home { 0 } else { TIMER_ID_MAX },
+                "restoring its POSIX timers needs Linux 6.15",
+            ),
+        ];
+        Ok(checks.into_iter().filter(|check| check.0).map(|check| check.1.to_owned()).collect())
+    }
+
+    fn open_files(&mut self) -> Result<(), Error> {
+        for file in self.image.mappings.iter().filter_map(|mapping| mapping.file.as_ref()) {
+            if !self.mapped.contains_key(&file.path) {
+                self.mapped.insert(file.path.clone(), self.files.open(file, OFlags::RDONLY, &self.user)?);
+            }
+        }
+        let pipes = self.image.pipes.iter().map(|pipe| self.make_pipe(pipe));
+        let pipes = pipes.collect::<std::io::Result<Vec<_>>>().context("restore a pipe")?;
+        let open = |description: &Description| -> Result<Option<OwnedFd>, Error> {
+            let flags = OFlags::from_bits_retain(description.flags);
+            let file = description.file.clone().unwrap_or_default();
+            Ok(Some(match description.kind() {
+                Kind::Stream | Kind::Terminal => return Ok(None),
+                Kind::Device => {
+                    rustix::fs::open(files::as_path(&file.path), flags | OFlags::CLOEXEC, Mode::empty())
+                        .context("open a device")?
+                }
+                Kind::Pipe => {
+                    let (end, _) = pipes.get(description.index as usize).ok_or(Error::Ended)?;
+                    files::reopen(end, flags).context("restore a pipe")?
+                }
+                Kind::File => {
+                    let opened = self.files.open(&file, flags, &self.user)?;
+                    if description.offset != 0 {
+                        rustix::fs::seek(&opened, SeekFrom::Start(description.offset))
+                            .context("restore a file offset")?;
+                    }
+                    opened
+                }
+            }))
+        };
+        let descriptions = self.image.descriptions.iter().map(open).collect::<Result<_, _>>()?;
+        let directory = self.image.directory.clone().unwrap_or_default();
+        let directory = match directory.shared {
+            true => self.files.open(&directory, OFlags::PATH, &self.user)?,
+            false => self.open_directory(&directory.path)?,
+        };
+        let program = self
+            .image
+            .program
+            .as_ref()
+            .and_then(|file| self.files.open(file, OFlags::RDONLY, &self.user).ok());
+        self.opened = Some(Opened { descriptions, directory, program });
+        Ok(())
+    }
+
+    /// A node-local working directory need only exist, as for a remote command.
+    fn open_directory(&self, path: &[u8]) -> Result<OwnedFd, Error> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        files::as_user(&self.user, || rustix::fs::open(files::as_path(path), flags, Mode::empty()))
+            .context(format!("enter the working directory {}", shown(path)))
+    }
+
+    fn make_pipe(&self, pipe: &Pipe) -> std::io::Result<(OwnedFd, OwnedFd)> {
+        let (reader, writer) =
+            rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC | rustix::pipe::PipeFlags::NONBLOCK)?;
+        self.give_to_user(&reader);
+        Ok((reader, fill(writer, pipe)?))
+    }
+
+    /// Lets the process open a pipe or terminal again through /proc.
+    fn give_to_user(&self, file: &OwnedFd) {
+        if !crate::null::is_null(file) && !crate::null::is_directory(file) {
+            // A user namespace of one id has no other owner.
+            let _ = rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(self.user.uid)), None);
+        }
+    }
+
+    fn restore(&mut self, clocks: Clocks) -> Result<(), Error> {
+        let timers = self.image.timers.last().map_or(0, |timer| timer.id + 1);
+        let mut reasons =
+            self.obstacles(timers, self.image.descriptors.last().map_or(0, |last| last.number))?;
+        let taken = self.image.threads.iter().skip(1).filter(|thread| Process(thread.id).exists());
+        reasons.extend(taken.map(|thread| format!("its thread id {} is in use", thread.id)));
+        refuse_if_any(reasons)?;
+        if self.plan.hop() == Hop::Home {
+            self.clocks = Some((clocks, Instant::now()));
+            return Ok(());
+        }
+        let tracee = &self.stub.as_ref().ok_or(Error::Ended)?.tracee;
+        for number in 0..3 {
+            self.give_to_user(&tracee.descriptor(number)?);
+        }
+        if let Some(input) = &self.image.input {
+            let writer = files::reopen(&tracee.descriptor(0)?, OFlags::WRONLY | OFlags::NONBLOCK);
+            writer
+                .map_err(Into::into)
+                .and_then(|writer| fill(writer, input))
+                .context("restore unread input")?;
+        }
+        let (stub, opened) = self.stub.as_mut().zip(self.opened.take()).ok_or(Error::Ended)?;
+        restore::restore(&mut stub.tracee, &self.image, &opened, &clocks)
+    }
+
+    fn replace_shadow(&mut self) -> Result<(), Error> {
+        let (mut holder, shadow) = self.stub.take().zip(self.shadow.take()).ok_or(Error::Ended)?;
+        let (opened, (mut clocks, read_at)) =
+            self.opened.take().zip(self.clocks.take()).ok_or(Error::Ended)?;
+        let process = Process(self.plan.pid);
+        // The shadow first writes all output, which takes as long as its reader likes.
+        let replaced = await_stub(process, &shadow, None).and_then(|()| {
+            let mut stub = Stub::clear(process, self.offer.scratch, &self.offer.special)?;
+            stub.lay_out(&self.image.mappings, &[], &self.mapped)?;
+            stub.take_pages(&mut holder, &self.image.mappings)?;
+            clock::advance(&mut clocks, read_at.elapsed());
+            restore::restore(&mut stub.tracee, &self.image, &opened, &clocks)?;
+            stub.tracee.release();
+            Ok(())
+        });
+        if replaced.is_err() {
+            signal::kill(shadow.as_fd());
+        }
+        holder.tracee.kill();
+        replaced
+    }
+}
+
+fn fill(writer: OwnedFd, pipe: &Pipe) -> std::io::Result<OwnedFd> {
+    rustix::pipe::fcntl_setpipe_size(&writer, pipe.capacity as usize)?;
+    let mut writer = std::fs::File::from(writer);
+    writer.write_all(&pipe.content)?;
+    Ok(writer.into())
+}
+
+/// Waits until the process has executed the stub and nobody traces it.
+fn await_stub(process: Process, pidfd: &OwnedFd, until: Option<Instant>) -> Result<(), Error> {
+    let identity = |path: &std::path::Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    let (stub, begun) = (identity(STUB.as_ref()), Instant::now());
+    while identity(&process.path("exe")) != stub || process.status()?.number("TracerPid", 10) != 0 {
+        let pause = (begun.elapsed() / 8).clamp(Duration::from_micros(100), Duration::from_millis(50));
+        let pause = Timespec { tv_sec: 0, tv_nsec: pause.subsec_nanos().into() };
+        if poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&pause)) == Ok(1) {
+            return Err(Error::Ended);
+        }
+        if until.is_some_and(|until| Instant::now() > until) {
+            return Err(Error::refused("the stub did not start"));
+        }
+    }
+    Ok(())
+}

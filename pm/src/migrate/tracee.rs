@@ -1,0 +1,445 @@
+//! A process stopped by ptrace(2), and system calls injected into it.
+//!
+//! Invariant: between two methods every thread is stopped. Whoever injects calls puts the registers and signal masks back with
+//! [`Tracee::put_back`]; until then the process is killed if the mover dies, so that it never continues in a corrupted state.
+
+use super::arch::{self, PAGE, Registers};
+use super::process::Process;
+use super::{Context, Error};
+use crate::filter::NATIVE;
+use crate::sys::{inject, native, ptrace, signal, wait};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+/// How long a thread may take to stop: it may be waiting for the filesystem.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
+/// How long injected calls may take. They only wait for the processor, the memory manager and the filesystem.
+const CALLS_WITHIN: Duration = Duration::from_secs(600);
+const OPTIONS: u64 = (libc::PTRACE_O_TRACESYSGOOD | libc::PTRACE_O_TRACEEXEC) as u64;
+const GENERAL_SET: u64 = 1;
+const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
+const EVENT_STOP: u32 = 128;
+/// Blocking SIGTRAP would make the kernel reset its handler at the end of a list.
+const ALL_BUT_TRAP: u64 = !signal::bit(libc::SIGTRAP);
+
+const ENTRY_BYTES: u64 = 64;
+const LIST_ENTRIES: usize = 1_024;
+const DATA_OFFSET: u64 = PAGE + LIST_ENTRIES as u64 * ENTRY_BYTES;
+/// Scratch memory in the tracee: code, a list of calls, and their data.
+pub const SCRATCH_BYTES: u64 = 1 << 20;
+
+thread_local! {
+    /// Wait statuses by thread. They are collected from all tracees, since a leader's exit is reported only after its threads'.
+    static STATUSES: RefCell<BTreeMap<u32, VecDeque<u32>>> = RefCell::default();
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stop {
+    Interrupted,
+    Group,
+    Syscall,
+    Event(u32),
+    Signal(i32),
+}
+
+fn next_stop(tid: u32, limit: Duration) -> Result<Stop, Error> {
+    let until = Instant::now() + limit;
+    let status = loop {
+        let status = STATUSES.with_borrow_mut(|statuses| {
+            while let Some(waited) = wait::next() {
+                statuses.entry(waited.pid).or_default().push_back(waited.status);
+            }
+            statuses.get_mut(&tid)?.pop_front()
+        });
+        match (status, until.checked_duration_since(Instant::now())) {
+            (Some(status), _) => break status,
+            (None, Some(left)) => inject::await_child(left),
+            (None, None) => {
+                return Err(Error::refused(format!(
+                    "thread {tid} did not stop within {} s",
+                    limit.as_secs()
+                )));
+            }
+        }
+    };
+    Ok(match (status & 0xff, (status >> 8 & 0xff) as i32, status >> 16) {
+        (0x7f, libc::SIGTRAP, EVENT_STOP) => Stop::Interrupted,
+        (0x7f, _, EVENT_STOP) => Stop::Group,
+        (0x7f, SYSCALL_STOP, _) => Stop::Syscall,
+        (0x7f, number, 0) => Stop::Signal(number),
+        (0x7f, _, event) => Stop::Event(event),
+        _ => return Err(Error::Ended),
+    })
+}
+
+fn traced<T>(what: &str, result: std::io::Result<T>) -> Result<T, Error> {
+    match result {
+        Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Err(Error::Ended),
+        result => result.context(what),
+    }
+}
+
+/// System calls to run in a tracee, with the data that they point to.
+#[derive(Debug)]
+pub struct Calls {
+    base: u64,
+    entries: Vec<([u64; 8], &'static str)>,
+    data: Vec<u8>,
+}
+
+impl Calls {
+    /// Adds a call that must succeed; `what` names it in the error. Returns its index in the results.
+    pub fn must(&mut self, what: &'static str, number: libc::c_long, arguments: &[u64]) -> usize {
+        // A call with fewer than six arguments is marked, so that the node view's filter passes it.
+        let mut entry = [number as u64, 0, 0, 0, 0, 0, NATIVE.into(), u64::from(!what.is_empty())];
+        entry[1..=arguments.len()].copy_from_slice(arguments);
+        self.entries.push((entry, what));
+        self.entries.len() - 1
+    }
+
+    /// Adds a call that may fail.
+    pub fn may(&mut self, number: libc::c_long, arguments: &[u64]) -> usize {
+        self.must("", number, arguments)
+    }
+
+    /// The address that these bytes will have. Two zero words follow at least.
+    pub fn bytes(&mut self, bytes: &[u8]) -> u64 {
+        let address = self.base + self.data.len() as u64;
+        self.data.extend_from_slice(bytes);
+        self.data.resize((self.data.len() + 16).next_multiple_of(8), 0);
+        address
+    }
+
+    pub fn words(&mut self, words: &[u64]) -> u64 {
+        self.bytes(&words.iter().flat_map(|word| word.to_ne_bytes()).collect::<Vec<u8>>())
+    }
+
+    /// Room for output.
+    pub fn buffer(&mut self, length: usize) -> u64 {
+        self.bytes(&vec![0; length])
+    }
+}
+
+/// A thread's state when it was stopped.
+#[derive(Clone, Copy, Debug)]
+pub struct Saved {
+    pub registers: Registers,
+    pub blocked: u64,
+}
+
+#[derive(Debug)]
+pub struct Tracee {
+    pub process: Process,
+    pub pidfd: OwnedFd,
+    pub threads: BTreeMap<u32, Saved>,
+    /// Job control has stopped it.
+    pub is_stopped: bool,
+    /// Signals that cannot be blocked and arrived during injected calls. They are sent again on release.
+    pub deferred: Vec<i32>,
+    memory: File,
+    /// The address of a system call instruction.
+    instruction: u64,
+    scratch: u64,
+}
+
+impl Tracee {
+    /// Stops the leader of `process`, or all of its threads.
+    pub fn stop(process: Process, all_threads: bool) -> Result<Tracee, Error> {
+        let pidfd = traced("open the process", native::pidfd_open(process.0))?;
+        let (mut threads, mut is_stopped) = (BTreeMap::new(), false);
+        loop {
+            let listed = if all_threads { process.list("task")? } else { vec![process.0] };
+            let mut new: Vec<u32> = listed.into_iter().filter(|tid| !threads.contains_key(tid)).collect();
+            if new.is_empty() {
+                break;
+            }
+            let mut outcomes = Vec::new();
+            for tid in &new {
+                let seized = native::ptrace(libc::PTRACE_SEIZE as _, *tid, OPTIONS);
+                outcomes.push(traced("trace the process", seized.and_then(|()| ptrace::interrupt(*tid))));
+            }
+            for (tid, outcome) in new.drain(..).zip(outcomes) {
+                let stopped = outcome.and_then(|()| await_interrupt(tid)).and_then(|stop| {
+                    is_stopped |= stop == Stop::Group;
+                    let blocked = traced("read a signal mask", inject::get_mask(tid))?;
+                    Ok(Saved { registers: registers(tid)?, blocked })
+                });
+                match stopped {
+                    Ok(saved) => drop(threads.insert(tid, saved)),
+                    // A thread that is exiting cannot be traced.
+                    Err(_) if tid != process.0 && is_exiting(tid) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        let memory = open_memory(process)?;
+        let mut tracee = Tracee {
+            process,
+            pidfd,
+            threads,
+            is_stopped,
+            deferred: Vec::new(),
+            memory,
+            instruction: 0,
+            scratch: 0,
+        };
+        for (tid, mut saved) in tracee.threads.clone() {
+            let next = || tracee.read(saved.registers.instruction(), arch::SYSCALL.len());
+            if saved.registers.may_be_restarting() && next().is_ok_and(|code| code == arch::SYSCALL) {
+                saved.registers.undo_restart();
+                tracee.threads.insert(tid, saved);
+            }
+            tracee.abort_sequence(tid)?;
+        }
+        Ok(tracee)
+    }
+
+    /// Sends a thread that is inside a restartable sequence to its abort handler. After injected calls the kernel no longer would.
+    fn abort_sequence(&mut self, tid: u32) -> Result<(), Error> {
+        let [area, ..] = traced("read a restartable sequence", inject::rseq(tid))?;
+        let section = if area == 0 { 0 } else { self.read_word(area + 8)? };
+        if section == 0 {
+            return Ok(());
+        }
+        let [start, length, abort] = [8, 16, 24].map(|field| self.read_word(section.wrapping_add(field)));
+        let (start, length, abort) = (start?, length?, abort?);
+        let is_inside = |saved: &&mut Saved| saved.registers.instruction().wrapping_sub(start) < length;
+        self.threads
+            .get_mut(&tid)
+            .filter(is_inside)
+            .into_iter()
+            .for_each(|saved| saved.registers.set_instruction(abort));
+        Ok(())
+    }
+
+    pub fn leader(&self) -> u32 {
+        self.process.0
+    }
+
+    pub fn read(&self, address: u64, length: usize) -> Result<Vec<u8>, Error> {
+        let mut bytes = vec![0; length];
+        self.memory.read_exact_at(&mut bytes, address).context("read the process's memory")?;
+        Ok(bytes)
+    }
+
+    pub fn read_word(&self, address: u64) -> Result<u64, Error> {
+        Ok(self.read(address, 8)?.first_chunk().copied().map_or(0, u64::from_ne_bytes))
+    }
+
+    pub fn write(&self, address: u64, bytes: &[u8]) -> Result<(), Error> {
+        self.memory.write_all_at(bytes, address).context("write the process's memory")
+    }
+
+    /// Takes a copy of one of its descriptors.
+    pub fn descriptor(&self, number: u32) -> Result<OwnedFd, Error> {
+        let flags = rustix::process::PidfdGetfdFlags::empty();
+        rustix::process::pidfd_getfd(&self.pidfd, number.cast_signed(), flags).context("copy a descriptor")
+    }
+
+    /// Whether the process is killed if this mover dies.
+    pub fn kill_on_exit(&self, kills: bool) -> Result<(), Error> {
+        let extra = if kills { libc::PTRACE_O_EXITKILL | libc::PTRACE_O_TRACECLONE } else { 0 };
+        let set = native::ptrace(libc::PTRACE_SETOPTIONS as _, self.leader(), OPTIONS | extra as u64);
+        traced("set trace options", set)
+    }
+
+    /// Prepares for injected calls, with an instruction of the vDSO at `vdso`. Blocks the process's signals.
+    pub fn take_control(&mut self, vdso: super::ranges::Range) -> Result<(), Error> {
+        let code = self.read(vdso.start, vdso.len() as usize)?;
+        let offset = code.windows(arch::SYSCALL.len()).position(|bytes| bytes == arch::SYSCALL);
+        self.instruction = vdso.start + offset.ok_or_else(|| Error::refused("its vDSO is unusable"))? as u64;
+        self.kill_on_exit(true)?;
+        self.threads.keys().try_for_each(|tid| traced("block signals", inject::set_mask(*tid, ALL_BUT_TRAP)))
+    }
+
+    /// The vDSO has moved by this many bytes.
+    pub fn vdso_moved(&mut self, distance: u64) {
+        self.instruction = self.instruction.wrapping_add(distance);
+    }
+
+    /// Maps the scratch memory that [`Tracee::run`] needs, at `address` unless that is 0.
+    pub fn map_scratch(&mut self, address: u64) -> Result<(), Error> {
+        let fixed = if address == 0 { 0 } else { libc::MAP_FIXED };
+        let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | fixed) as u64;
+        let protection = (libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC) as u64;
+        let arguments = [address, SCRATCH_BYTES, protection, flags, u64::MAX, 0];
+        self.scratch = self.call("map scratch memory", libc::SYS_mmap, arguments)?;
+        self.write(self.scratch, &arch::RUN_LIST)
+    }
+
+    pub fn unmap_scratch(&mut self) -> Result<(), Error> {
+        match std::mem::take(&mut self.scratch) {
+            0 => Ok(()),
+            address => self
+                .call("unmap scratch memory", libc::SYS_munmap, [address, SCRATCH_BYTES, 0, 0, 0, 0])
+                .map(drop),
+        }
+    }
+
+    /// Makes one system call in the leader.
+    pub fn call(&mut self, what: &str, number: libc::c_long, arguments: [u64; 6]) -> Result<u64, Error> {
+        let tid = self.leader();
+        self.enter_call(tid, number, arguments)?;
+        self.run_until(tid, libc::PTRACE_SYSCALL as _, Stop::Syscall)?;
+        check(what, registers(tid)?.result())
+    }
+
+    fn enter_call(&mut self, tid: u32, number: libc::c_long, arguments: [u64; 6]) -> Result<(), Error> {
+        set_registers(tid, &registers(tid)?.calling(self.instruction, number, arguments))?;
+        self.run_until(tid, libc::PTRACE_SYSCALL as _, Stop::Syscall)
+    }
+
+    /// Starts a sleep and interrupts it at once, which leaves the thread with a restart block. False if the sleep is already over.
+    pub fn begin_sleep(&mut self, tid: u32, sleep: arch::Sleep) -> Result<bool, Error> {
+        self.enter_call(
+            tid,
+            libc::SYS_clock_nanosleep,
+            [sleep.clock, 0, sleep.remaining, sleep.remaining, 0, 0],
+        )?;
+        self.interrupt(tid)?;
+        Ok(registers(tid)?.result() != 0)
+    }
+
+    pub fn calls(&self) -> Calls {
+        Calls { base: self.scratch + DATA_OFFSET, entries: Vec::new(), data: Vec::new() }
+    }
+
+    /// Runs `calls` in thread `tid` and returns their results.
+    pub fn run(&mut self, tid: u32, calls: &Calls) -> Result<Vec<u64>, Error> {
+        if calls.data.len() as u64 > SCRATCH_BYTES - DATA_OFFSET {
+            return Err(Error::refused("it has too many pending signals, timers or groups"));
+        }
+        self.write(calls.base, &calls.data)?;
+        let (first, mut results) = (self.scratch + PAGE, Vec::new());
+        for entries in calls.entries.chunks(LIST_ENTRIES) {
+            let list: Vec<u8> =
+                entries.iter().flat_map(|(entry, _)| entry.map(u64::to_ne_bytes)).flatten().collect();
+            self.write(first, &list)?;
+            set_registers(tid, &registers(tid)?.running(self.scratch, first, first + list.len() as u64))?;
+            let position = loop {
+                self.run_until(tid, libc::PTRACE_CONT as _, Stop::Signal(libc::SIGTRAP))?;
+                let registers = registers(tid)?;
+                if registers.instruction() == self.scratch + arch::RUN_LIST.len() as u64 {
+                    break registers.list_position();
+                }
+                self.deferred.push(libc::SIGTRAP);
+            };
+            let done = self.read(first, position.saturating_sub(first).min(list.len() as u64) as usize)?;
+            for (entry, (_, what)) in done.as_chunks::<8>().0.chunks_exact(8).zip(entries) {
+                let result = u64::from_ne_bytes(entry[7]);
+                results.push(if what.is_empty() { result } else { check(what, result)? });
+            }
+        }
+        Ok(results)
+    }
+
+    fn run_until(&mut self, tid: u32, request: libc::c_uint, wanted: Stop) -> Result<(), Error> {
+        loop {
+            traced("continue the process", native::ptrace(request, tid, 0))?;
+            match next_stop(tid, CALLS_WITHIN)? {
+                stop if stop == wanted => return Ok(()),
+                Stop::Group if wanted == Stop::Interrupted => return Ok(()),
+                Stop::Signal(number @ (libc::SIGSTOP | libc::SIGTRAP)) => self.deferred.push(number),
+                Stop::Signal(number) => {
+                    return Err(Error::refused(format!("an injected call raised signal {number}")));
+                }
+                Stop::Event(event) if event == libc::PTRACE_EVENT_EXEC as u32 => {
+                    self.memory = open_memory(self.process)?;
+                    self.threads.retain(|other, _| *other == tid);
+                    self.scratch = 0;
+                }
+                _ => {}
+            }
+            if wanted == Stop::Interrupted {
+                // Any other stop uses the interrupt up.
+                traced("stop the process", ptrace::interrupt(tid))?;
+            }
+        }
+    }
+
+    fn interrupt(&mut self, tid: u32) -> Result<(), Error> {
+        traced("stop the process", ptrace::interrupt(tid))?;
+        self.run_until(tid, libc::PTRACE_CONT as _, Stop::Interrupted)
+    }
+
+    /// Takes over a thread that an injected call has created.
+    pub fn adopt(&mut self, tid: u32) -> Result<(), Error> {
+        next_stop(tid, CALLS_WITHIN)?;
+        self.threads.insert(tid, Saved { registers: registers(tid)?, blocked: ALL_BUT_TRAP });
+        Ok(())
+    }
+
+    /// Gives every thread the registers and signal mask in [`Tracee::threads`].
+    pub fn put_back(&mut self) -> Result<(), Error> {
+        self.unmap_scratch()?;
+        // After a system call stop the kernel would not restart an interrupted call.
+        self.interrupt(self.leader())?;
+        for (tid, saved) in &self.threads {
+            set_registers(*tid, &saved.registers)?;
+            traced("restore a signal mask", inject::set_mask(*tid, saved.blocked))?;
+        }
+        Ok(())
+    }
+
+    /// Lets the process run.
+    pub fn release(self) {
+        for number in self.deferred {
+            let _ =
+                signal::send(self.pidfd.as_fd(), signal::Told { number, code: 0, pid: 1, uid: 0, value: 0 });
+        }
+        for tid in self.threads.keys() {
+            // It fails only for a thread that was killed.
+            let _ = ptrace::detach(*tid, 0);
+        }
+    }
+
+    /// Kills the process and waits for its end.
+    pub fn kill(self) {
+        signal::kill(self.pidfd.as_fd());
+        while next_stop(self.leader(), CALLS_WITHIN).is_ok() {}
+    }
+}
+
+/// Waits for the stop that was requested, letting signals through that come first.
+fn await_interrupt(tid: u32) -> Result<Stop, Error> {
+    loop {
+        let number = match next_stop(tid, STOP_WITHIN)? {
+            stop @ (Stop::Interrupted | Stop::Group) => return Ok(stop),
+            Stop::Signal(number) => number,
+            Stop::Syscall | Stop::Event(_) => 0,
+        };
+        traced("stop the process", ptrace::interrupt(tid).and_then(|()| ptrace::proceed(tid, number)))?;
+    }
+}
+
+fn is_exiting(tid: u32) -> bool {
+    !Process(tid).status().is_ok_and(|status| !status.field("State").starts_with(['Z', 'X']))
+}
+
+fn open_memory(process: Process) -> Result<File, Error> {
+    File::options().read(true).write(true).open(process.path("mem")).context("open the process's memory")
+}
+
+fn check(what: &str, result: u64) -> Result<u64, Error> {
+    match result.cast_signed() {
+        errno @ -4095..0 => Err(std::io::Error::from_raw_os_error(-errno as i32)).context(what),
+        _ => Ok(result),
+    }
+}
+
+pub fn registers(tid: u32) -> Result<Registers, Error> {
+    let mut bytes = [0; size_of::<Registers>()];
+    traced("read registers", inject::get_registers(tid, GENERAL_SET, &mut bytes))?;
+    Ok(Registers(std::array::from_fn(|index| u64::from_ne_bytes(bytes.as_chunks().0[index]))))
+}
+
+fn set_registers(tid: u32, registers: &Registers) -> Result<(), Error> {
+    traced(
+        "set registers",
+        inject::set_registers(tid, GENERAL_SET, registers.0.map(u64::to_ne_bytes).as_flattened()),
+    )
+}
