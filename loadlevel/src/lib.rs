@@ -1,7 +1,7 @@
 //! How loaded the nodes are, and where work should go.
 //!
 //! Owns: samples of what this node's view uses, their spreading to the other nodes, the table of all nodes' samples,
-//! and the two decisions made from it: [`Handle::fastnode`] and [`placement`].
+//! and the decisions made from it: [`Handle::fastnode`], [`placement`] and [`Handle::level`].
 //!
 //! Invariant: a load speaks of the processes of a node's *view* against the cores and memory that the node *gives* to
 //! the cluster; what else runs on the machine is not its business. A decision is a pure function of table and view.
@@ -13,14 +13,19 @@
 //! ```
 
 mod error;
+mod leveller;
 mod placement;
+mod policy;
 mod procfs;
 mod sampler;
 mod shell;
+#[cfg(test)]
+mod simulation;
 mod table;
 mod wire;
 
 pub use error::Error;
+pub use leveller::{PROGRAMS_PROPERTY, SWITCH_PROPERTY};
 pub use placement::{Demand, RANKS_MAX, place, placement};
 pub use sampler::{Row, Sampler};
 pub use shell::{Config, Handle, INTERVAL, LoadLevel};

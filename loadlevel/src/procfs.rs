@@ -9,6 +9,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 /// Processes looked at in one sample; a view can have more, then the load is that of these.
 const PROCESSES_MAX: usize = 65_536;
+/// Threads of one process whose state is read; beyond them only used time counts.
+const THREADS_MAX: usize = 64;
 /// Bytes of a stat line that are read; the fields that matter stand in the first few hundred.
 const STAT_BYTES_MAX: usize = 1_024;
 
@@ -34,11 +36,36 @@ pub fn rows(root: impl AsFd, page_bytes: u64) -> io::Result<Vec<Row>> {
 }
 
 fn read_row(root: BorrowedFd<'_>, pid: u32, page_bytes: u64) -> Option<Row> {
-    let stat = openat(root, format!("{pid}/stat"), OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let line = read_stat(root, &format!("{pid}/stat"))?;
+    let row = parse_stat(pid, &line, page_bytes)?;
+    let has_threads = field(&line, 20).is_some_and(|count| count != b"1");
+    Some(Row { runnable_threads: if has_threads { runnable_threads(root, pid) } else { 0 }, ..row })
+}
+
+fn runnable_threads(root: BorrowedFd<'_>, pid: u32) -> u32 {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let threads =
+        openat(root, format!("{pid}/task"), flags, Mode::empty()).and_then(Dir::new).into_iter().flatten();
+    let tids = threads.flatten().filter_map(|entry| entry.file_name().to_str().ok()?.parse::<u32>().ok());
+    let lines = tids
+        .filter(|tid| *tid != pid)
+        .take(THREADS_MAX)
+        .filter_map(|tid| read_stat(root, &format!("{pid}/task/{tid}/stat")));
+    lines.filter(|line| field(line, 3) == Some(b"R")).count() as u32
+}
+
+/// A field behind the name in a stat line, numbered as in proc(5).
+pub fn field(line: &[u8], number: usize) -> Option<&[u8]> {
+    let name_end = line.iter().rposition(|&byte| byte == b')')?;
+    line[name_end + 1..].split(|byte| *byte == b' ').nth(number - 2)
+}
+
+fn read_stat(root: BorrowedFd<'_>, path: &str) -> Option<Vec<u8>> {
+    let stat = openat(root, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
     // One read: the kernel makes the line at once, and does not say how long it is, so that others read six times.
     let mut line = Vec::with_capacity(STAT_BYTES_MAX);
     rustix::io::read(stat, spare_capacity(&mut line)).ok()?;
-    parse_stat(pid, &line, page_bytes)
+    Some(line)
 }
 
 /// The row in a line of /proc/PID/stat (proc(5)): `pid (name) state ppid ...`; a name may hold anything, so the fields
@@ -56,6 +83,7 @@ fn parse_stat(pid: u32, line: &[u8], page_bytes: u64) -> Option<Row> {
         own_ticks: number(14)?.saturating_add(number(15)?),
         children_ticks: number(16)?.saturating_add(number(17)?),
         rss_bytes: number(24)?.saturating_mul(page_bytes),
+        runnable_threads: 0,
     })
 }
 
@@ -75,6 +103,7 @@ mod tests {
             own_ticks: 33,
             children_ticks: 77,
             rss_bytes: 383 * 4_096,
+            runnable_threads: 0,
         };
         assert_eq!(row, wanted);
     }

@@ -29,6 +29,8 @@ pub struct Row {
     pub children_ticks: u64,
     /// Resident set, bytes.
     pub rss_bytes: u64,
+    /// Its threads besides the first that are running or ready to.
+    pub runnable_threads: u32,
 }
 
 /// What the node gives, against which its use is measured.
@@ -55,13 +57,25 @@ pub struct Sampler {
     last: Option<(Time, Rows)>,
     /// Smoothed: half of it is what was before, half what was just seen.
     busy_millicores: u64,
+    demands: Vec<(Row, u64)>,
 }
 
 impl Sampler {
     /// A sampler for a node that gives `share`, on a kernel with `ticks_per_second` (sysconf `_SC_CLK_TCK`).
     pub fn new(node: NodeId, cpus: u32, memory_bytes: u64, speed: u32, ticks_per_second: u64) -> Sampler {
         let share = Share { node, cpus: cpus.max(1), memory_bytes, speed: speed.max(1) };
-        Sampler { share, ticks_per_second: ticks_per_second.max(1), last: None, busy_millicores: 0 }
+        Sampler {
+            share,
+            ticks_per_second: ticks_per_second.max(1),
+            last: None,
+            busy_millicores: 0,
+            demands: Vec::new(),
+        }
+    }
+
+    /// Each process of the last sample, and the thousandths of cores that it wants.
+    pub(crate) fn demands(&self) -> &[(Row, u64)] {
+        &self.demands
     }
 
     /// Takes the rows of all processes of the view as they are at `now`. The first look only remembers them.
@@ -72,6 +86,15 @@ impl Sampler {
             let used_ms = used_ticks(past, &present).saturating_mul(1_000) / self.ticks_per_second;
             let seen = used_ms.saturating_mul(1_000) / elapsed_ms;
             self.busy_millicores = self.busy_millicores.midpoint(seen);
+            let demand = |row: &Row| {
+                // On a busy node a process gets less than it wants, so threads count that were runnable at both looks.
+                let before = past.get(&(row.pid, row.start));
+                let runnable = |row: &Row| u64::from(row.runnable) + u64::from(row.runnable_threads);
+                let ticks = before.map_or(0, |before| row.own_ticks.saturating_sub(before.own_ticks));
+                let used = ticks.saturating_mul(1_000_000) / self.ticks_per_second / elapsed_ms;
+                (*row, used.max(runnable(row).min(runnable(before.unwrap_or(row))) * 1_000))
+            };
+            self.demands = rows.iter().map(demand).collect();
         }
         self.last = Some((now, present));
         let permille = self.busy_millicores / u64::from(self.share.cpus);
@@ -84,6 +107,7 @@ impl Sampler {
             memory_total: self.share.memory_bytes,
             speed: self.share.speed,
             at_ms: now.0 / 1_000_000,
+            demand_millicores: self.demands.iter().fold(0, |sum, (_, demand)| demand.saturating_add(sum)),
         }
     }
 }
@@ -113,7 +137,15 @@ mod tests {
     }
 
     fn row(pid: u32, own_ticks: u64, children_ticks: u64) -> Row {
-        Row { pid, start: u64::from(pid), own_ticks, children_ticks, rss_bytes: 1 << 20, runnable: pid > 1 }
+        Row {
+            pid,
+            start: u64::from(pid),
+            own_ticks,
+            children_ticks,
+            rss_bytes: 1 << 20,
+            runnable: pid > 1,
+            runnable_threads: 0,
+        }
     }
 
     /// The samples of looks half a second apart.
@@ -165,5 +197,20 @@ mod tests {
         let mut sampler = sampler();
         sampler.sample(Time(10), &[row(7, 10, 0)]);
         assert_eq!(sampler.sample(Time(5), &[row(7, 10, 0)]).busy_permille, 0);
+    }
+
+    #[test]
+    fn demand_counts_threads_that_wait_for_a_core() {
+        let mut sampler = Sampler::new(NodeId(1), 1, 1 << 30, 100, 100);
+        let process = |pid, own_ticks, runnable, runnable_threads| Row {
+            pid,
+            own_ticks,
+            runnable,
+            runnable_threads,
+            ..Row::default()
+        };
+        sampler.sample(Time(0), &[process(1, 0, true, 2), process(2, 0, false, 0)]);
+        let sample = sampler.sample(Time(1_000_000_000), &[process(1, 90, true, 2), process(2, 10, true, 0)]);
+        assert_eq!(sample.demand_millicores, 3_100);
     }
 }

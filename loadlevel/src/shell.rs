@@ -51,20 +51,32 @@ impl LoadLevel {
         procfs: OwnedFd,
         views: watch::Receiver<Arc<View>>,
     ) -> Handle {
-        let shared =
-            Arc::new(Shared { start: Instant::now(), table: Mutex::default(), views, local: config.node });
+        let (procfs, processes) = (Arc::new(procfs), watch::Sender::default());
+        let shared = Arc::new(Shared {
+            start: Instant::now(),
+            table: Mutex::default(),
+            views,
+            local: config.node,
+            endpoint: endpoint.clone(),
+            procfs: procfs.clone(),
+            processes,
+        });
         endpoint.serve(service::LOAD, Arc::new(Desk(Arc::downgrade(&shared))));
         let views = shared.views.clone();
-        tokio::spawn(run(config, endpoint, Arc::new(procfs), views, Arc::downgrade(&shared)));
+        tokio::spawn(run(config, endpoint, procfs, views, Arc::downgrade(&shared)));
         Handle { shared }
     }
 }
 
-struct Shared {
+pub(crate) struct Shared {
     start: Instant,
     table: Mutex<Table>,
     views: watch::Receiver<Arc<View>>,
-    local: NodeId,
+    pub(crate) local: NodeId,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) procfs: Arc<OwnedFd>,
+    /// The newest sample of this node, with each process's demand.
+    pub(crate) processes: watch::Sender<(crate::Sample, Vec<(crate::Row, u64)>)>,
 }
 
 impl Shared {
@@ -72,7 +84,7 @@ impl Shared {
         Time(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
-    fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<View> {
         self.views.borrow().clone()
     }
 }
@@ -80,10 +92,15 @@ impl Shared {
 /// What a daemon holds of load levelling. Clones are the same.
 #[derive(Clone)]
 pub struct Handle {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 impl Handle {
+    /// From now on, moves processes away from this node while load levelling is on for it.
+    pub fn level(&self, migration: pm::migrate::Migration) {
+        crate::leveller::start(self.clone(), migration);
+    }
+
     /// The load of every node that is alive, by id.
     pub fn table(&self) -> Vec<NodeLoad> {
         self.shared.table.lock().rows(self.shared.now(), &self.shared.view())
@@ -173,6 +190,7 @@ async fn run(
             table.take(shared.now(), sample, Duration::ZERO);
             what_to_tell(&table, shared.now(), sample, &view)
         };
+        shared.processes.send_replace((sample, sampler.demands().to_vec()));
         tell(&endpoint, peers(&view, node, &mut prng), &spread);
     }
 }

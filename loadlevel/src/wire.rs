@@ -29,6 +29,9 @@ pub struct Sample {
     /// Milliseconds on the clock of that node: orders its samples, means nothing to others.
     #[prost(uint64, tag = "8")]
     pub at_ms: u64,
+    /// Thousandths of cores that its processes would use if there were enough.
+    #[prost(uint64, tag = "9")]
+    pub demand_millicores: u64,
 }
 
 impl Sample {
