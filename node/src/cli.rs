@@ -15,7 +15,7 @@ use std::path::PathBuf;
 #[derive(Debug, Parser)]
 #[command(name = "ssi", version, max_term_width = 100)]
 #[command(
-    after_help = "The commands onnode, onall, onclass, fast, fastnode, bash-ll, loads, where_pid, node_pid, migrate, localview and ssirun also work by \
+    after_help = "The commands onnode, onall, onclass, fast, fastnode, bash-ll, loads, where_pid, node_pid, migrate, loadlevel, localview and ssirun also work by \
 their own names inside the cluster (`ssi shell` enters it), and so do cluster_name, cluster_membership, cluster_transition, \
 cluster_detailedtransition, clusternode_num, clusternode_avail, clusternode_info and clusternode_setinfo, the commands of OpenSSI."
 )]
@@ -58,8 +58,10 @@ pub enum Verb {
     /// The same as where_pid, under the name of OpenSSI's library.
     #[command(name = "node_pid", hide = true)]
     NodePid(verb::where_pid::WherePid),
-    /// Move a running process to another node: not possible yet.
+    /// Move a running process to another node.
     Migrate(verb::migrate::Migrate),
+    /// Let the cluster move processes from busy nodes to idle ones.
+    Loadlevel(verb::loadlevel::Loadlevel),
     /// Run a command that sees this node's own /proc only.
     Localview(verb::onnode::Localview),
     /// Run a command that sees the total CPUs, memory and load of the cluster.
@@ -217,7 +219,8 @@ impl Cli {
             Verb::Top(verb) => verb.run(dir),
             Verb::WherePid(verb) => verb.run("where_pid", dir),
             Verb::NodePid(verb) => verb.run("node_pid", dir),
-            Verb::Migrate(verb) => verb.run(),
+            Verb::Migrate(verb) => verb.run(dir),
+            Verb::Loadlevel(verb) => verb.run(dir),
             Verb::Localview(verb) => verb.run(dir),
             Verb::View(verb) => verb.run(dir),
             Verb::Ssirun(verb) => verb.run(dir),

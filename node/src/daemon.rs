@@ -11,6 +11,7 @@ mod keyholder;
 mod lease;
 mod locks;
 pub mod membership;
+mod migration;
 mod pids;
 mod rekeying;
 mod report;

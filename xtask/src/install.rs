@@ -29,7 +29,7 @@ pub const LIBRARIES: [(&str, &str); 3] = [
     ("liblibdlm_lt.so", "lib/ssi/libdlm_lt.so.3"),
 ];
 /// Commands that get a link, and completion, under their own name.
-const COMMANDS: [&str; 11] = [
+const COMMANDS: [&str; 12] = [
     "ssirun",
     "onnode",
     "onall",
@@ -41,6 +41,7 @@ const COMMANDS: [&str; 11] = [
     "localview",
     "bash-ll",
     "migrate",
+    "loadlevel",
 ];
 const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];
 

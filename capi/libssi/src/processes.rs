@@ -5,8 +5,9 @@
 use crate::errno::{guard, of};
 use crate::layout::NodeNumber;
 use crate::nodes::{here, number};
-use admin::{Cluster, State};
+use admin::{Cluster, Place, State};
 use libc::{EINVAL, c_int, pid_t};
+use pm::migrate::{Client, ClientError};
 use std::ffi::{CStr, CString};
 use std::io;
 
@@ -38,11 +39,20 @@ pub fn decimal(number: impl ToString) -> CString {
     CString::new(number.to_string()).unwrap_or_default()
 }
 
-/// Moves the calling process to another node: not possible yet.
+/// Moves the calling process to another node.
 // SAFETY: nothing else in a program that is linked to us has this name.
 #[unsafe(no_mangle)]
-pub extern "C" fn migrate(_nodenum: NodeNumber) -> c_int {
-    guard(-1, || Err(libc::ENOSYS))
+pub extern "C" fn migrate(nodenum: NodeNumber) -> c_int {
+    guard(-1, || {
+        let (node, _) = target(nodenum)?;
+        let place = Place::find(None).map_err(|error| of(&error))?;
+        match Client::connect(&place.admin_socket()).and_then(|mut client| client.move_self(node)) {
+            _ if place.node() == Some(node) => Ok(0),
+            Ok(refused) => Err(refused.errno().map_or(libc::EAGAIN, |errno| errno.raw_os_error())),
+            Err(ClientError::Declined { errno, .. }) => Err(errno),
+            Err(ClientError::Connection(_)) => Err(libc::EAGAIN),
+        }
+    })
 }
 
 /// The node where a process runs.

@@ -23,11 +23,26 @@ const PAGES: &[(&str, &str, &[&str])] = &[
     ("fabric", USUAL, &["ssi fabric status --interval 5", "ssi fabric dump capture.pcap"]),
     ("fast", REMOTE, &["fast make -j4"]),
     ("fs", USUAL, &["ssi fs df", "ssi fs setstripe -c 2 -S 1M /ssi/output", "ssi fs getstripe /ssi/output"]),
+    (
+        "loadlevel",
+        USUAL,
+        &[
+            "loadlevel -a on",
+            "loadlevel ./simulate input",
+            "loadlevel -p 40000",
+            "loadlevel --programs xz,povray",
+        ],
+    ),
     ("loads", USUAL, &["loads --json"]),
     ("localview", REMOTE, &["localview ps -ef"]),
     ("lock", USUAL, &["ssi lock backup ./nightly", "ssi lock -s -w 2.5 catalogue ./report"]),
     ("locks", USUAL, &["ssi locks --waiting", "ssi locks --deadlocks"]),
     ("monitor", USUAL, &["ssi monitor", "ssi monitor --listen 10.0.0.1:7190 --interval 15s"]),
+    (
+        "migrate",
+        USUAL,
+        &["migrate 40000 2", "migrate 40000 fast", "migrate --check 40000", "migrate --history"],
+    ),
     (
         "node",
         USUAL,

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Names under which the binary acts as one verb.
-pub const COMMANDS: [&str; 20] = [
+pub const COMMANDS: [&str; 21] = [
     "onnode",
     "onall",
     "fastnode",
@@ -17,6 +17,7 @@ pub const COMMANDS: [&str; 20] = [
     "onclass",
     "bash-ll",
     "migrate",
+    "loadlevel",
     "node_pid",
     "cluster_name",
     "cluster_membership",

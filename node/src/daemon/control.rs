@@ -98,6 +98,8 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     if welcome.version >= pm::wire::init::LEASE_VERSION {
         tokio::spawn(tell_lease(pm.clone(), membership.lease()));
     }
+    let migration = super::migration::start(&pm, &load, &membership, config.node_id());
+    load.level(migration.clone());
     pm.supply_pids(membership.clone());
     pm.share_limits(membership.clone(), &state.0);
     super::locks::start(&state, &endpoint, &membership)?;
@@ -124,6 +126,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         membership,
         pm: pm.clone(),
         load,
+        migration,
         jobs,
         queue,
         endpoint,

@@ -25,6 +25,8 @@ pub struct ControlDesk {
     pub pm: pm::Handle,
     /// Loads.
     pub load: loadlevel::Handle,
+    /// Moves of processes.
+    pub migration: pm::migrate::Migration,
     /// Running jobs.
     pub jobs: Arc<launcher::registry::Registry>,
     /// The batch queue.
@@ -99,6 +101,10 @@ impl Desk for ControlDesk {
             batch::SERVICE if has_right(connection.peer, Right::Cluster) => {
                 let may_submit = has_right(connection.peer, Right::Migrate);
                 tokio::spawn(self.queue.clone().serve(connection.stream, connection.reader, may_submit));
+            }
+            pm::migrate::SERVICE if has_right(connection.peer, Right::Cluster) => {
+                let requester = (!is_owner(connection.peer)).then(|| connection.peer.uid());
+                tokio::spawn(self.migration.clone().serve(connection.stream, connection.reader, requester));
             }
             "views" => {
                 tokio::spawn(super::views::tell(connection.stream, self.membership.watch(), self.node.0));

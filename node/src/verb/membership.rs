@@ -34,7 +34,7 @@ pub struct Rmnode {
 #[derive(Debug, Args)]
 pub struct Named {
     /// Name or number of the node.
-    node: String,
+    pub node: String,
 }
 
 /// Another name.

@@ -1,23 +1,246 @@
-//! `migrate`: there for those who look for it, and honest.
+//! `migrate`: moves a running process to another node.
 
-use super::Outcome;
-use crate::Error;
+use super::{Outcome, find_node, human, print_json, print_table, view};
+use crate::{Error, note, say};
+use admin::Place;
 use clap::Args;
+use pm::migrate::{Client, ClientError, Move, MoveRequest, MoveState};
+use pm::rights::Placement;
+use std::io::IsTerminal;
+use std::path::Path;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// Move a running process to another node: not possible yet.
+/// How long a daemon may be away during a move.
+const RESTART_WITHIN: Duration = Duration::from_secs(20);
+/// A move shows progress after this time, and without a terminal repeats it this often.
+const PROGRESS_AFTER: Duration = Duration::from_secs(1);
+
+/// Move a running process to another node.
 #[derive(Debug, Args)]
-#[command(after_help = "Always exits 1. Use `onnode NODE COMMAND` to start a command on another node.")]
+#[command(
+    after_help = "The process keeps its pid, parent, terminal, standard streams and files on /ssi. One with sockets, children, \
+    writable shared memory, locks or writable node-local files is refused, and runs on."
+)]
 pub struct Migrate {
-    /// Name or number of the node, and process ids.
-    #[arg(value_name = "NODE PID", num_args = 0..)]
-    _line: Vec<String>,
+    /// The process.
+    #[arg(required_unless_present = "history", value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
+    pid: Option<u32>,
+    /// Name or number of the node, or `fast` for the least loaded one.
+    #[arg(required_unless_present = "mode")]
+    node: Option<String>,
+    /// Move nothing; list everything that would prevent a move.
+    #[arg(long, group = "mode")]
+    check: bool,
+    /// Forbid all moves of the process and of its future children.
+    #[arg(long, group = "mode", conflicts_with = "node")]
+    pin: bool,
+    /// Allow moves on request again.
+    #[arg(long, group = "mode", conflicts_with = "node")]
+    unpin: bool,
+    /// List the latest moves and their reasons.
+    #[arg(long, group = "mode", conflicts_with = "pid")]
+    history: bool,
+    /// Keep the process stopped for the whole transfer, instead of copying its memory while it runs.
+    #[arg(long, conflicts_with = "mode")]
+    stop_and_copy: bool,
+    /// Print each phase, and wait up to 20 s for a line of input before it.
+    #[arg(long, conflicts_with = "mode")]
+    step: bool,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 impl Migrate {
-    /// Says so.
-    pub fn run(self) -> Outcome {
-        Err(Error::Said(
-            "running processes cannot move to another node yet; use `onnode NODE COMMAND` or `fast COMMAND` to start one there".into(),
-        ))
+    /// Does it.
+    pub fn run(self, dir: Option<&Path>) -> Outcome {
+        let place = Place::find(dir)?;
+        let Some(pid) = self.pid else { return history(&place, self.json) };
+        if self.pin || self.unpin {
+            return set_placement(&place, pid, if self.pin { Placement::Pinned } else { Placement::Manual });
+        }
+        let (table, _) = view(&place)?;
+        let target = match self.node.as_deref() {
+            None => 0,
+            Some("fast") if table.find("fast").is_none() => super::loads::fastest(&place)?,
+            Some(name) => find_node(&table, name)?.id,
+        };
+        let (check, stop_and_copy, stepwise) = (self.check, self.stop_and_copy, self.step);
+        let request = MoveRequest {
+            pid,
+            target,
+            check,
+            stop_and_copy,
+            stepwise,
+            cause: "on request".into(),
+            ..MoveRequest::default()
+        };
+        let done = carry_out(&place, request)?;
+        match done.state() {
+            _ if self.json => drop(print_json(&as_json(&done))?),
+            MoveState::Movable => say!("process {pid} can move")?,
+            MoveState::Refused if check => done.reasons.iter().try_for_each(|reason| say!("{reason}"))?,
+            MoveState::Refused => {
+                note!("migrate: process {pid} stays on node {}: {}", done.source, done.reasons.join("; "))
+            }
+            MoveState::Lost => note!("migrate: process {pid} was lost: {}", done.reasons.join("; ")),
+            MoveState::Moved | MoveState::Moving => {}
+        }
+        Ok(u8::from(done.errno().is_some()))
     }
+}
+
+/// Marks a process; 0 is this one.
+pub fn set_placement(place: &Place, pid: u32, placement: Placement) -> Outcome {
+    if !place.in_view {
+        return Err(Error::Said("this works only inside the cluster: run it in `ssi shell`".into()));
+    }
+    let whom = if pid == 0 { "this process".into() } else { format!("process {pid}") };
+    placement.set(pid).map(|()| 0).map_err(|error| match error.raw_os_error() {
+        Some(libc::EINVAL) => Error::Said(format!("{whom} has restricted rights (ssi cap)")),
+        _ => Error::Said(format!("{whom}: {error}")),
+    })
+}
+
+/// Starts a move and follows it to its end, also over a restart of a daemon.
+pub fn carry_out(place: &Place, request: MoveRequest) -> Result<Move, Error> {
+    let pid = request.pid;
+    let failed = |error: ClientError| Error::Said(format!("process {pid}: {error}"));
+    let mut client = Client::connect(&place.admin_socket()).map_err(failed)?;
+    let mut known = client.start(request).map_err(failed)?;
+    let (mut progress, mut silent_since) =
+        (Progress { due: Instant::now() + PROGRESS_AFTER, is_shown: false }, None);
+    while known.state() == MoveState::Moving {
+        let news = if known.waiting {
+            say!("{}", phase(&known))?;
+            std::io::stdin().read_line(&mut String::new()).map_err(Error::step("read a line"))?;
+            known.waiting = false;
+            client.proceed(&known)
+        } else {
+            progress.show(&known);
+            client.follow(&known)
+        };
+        match news {
+            Ok(news) => (known, silent_since) = (news, None),
+            // The move ended between two daemons, so that neither can report it.
+            Err(ClientError::Declined { errno: libc::ESTALE, .. })
+                if runs_on(place, pid) == Some(known.target) =>
+            {
+                known.set_state(MoveState::Moved)
+            }
+            Err(error) if silent_since.get_or_insert_with(Instant::now).elapsed() > RESTART_WITHIN => {
+                return Err(Error::Said(format!("{}; `where_pid {pid}` shows where it runs", failed(error))));
+            }
+            Err(_) => {
+                let _ = rustix::event::poll(
+                    &mut [],
+                    Some(&rustix::time::Timespec { tv_sec: 0, tv_nsec: 50_000_000 }),
+                );
+                client = Client::connect(&place.admin_socket()).unwrap_or(client);
+            }
+        }
+    }
+    Ok(known)
+}
+
+fn runs_on(place: &Place, pid: u32) -> Option<u32> {
+    place.ask(admin::wire::Ask::WherePid(pid)).ok()?.nodes.first().copied()
+}
+
+/// The progress line on standard error.
+struct Progress {
+    due: Instant,
+    is_shown: bool,
+}
+
+impl Progress {
+    fn show(&mut self, known: &Move) {
+        if Instant::now() < self.due || known.sent_bytes == 0 {
+            return;
+        }
+        let line = format!(
+            "process {}: {}, {} of {} sent",
+            known.pid,
+            phase(known),
+            human(known.sent_bytes),
+            human(known.memory_bytes)
+        );
+        self.is_shown = std::io::stderr().is_terminal();
+        if self.is_shown {
+            eprint!("\r{line}\x1b[K");
+        } else {
+            note!("{line}");
+            self.due = Instant::now() + 5 * PROGRESS_AFTER;
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.is_shown {
+            eprint!("\r\x1b[K");
+        }
+    }
+}
+
+fn phase(known: &Move) -> String {
+    format!("{:?}", known.phase()).to_lowercase()
+}
+
+fn state(known: &Move) -> String {
+    format!("{:?}", known.state()).to_lowercase()
+}
+
+/// Why it moved, and why not.
+fn reason(known: &Move) -> String {
+    [&known.cause].into_iter().chain(&known.reasons).cloned().collect::<Vec<_>>().join("; ")
+}
+
+fn began(known: &Move) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(known.began_ms)).to_string()
+}
+
+/// One line about a move.
+pub fn summary(known: &Move) -> String {
+    let Move { pid, name, source, target, .. } = known;
+    format!(
+        "{} {} {pid} ({name}) from node {source} to {target}: {}",
+        &began(known)[11..19],
+        state(known),
+        reason(known)
+    )
+}
+
+fn as_json(known: &Move) -> serde_json::Value {
+    serde_json::json!({
+        "pid": known.pid, "command": known.name, "from": known.source, "to": known.target, "state": state(known),
+        "cause": known.cause, "reasons": known.reasons, "began_ms": known.began_ms, "memory_bytes": known.memory_bytes,
+        "sent_bytes": known.sent_bytes, "frozen_us": known.frozen_us, "elapsed_us": known.elapsed_us,
+    })
+}
+
+fn history(place: &Place, json: bool) -> Outcome {
+    let moves = Client::connect(&place.admin_socket())
+        .and_then(|mut client| client.history())
+        .map_err(Error::said)?;
+    if json {
+        return print_json(&moves.iter().map(as_json).collect());
+    }
+    let row = |known: &Move| {
+        let [pid, source, target] = [known.pid, known.source, known.target].map(|number| number.to_string());
+        let frozen = format!("{}ms", known.frozen_us / 1_000);
+        vec![
+            began(known),
+            pid,
+            known.name.clone(),
+            source,
+            target,
+            state(known),
+            human(known.sent_bytes),
+            frozen,
+            reason(known),
+        ]
+    };
+    let head = ["TIME", "PID", "COMMAND", "FROM", "TO", "STATE", "SENT", "FROZEN", "REASON"];
+    print_table(&head, &moves.iter().map(row).collect::<Vec<_>>()).map(|()| 0)
 }

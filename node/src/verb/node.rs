@@ -41,7 +41,7 @@ pub enum Node {
     /// Restart the two daemons from the installed binary; running jobs continue.
     Reload,
     /// Stop placing new work on a node; running work continues.
-    Drain(Named),
+    Drain(super::drain::Drain),
     /// Resume placing work on a drained node.
     Undrain(Named),
     /// Rename a node; its number does not change.
@@ -204,7 +204,7 @@ impl Node {
                 }
                 crate::keeper::wait_until_free(&state, STOP_WITHIN)?;
             }
-            Node::Drain(named) => return drain(&named, true, dir),
+            Node::Drain(drain) => return drain.run(dir),
             Node::Undrain(named) => return drain(&named, false, dir),
             Node::Rename(rename) => return rename.run(dir),
             Node::Describe(describe) => return describe.run(dir),

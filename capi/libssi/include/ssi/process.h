@@ -26,7 +26,7 @@ int rexec(clusternode_t nodenum, const char *path, char *const argv[], char *con
 /* fork(), with the child on another node. */
 pid_t rfork(clusternode_t nodenum);
 
-/* Not possible yet: ENOSYS. */
+/* Moves the calling process to another node. */
 int migrate(clusternode_t nodenum);
 
 /* The node where a process runs; both are the same. */

@@ -31,8 +31,11 @@ pub fn draw(frame: &mut Frame, screen: &mut Screen) {
     let area = frame.area();
     let most = (area.height / NODES_PART).max(2);
     let nodes = u16::try_from(screen.nodes.len() + 1).unwrap_or(u16::MAX).min(most);
-    let parts = [Constraint::Length(1), Constraint::Length(nodes), Constraint::Min(1), Constraint::Length(1)];
-    let [title, table, list, foot] = Layout::vertical(parts).areas(area);
+    let moves = Constraint::Length(screen.moves.len() as u16);
+    let parts =
+        [Constraint::Length(1), Constraint::Length(nodes), Constraint::Min(1), moves, Constraint::Length(1)];
+    let [title, table, list, moves, foot] = Layout::vertical(parts).areas(area);
+    frame.render_widget(Paragraph::new(screen.moves.join("\n")), moves);
     frame.render_widget(Paragraph::new(heading(screen)).style(Modifier::BOLD), title);
     frame.render_widget(Paragraph::new(node_lines(screen, usize::from(nodes))), table);
     processes(frame, list, screen);

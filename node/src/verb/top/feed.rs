@@ -5,6 +5,7 @@ use crate::verb::ps::census::{Census, take};
 use crate::verb::view;
 use admin::Place;
 use admin::wire::{Ask, Load, View};
+use pm::migrate::{Client, Move};
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
@@ -20,6 +21,8 @@ pub struct Snapshot {
     pub loads: Vec<Load>,
     /// The processes.
     pub census: Census,
+    /// The latest migrations, oldest first.
+    pub moves: Vec<Move>,
 }
 
 /// A snapshot, or why there is none.
@@ -81,5 +84,8 @@ impl AsFd for Feed {
 fn look(place: &Place) -> Result<Box<Snapshot>, Error> {
     let (table, _) = view(place)?;
     let loads = place.ask(Ask::Loads(()))?.loads;
-    Ok(Box::new(Snapshot { table, loads, census: take(place, false)? }))
+    // An older daemon knows of none.
+    let moves =
+        Client::connect(&place.admin_socket()).and_then(|mut client| client.history()).unwrap_or_default();
+    Ok(Box::new(Snapshot { table, loads, moves, census: take(place, false)? }))
 }

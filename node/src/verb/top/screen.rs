@@ -10,6 +10,8 @@ use admin::wire::{Load, Node, Process};
 use rustix::process::Signal;
 use std::collections::HashMap;
 
+const MOVES_SHOWN: usize = 3;
+
 /// By what processes are sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Order {
@@ -54,6 +56,8 @@ pub struct Row {
 pub struct Screen {
     /// The nodes and their loads.
     pub nodes: Vec<(Node, Option<Load>)>,
+    /// The latest migrations, one line each.
+    pub moves: Vec<String>,
     /// The cluster's name.
     pub cluster: String,
     /// All processes, sorted.
@@ -86,7 +90,8 @@ impl Screen {
     }
 
     fn update(&mut self, snapshot: Snapshot) {
-        let Snapshot { table, loads, census } = snapshot;
+        let Snapshot { table, loads, census, moves } = snapshot;
+        self.moves = moves.iter().rev().take(MOVES_SHOWN).rev().map(crate::verb::migrate::summary).collect();
         let before: HashMap<(u32, u32), (u64, u64)> =
             self.rows.iter().map(|row| used(&row.process)).collect();
         let row = |process: Process| {
@@ -250,7 +255,7 @@ pub mod tests {
             let table = View { cluster: "test".into(), nodes: vec![node(1), node(2)], ..View::default() };
             let load = Load { node: 1, busy_permille: 500, cpus: 2, ..Load::default() };
             let census = Census { rows, ..Census::default() };
-            Ok(Box::new(Snapshot { table, loads: vec![load], census }))
+            Ok(Box::new(Snapshot { table, loads: vec![load], census, moves: Vec::new() }))
         };
         let mut screen = Screen { height: 2, ..Screen::default() };
         screen.hear(look(vec![
