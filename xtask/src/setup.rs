@@ -116,7 +116,7 @@ const NEEDS: &[Need] = &[
     Need { what: "apt-get", package: "apt", purpose: Purpose::Verbs },
     Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Verbs },
     Need { what: "depmod", package: "kmod", purpose: Purpose::Verbs },
-    Need { what: "xz", package: "xz-utils", purpose: Purpose::Verbs },
+    Need { what: "xz", package: "xz-utils", purpose: Purpose::Run },
     // The machine runs these of ours.
     Need { what: "rdma", package: "iproute2", purpose: Purpose::Verbs },
     Need { what: "ibv_rc_pingpong", package: "ibverbs-utils", purpose: Purpose::Verbs },

@@ -50,11 +50,6 @@ fn a_command_goes_where_it_is_sent() {
         let out = cluster.sh(1, "onclass -l big hostname | sort").out;
         out == "node2: node2\nnode3: node3\n"
     });
-    let migrate = cluster.sh(1, &format!("migrate 2 {pid}"));
-    assert!(
-        migrate.code == 1 && migrate.err.starts_with("migrate: ") && migrate.err.contains("yet"),
-        "{migrate:?}"
-    );
     child.kill().unwrap();
     child.wait().unwrap();
 }

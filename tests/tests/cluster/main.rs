@@ -21,6 +21,7 @@ mod machines;
 mod many;
 mod membership;
 mod midway;
+mod migration;
 mod monitor;
 mod ordinary;
 mod origins;

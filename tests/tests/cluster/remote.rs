@@ -140,6 +140,17 @@ fn a_program_that_has_gone_elsewhere_by_rexec_is_still_a_job_of_its_shell() {
 }
 
 #[test]
+fn the_monotonic_clock_does_not_jump_back_in_the_child_of_rfork() {
+    let Some(dir) = program("where").filter(|_| cfg!(target_arch = "x86_64")) else { return };
+    let cluster = cluster!(2);
+    let program = "import ctypes as c, os, time\nbefore = time.monotonic()\n\
+                   if c.CDLL('./libssi.so.1').rfork(c.c_long(2)): os.wait()\n\
+                   else: print(os.uname().nodename, 0 <= time.monotonic() - before < 600)";
+    let script = format!("unshare --time --fork --monotonic 86400 /usr/bin/python3 -c \"{program}\"");
+    assert_eq!(lines(&cluster, &dir, &script), ["node2 True"]);
+}
+
+#[test]
 fn where_processes_run_is_told_to_programs() {
     let Some(dir) = program("where") else { return };
     let cluster = cluster!(2);
@@ -148,7 +159,7 @@ fn where_processes_run_is_told_to_programs() {
         &dir,
         "onnode 2 sleep 1000 & until [ \"$(where_pid $!)\" = 2 ]; do :; done; ./where $!; kill $!",
     );
-    assert_eq!(out, ["1 2 2 gone 1 moved 0"]);
+    assert_eq!(out, ["1 2 2 gone 1 moved 3"]);
 }
 
 #[test]

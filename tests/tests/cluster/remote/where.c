@@ -1,4 +1,4 @@
-/* where PID: the node of this program, that of PID twice, and what migrate() says. */
+/* where PID: the node of this program, that of PID twice, and how many calls of migrate() did what they should. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,7 +13,9 @@ int main(int argc, char **argv)
 
 	printf("%ld %ld %ld ", where_pid(getpid()), where_pid(pid), node_pid(pid));
 	gone = where_pid(4000000) == -1 && errno == ESRCH;
-	moved = migrate(1) != -1 || errno != ENOSYS;
+	moved = migrate(99) == -1 && errno == EINVAL;
+	for (int node = 2; node >= 1; node--)
+		moved += migrate(node) == 0 && where_pid(getpid()) == node;
 	printf("gone %d moved %d\n", gone, moved);
 	return 0;
 }

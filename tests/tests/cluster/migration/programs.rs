@@ -1,0 +1,76 @@
+//! Unmodified programs give the same result however often they move.
+
+use super::{Script, can_move};
+use ssi_tests::cluster;
+
+/// Runs `program` on a stream that flows only while the test lets it, so that every move is in mid-run. Compares with a run without moves.
+fn compare(program: &str, name: &str) {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let part = "seq $((n * 1000000)) $((n * 1000000 + 60000))";
+    let run = |source: &str| format!("cd /; {source} | {program} | cksum; echo ${{PIPESTATUS[1]}}");
+    let expected = cluster.ok(1, &run(&format!("for n in 1 2 3 4 5 6; do {part}; done")));
+    let mut script = Script::start(
+        &cluster,
+        1,
+        &format!(
+            "exec 3>&1; {}",
+            run(&format!("while read n; do echo sending >&3; {part}; done"))
+                .replace("| cksum", "3>&- | cksum")
+        ),
+    );
+    for (n, node) in (1..).zip([1, 2, 3, 1, 3, 2]) {
+        script.send(&n.to_string());
+        assert_eq!(script.line(), "sending");
+        // The first part waits until the program has begun to read.
+        if n > 1 {
+            assert_eq!(
+                cluster.ok(2, &format!("pid=$(pgrep -x {name}); migrate $pid {node} && where_pid $pid")),
+                node.to_string()
+            );
+        }
+    }
+    assert_eq!([script.finish(), script.line()].join("\n"), expected);
+}
+
+#[test]
+fn xz_with_two_threads() {
+    compare("xz -T2 -1 --block-size=200000", "xz");
+}
+
+#[test]
+fn sha256sum() {
+    compare("sha256sum", "sha256sum");
+}
+
+#[test]
+fn a_python_computation() {
+    let program = "import math, sys\ntotal = 0.0\nfor line in sys.stdin:\n total += math.sin(int(line)); print(total)\nsys.exit(3)";
+    compare(&format!("/usr/bin/python3 -c '{program}'"), "python3");
+}
+
+#[test]
+fn streams_lose_no_byte_while_their_reader_stalls() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let source = "seq 3000000";
+    let expected = cluster.ok(1, &format!("{source} | cksum"));
+    // The reader takes 6 MB, enough for the wide window, and then nothing until it is told to.
+    let reader = "{ head -c 6000000; echo stalled >&3; read <&4; cat; } | cksum";
+    let mut script = Script::start(
+        &cluster,
+        1,
+        &format!("cd /; exec 3>&1 4<&0; {source} | onnode 2 tee 3>&- 4<&- | {reader}"),
+    );
+    assert_eq!(script.line(), "stalled");
+    cluster.ok(1, "migrate $(pgrep -x tee) 3 && migrate $(pgrep -x tee) 2");
+    // Going home ends only when the reader has taken the output that is under way.
+    let home = Script::start(&cluster, 2, "migrate --step $(pgrep -x tee) 1 < <(yes)");
+    while home.line() != "finish" {}
+    script.send("");
+    assert_eq!(script.line(), expected);
+}

@@ -1,0 +1,92 @@
+//! What cannot move is refused, and runs on.
+
+use super::{Script, can_move, compile, start_state};
+use ssi_tests::cluster;
+
+#[test]
+fn check_lists_every_obstacle_and_the_process_runs_on() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = r#"
+import fcntl, mmap, os, select, socket, subprocess, sys, tempfile
+held = [socket.socket(socket.AF_UNIX), select.epoll(), mmap.mmap(-1, 4096), tempfile.NamedTemporaryFile(), open("/dev/ptmx"),
+        subprocess.Popen("cat", stdin=subprocess.PIPE), open("/ssi/a", "w"), open("/ssi/b", "w"), open("/proc/uptime")]
+fcntl.lockf(held[6], fcntl.LOCK_EX); fcntl.flock(held[7], fcntl.LOCK_SH)
+print(os.getpid(), flush=True)
+print(input(), os.uname().nodename)"#;
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -c '{program}'; true"));
+    let pid = script.line();
+    let check = cluster.sh(2, &format!("migrate --check {pid}"));
+    assert_eq!(check.code, 1, "{check:?}");
+    let expected = [
+        "a socket",
+        "a kernel object: anon_inode:[eventpoll]",
+        "writable shared memory",
+        "a writable node-local file",
+        "a device: /dev/",
+        "child processes",
+        "a pipe to another process",
+        "a locked file: /ssi/a",
+        "a locked file: /ssi/b",
+        "a file that describes this node",
+    ];
+    expected.iter().for_each(|reason| assert!(check.out.contains(reason), "{reason}: {}", check.out));
+    let refused = cluster.sh(2, &format!("migrate {pid} 2"));
+    assert!(refused.code == 1 && refused.err.contains("stays on node 1: "), "{refused:?}");
+    script.send("here");
+    assert_eq!(script.line(), "here node1");
+}
+
+#[test]
+fn rights_pins_and_the_target_are_obeyed() {
+    let Some(dir) = compile(&[]) else { return };
+    let cluster = cluster!(2);
+    let refusal = |command: &str| {
+        let ran = cluster.sh(1, command);
+        assert_eq!(ran.code, 1, "{command}: {ran:?}");
+        ran.err
+    };
+    let (_confined, pid) = start_state(&cluster, &dir, "ssi cap --drop migrate", "1");
+    assert!(refusal(&format!("migrate {pid} 2")).contains("ssi cap"));
+    let (_pinned, pid) = start_state(&cluster, &dir, "onnode --pin 2", "1");
+    assert!(refusal(&format!("migrate {pid} 1")).contains("onnode --pin"));
+    let (mut script, pid) = start_state(&cluster, &dir, "", "1");
+    assert!(refusal(&format!("migrate --pin {pid} && migrate {pid} 2")).contains("pinned"));
+    assert!(refusal(&format!("migrate --unpin {pid} && ssi node drain 2 && onnode 2 sh -c 'until ssi nodes | grep -qi drained; do :; done' && migrate {pid} 2")).contains("drained"));
+    cluster.ok(2, "ssi node undrain 2");
+    assert!(refusal(&format!("migrate {pid} 9")).contains("no node"));
+    assert!(refusal("migrate 4000000 2").contains("no such process"));
+    if rustix::process::geteuid().is_root() {
+        assert!(refusal(&format!("setpriv --reuid 61028 migrate {pid} 2")).contains("only its owner"));
+    }
+    // A file that only node 1 has.
+    let private =
+        Script::start(&cluster, 1, "cd /; echo 1 >/dev/shm/f; sh -c 'echo $$; read line' 5</dev/shm/f; true");
+    assert!(refusal(&format!("migrate {} 2", private.line())).contains("on node 2: cannot open /dev/shm/f"));
+    ssi_tests::wait_until("node 2 takes it", super::PATIENCE, || {
+        cluster.sh(1, &format!("migrate --check {pid} 2")).code == 0
+    });
+    assert_eq!(script.node(), 1);
+}
+
+#[test]
+fn a_program_that_only_the_source_has_travels_as_a_copy() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let mut script = Script::start(
+        &cluster,
+        1,
+        "cd /; cp /bin/sh /dev/shm/sh; /dev/shm/sh -c 'echo $$; read line; echo $line'; echo $?",
+    );
+    let pid = script.line();
+    assert_eq!(
+        cluster.ok(1, &format!("migrate {pid} 2 && migrate {pid} 1 && migrate {pid} 2 && where_pid {pid}")),
+        "2"
+    );
+    script.send("alive");
+    assert_eq!([script.line(), script.line()], ["alive", "0"]);
+}
