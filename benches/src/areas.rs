@@ -11,6 +11,8 @@ pub mod launch;
 #[cfg(feature = "cluster")]
 pub mod membership;
 #[cfg(feature = "cluster")]
+pub mod migrate;
+#[cfg(feature = "cluster")]
 pub mod pm;
 
 use crate::Error;

@@ -10,7 +10,7 @@ mod probe;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: ssi-benches launch|pm [PART]|fs [ROW..]|membership [PART]|dlm [PART]|fabric [PART]|fabric-peers|\
+const USAGE: &str = "usage: ssi-benches launch|pm [PART]|migrate [PART]|fs [ROW..]|membership [PART]|dlm [PART]|fabric [PART]|fabric-peers|\
     fabric-verbs poll|sleep [DEVICE [DEVICE [PART]]]";
 
 /// Why a measurement could not be made.
@@ -36,6 +36,12 @@ fn main() -> ExitCode {
         ["membership"] => areas::membership::run(""),
         #[cfg(feature = "cluster")]
         ["membership", part] => areas::membership::run(part),
+        #[cfg(feature = "cluster")]
+        ["migrate"] => areas::migrate::run(""),
+        #[cfg(feature = "cluster")]
+        ["migrate", part] => areas::migrate::run(part),
+        #[cfg(feature = "cluster")]
+        ["migrate-worker", words @ ..] => areas::migrate::worker(words),
         #[cfg(feature = "cluster")]
         ["launch"] => areas::launch::run(),
         #[cfg(feature = "cluster")]

@@ -8,7 +8,7 @@ use crate::place;
 use crate::run::Run;
 use crate::setup::{self, Purpose};
 
-const AREAS: [&str; 6] = ["launch", "pm", "fs", "membership", "dlm", "fabric"];
+const AREAS: [&str; 7] = ["launch", "pm", "migrate", "fs", "membership", "dlm", "fabric"];
 
 /// The verb `bench`.
 pub fn verb(given: &Given) -> Result<(), Error> {

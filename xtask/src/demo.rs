@@ -5,6 +5,7 @@
 
 mod checkpoint;
 mod job;
+mod levelling;
 mod rows;
 mod shown;
 
@@ -129,6 +130,8 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path) -> Result<(),
     let restarted = step(5, "the checkpoint", || checkpoint::write_and_restart(cluster))?;
     show(5, "MPI-IO to one shared file, and a restart from it with another rank count", restarted);
     show(6, "the least loaded node", step(6, "the least loaded node", || shown::loads(cluster, nodes))?);
+    let spread = step(6, "load levelling", || levelling::spread(cluster, nodes))?;
+    show(6, "load levelling: running programs move, and keep their pids", spread);
     Ok(())
 }
 

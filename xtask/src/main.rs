@@ -108,7 +108,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "bench",
-        summary: "benchmark against peers: launch, pm, fs, membership, dlm, fabric",
+        summary: "benchmark against peers: launch, pm, migrate, fs, membership, dlm, fabric",
         operands: "AREA..|all",
         details: "One line per result; `short` marks a missed target. Peers run in the same run on the same nodes.",
         flags: &[Flag {
