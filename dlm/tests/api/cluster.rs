@@ -87,7 +87,7 @@ async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
     let [one, two] = &nodes.handles[..] else { panic!("two nodes") };
     drop(one.lock(space(), name("hot"), Mode::EX, Flags::NONE).await.unwrap());
     drop(two.lock(space(), name("hot"), Mode::EX, Flags::NONE).await.unwrap());
-    let before = asked(&nodes);
+    let (before, began) = (asked(&nodes), std::time::Instant::now());
     // The first to have had enough leaves the other one with a lock that nobody wants.
     let (mut first, mut second) =
         (tokio::spawn(to_and_fro(one.clone())), tokio::spawn(to_and_fro(two.clone())));
@@ -98,7 +98,9 @@ async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
     first.abort();
     second.abort();
     let asked = asked(&nodes) - before;
-    assert!(asked < 3 * TURNS / 2, "{asked} frames for {} hand-overs", 2 * TURNS);
+    // When a node is kept from running, its timers send what would have gone with the next message.
+    let by_timers = began.elapsed().as_millis() as u64 / 5;
+    assert!(asked < 3 * TURNS / 2 + by_timers, "{asked} frames for {} hand-overs", 2 * TURNS);
 }
 
 #[tokio::test]
