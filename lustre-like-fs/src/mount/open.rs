@@ -62,7 +62,7 @@ impl Task {
             | if writes { WRITING_HANDLE } else { 0 }
     }
 
-    /// A file that somebody writes is open for direct I/O, so that every read and write reaches the daemon.
+    /// A file that is large or that somebody writes is open for direct I/O, so that every read and write reaches the daemon.
     pub(super) fn open_flags(&self, ino: u64, handle: u64) -> u32 {
         let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
         let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();

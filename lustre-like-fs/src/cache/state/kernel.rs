@@ -13,13 +13,15 @@ use std::time::Duration;
 /// Missing names are cached only in directories that have not changed for so long.
 const QUIET_NS: i64 = 10_000_000_000;
 const MISSING_VALID: Duration = Duration::from_millis(500);
+/// Larger files are mostly streamed, or read in strides by many nodes. The page cache and its read-ahead slow that down.
+const PAGED_BYTES_MAX: u64 = 16 << 20;
 /// Page locks of closed files are dropped from the log beyond this.
 const PAGE_LOCKS_MAX: usize = 65_536;
 
 /// How a file or directory that is being opened may use the page cache.
 #[derive(Clone, Copy, Default)]
 pub struct Cacheable {
-    /// It is locked and has no writer.
+    /// It is locked, has no writer and is not large.
     pub now: bool,
     /// The pages from earlier opens are valid.
     pub keep: bool,
@@ -121,7 +123,10 @@ impl State {
     pub fn open(&mut self, ino: u64) -> Cacheable {
         let Some(entry) = self.lasting(ino) else { return Cacheable::default() };
         let inode = entry.inode(ino).unwrap_or_default();
-        let cacheable = Cacheable { now: inode.writers == 0, keep: entry.pages.is_some() };
+        let cacheable = Cacheable {
+            now: inode.writers == 0 && inode.attr().size <= PAGED_BYTES_MAX,
+            keep: entry.pages.is_some(),
+        };
         if inode.is_directory() {
             entry.pages = Some(0..0);
         } else if cacheable.keep {

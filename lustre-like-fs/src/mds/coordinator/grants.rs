@@ -189,9 +189,11 @@ impl<S: Store> Coordinator<S> {
                 matches!(call.verb(), Some(MetaVerb::Lookup(_) | MetaVerb::Open(_)))
                     .then(|| record::inline_key(ino)),
             );
-            // A directory fills up with each miss, so that its missing names need no more requests.
+            // A directory fills up with each miss, so that its missing names need no more requests. Prefetched
+            // files need their names too.
             let misses = reads.keys.iter().any(|key| key[..1] == *record::NAMES) && reads.inos.len() == 1;
             let lists = misses
+                || !prefetch.plan.is_empty()
                 || matches!(call, MetadataCall::Make(_))
                 || matches!(call.verb(), Some(MetaVerb::Readdir(_)));
             let is_small = self.namespace.inode(ino)?.is_some_and(|inode| inode.entries <= SMALL_DIRECTORY);
