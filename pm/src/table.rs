@@ -102,12 +102,17 @@ impl Inner {
     async fn ask(&self, node: NodeId, body: Body) -> Result<Answer, Errno> {
         let hurried = self.silent.lock().get(&node).is_some_and(|since| since.elapsed() < HURRIED_FOR);
         let longest = if hurried { HURRIED_LONGEST } else { TABLE_LONGEST };
-        let answer = self.shared.ask(node, body, longest).await;
+        let mut answer = self.shared.ask(node, body.clone(), longest).await;
+        // It has answered another request meanwhile, so it is back and this one was given up too early.
+        let is_back = hurried && answer.is_err() && !self.silent.lock().contains_key(&node);
+        if is_back {
+            answer = self.shared.ask(node, body, TABLE_LONGEST).await;
+        }
         match &answer {
             Ok(_) => {
                 self.silent.lock().remove(&node);
             }
-            Err(_) if hurried => {}
+            Err(_) if hurried && !is_back => {}
             Err(_) => {
                 self.silent.lock().insert(node, Instant::now());
             }

@@ -278,10 +278,10 @@ impl Tree {
         content.or_else(|errno| self.shadow(pid, errno, same))
     }
 
-    /// While the node of a process is silent, what bears its number here stands for it.
+    /// While the node of a process is silent, the command that started it from here stands for it. A mere placeholder does not.
     fn shadow<T>(&self, pid: u32, errno: Errno, find: impl FnOnce() -> Option<T>) -> Result<T, Errno> {
         let is_silent = !matches!(errno, Errno::ACCESS | Errno::PERM);
-        if is_silent && self.foreign.is_shadow(pid) { find().ok_or(errno) } else { Err(errno) }
+        if is_silent && self.foreign.is_away(pid) { find().ok_or(errno) } else { Err(errno) }
     }
 
     /// Other nodes know a reader by his ids. Root without the capability may be less than he seems there, so what ptrace(2) guards is not for him.
