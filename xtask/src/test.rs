@@ -77,9 +77,15 @@ fn run_tests(given: &Given, packages: &[Package], rounds: u32) -> Result<Tally, 
         let length = if long && round == 1 { long_run()? } else { Length::Quick };
         let tests = selected_tests(packages, filters, length)?;
         println!("test: running {} tests (round {round} of {rounds})", tests.len());
-        let (tally, times) = runner::run(&tests, length)?;
-        save_times(times)?;
-        all += tally;
+        std::thread::scope(|scope| {
+            let examples = (round == 1 && filters.is_empty()).then(|| scope.spawn(doc_examples));
+            let (tally, times) = runner::run(&tests, length)?;
+            all += tally;
+            if let Some(examples) = examples {
+                all += examples.join().expect("running a command does not panic")?;
+            }
+            save_times(times)
+        })?;
     }
     if packages.iter().any(|package| VM_PACKAGES.contains(&package.name.as_str())) {
         all += verbs::conformance(filters, long, TIMEOUT)?;
@@ -88,11 +94,11 @@ fn run_tests(given: &Given, packages: &[Package], rounds: u32) -> Result<Tally, 
         let target = place::target()?;
         all += dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"))?)?;
     }
-    if filters.is_empty() {
-        println!("test: running the doc examples");
-        all += runner::outcome("doc examples", &cargo("test --quiet --workspace --doc"), TIMEOUT)?;
-    }
     Ok(all)
+}
+
+fn doc_examples() -> Result<Tally, Error> {
+    runner::outcome("doc examples", &cargo("test --quiet --workspace --doc"), TIMEOUT)
 }
 
 /// Picks a fresh range of seeds, unless the environment names one.

@@ -100,7 +100,7 @@ fn broken(error: Error) -> Result<Tally, Error> {
     if error.is_interruption() { Err(error) } else { Ok(Tally::broken(WHOLE, &error.to_string())) }
 }
 
-/// Boots once and runs every test.
+/// Runs every test: the fabric's in one machine, and a whole node in another beside it.
 fn tests(
     machine: &Machine,
     filters: &[String],
@@ -111,12 +111,15 @@ fn tests(
     let suite = Suite::built(filters, long)?;
     let limit = if long { LONG_LIMIT } else { limit.min(TESTS_LIMIT) };
     let parts = suite.parts(long, limit.saturating_sub(BOOT_LIMIT));
-    let outcomes = machine.run(&parts, limit, &mut |_, line| print(line));
-    let mut all = outcomes.map(|outcomes| suite.counted(&parts, &outcomes)).or_else(broken)?;
-    if let Some(part) = &suite.one_node {
-        all += on_one_processor(machine, part)?;
-    }
-    Ok(all)
+    std::thread::scope(|scope| {
+        let one_node = suite.one_node.as_ref().map(|part| scope.spawn(|| on_one_processor(machine, part)));
+        let outcomes = machine.run(&parts, limit, &mut |_, line| print(line));
+        let mut all = outcomes.map(|outcomes| suite.counted(&parts, &outcomes)).or_else(broken)?;
+        if let Some(one_node) = one_node {
+            all += one_node.join().expect("running a machine does not panic")?;
+        }
+        Ok(all)
+    })
 }
 
 /// Runs one part as a test, in a machine of its own.

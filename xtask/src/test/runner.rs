@@ -16,7 +16,6 @@ const ALONE: &[&str] = &[
     "ssi-tests storms::on_a_machine_with_every_core_busy",
     "ssi-tests midway::whatever_is_under_way",
     "ssi-tests proc::thousands",
-    "ssi-tests proc::one_of_thousands",
 ];
 /// The same at full length, where clusters are large and latency limits exact.
 const ALONE_IF_LONG: &[&str] = &["ssi-tests ", "fabric load::", "fabric storm::"];
@@ -162,7 +161,7 @@ pub fn run(tests: &[Test], length: Length) -> Result<(Tally, Vec<(Duration, Stri
             Ok(())
         })
     };
-    let together = [(Class::Background, cores), (Class::Ordinary, (2 * cores).min(WORKERS_MAX))];
+    let together = [(Class::Background, cores), (Class::Ordinary, (3 * cores).min(WORKERS_MAX))];
     in_parallel(together.into_iter(), together.len(), |(class, workers)| run_class(class, workers))?;
     run_class(Class::Alone, 1)?;
     let Progress { tally, times, .. } = progress.into_inner().expect("no worker panics");

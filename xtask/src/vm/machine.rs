@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use super::guest::{self, Outcome, Part, Report};
@@ -250,7 +251,8 @@ struct RunDirectory(PathBuf);
 
 impl RunDirectory {
     fn new(cache: &Path) -> Result<Self, Error> {
-        let path = cache.join(format!("run.{}", std::process::id()));
+        static RUNS: AtomicU32 = AtomicU32::new(0);
+        let path = cache.join(format!("run.{}.{}", std::process::id(), RUNS.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir_all(&path).map_err(Error::io(format!("make {}", path.display())))?;
         Ok(Self(path))
     }
@@ -269,7 +271,10 @@ fn remove_leftovers(cache: &Path) {
     for entry in fs::read_dir(cache).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let owner = name.to_str().and_then(|name| name.strip_prefix("run.").or(name.strip_prefix("stage.")));
-        if owner.is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
+        if owner
+            .and_then(|rest| rest.split('.').next())
+            .is_some_and(|pid| !Path::new("/proc").join(pid).exists())
+        {
             // If it cannot be removed now, the next run tries again.
             let _ = fs::remove_dir_all(entry.path());
         }
@@ -326,7 +331,7 @@ mod tests {
         let cache = std::env::temp_dir().join(format!("ssi-vm-cache-{}", std::process::id()));
         let ours = RunDirectory::new(&cache).unwrap();
         // No process has this number: the kernel's highest is 2^22.
-        let dead = cache.join("run.4194305");
+        let dead = cache.join("run.4194305.0");
         fs::create_dir_all(&dead).unwrap();
         fs::create_dir_all(cache.join("kernel-1")).unwrap();
         remove_leftovers(&cache);
