@@ -12,7 +12,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-const PATIENCE: Duration = Duration::from_secs(15);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A child that spins, ended with the test.
 struct Spinner(Child);
@@ -76,9 +76,9 @@ async fn a_spinning_command_makes_the_other_node_the_fastest_everywhere() {
     let handles = [start(1, &one, busy, &views), start(2, &two, idle, &views)];
     for handle in &handles {
         wait_until("heard of both", || handle.table().iter().all(|load| !load.is_stale())).await;
-        wait_until("seen the spinner", || handle.fastnode() == Some(NodeId(2))).await;
-        let table = handle.table();
-        assert!(table[0].sample.busy_permille > 50 && table[1].sample.busy_permille == 0, "{table:?}");
+        let is_busy = || handle.table()[0].sample.busy_permille > 50;
+        wait_until("seen the spinner", || handle.fastnode() == Some(NodeId(2)) && is_busy()).await;
+        assert_eq!(handle.table()[1].sample.busy_permille, 0);
     }
     drop(spinner);
     wait_until("idle again", || handles[1].fastnode() == Some(NodeId(1))).await;

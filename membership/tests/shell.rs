@@ -4,7 +4,9 @@ use base::{Incarnation, NodeId, Pid};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use membership::fencing::device::ANY;
 use membership::fencing::{Action, Device, Plan};
-use membership::{Config, Ended, Error, Handle, Heartbeat, Membership, Node, NodeState, Timings, View};
+use membership::{
+    Config, Ended, Error, Handle, Heartbeat, Membership, Node, NodeState, Timeouts, Timings, View,
+};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -18,7 +20,9 @@ mod tokens;
 const KEY: [u8; 32] = [3; 32];
 const CLUSTER: &str = "blue";
 const LOCALHOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Long enough for a starved thread to keep its lease and its place.
+const TIMEOUTS: Timeouts = Timeouts::new(2_000, 3_000, 0);
 
 /// Where the supervisors send their heartbeats: every receiver in the test.
 type Watchers = Arc<Mutex<Vec<SocketAddr>>>;
@@ -94,7 +98,7 @@ async fn start_with(
     watchers.lock().unwrap().push(heartbeats.local_addr().unwrap());
     if !dir.join("table").exists() {
         match seed {
-            None => drop(membership::init_table(dir, CLUSTER, local.clone(), 16_384).unwrap()),
+            None => drop(membership::init_table_with(dir, CLUSTER, local.clone(), 16_384, TIMEOUTS).unwrap()),
             Some(seed) => {
                 let (given, view) = join(seed, local.clone()).await.unwrap();
                 assert_eq!(given, NodeId(id));
@@ -146,12 +150,12 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
     wait_for(&one.handle, "up with two", |view| states(view) == [Up, Up]).await;
     // By the member that is not master: it passes the join on.
     let three = start(3, 10, dirs[2].path(), Some(two.endpoint.address()), &watchers).await;
-    let mut views = Vec::new();
-    for node in [&one, &two, &three] {
-        views.push(wait_for(&node.handle, "up with three", |view| states(view) == [Up, Up, Up]).await);
+    let all_vote = |view: &Arc<View>| states(view) == [Up, Up, Up] && view.voters == [1, 2, 3];
+    let agreed = wait_for(&one.handle, "up with three", all_vote).await;
+    for node in [&two, &three] {
+        let view = wait_for(&node.handle, "as far", |view| view.epoch >= agreed.epoch).await;
+        assert!(view == agreed || view.epoch > agreed.epoch, "{view:?}, {agreed:?}");
     }
-    assert_eq!(views[0], views[1]);
-    assert_eq!(views[0], views[2]);
     let refused = join(seed, row(9, 1, seed, seed)).await;
     assert!(matches!(refused, Err(Error::Refused(why)) if why.contains("already has the address")));
     assert!(matches!(one.handle.remove(NodeId(3)).await, Err(Error::Refused(_))));

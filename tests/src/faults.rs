@@ -1,6 +1,6 @@
 //! What befalls nodes: pauses, one-way cuts, a full disk, a lost one; and starting a node again whose processes have all ended.
 
-use crate::{Cluster, Ran, run, ssi_binary, wait_until};
+use crate::{Cluster, DAEMONS, Ran, all_processes, run, ssi_binary, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -164,6 +164,13 @@ impl Cluster {
     /// # Panics
     /// If it cannot be started.
     pub fn start_node_of(&self, network: &Network, binary: &Path) {
+        let inode = |file: std::io::Result<std::fs::Metadata>| file.map(|file| file.ino()).ok();
+        let wanted = inode(network.file.metadata());
+        let is_inside = |pid: i32| inode(std::fs::metadata(format!("/proc/{pid}/ns/net"))) == wanted;
+        // A killed daemon holds its state directory until it has been scheduled once more.
+        wait_until("the node's former daemons have ended", Duration::from_secs(60), || {
+            !all_processes().iter().any(|(pid, name)| DAEMONS.contains(&name.as_str()) && is_inside(*pid))
+        });
         let dir = self.node_dir(network.node);
         let mut command = self.inside(Some(network));
         command.arg(binary).args(["node", "start", "--dir"]).arg(&dir);
@@ -171,10 +178,8 @@ impl Cluster {
         command.stdout(Stdio::null()).stderr(log.map_or(Stdio::null(), Stdio::from));
         let mut child = command.spawn().expect("nsenter starts");
         // It opens the network by our descriptor: the caller may close that only then.
-        let inode = |file: std::io::Result<std::fs::Metadata>| file.map(|file| file.ino()).ok();
-        let (wanted, its) = (inode(network.file.metadata()), format!("/proc/{}/ns/net", child.id()));
         wait_until("the node is in its network", Duration::from_secs(60), || {
-            inode(std::fs::metadata(&its)) == wanted || matches!(child.try_wait(), Ok(Some(_)))
+            is_inside(child.id().cast_signed()) || matches!(child.try_wait(), Ok(Some(_)))
         });
         self.restarted.lock().expect("no panic").push(child);
     }

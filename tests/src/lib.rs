@@ -8,8 +8,11 @@ pub mod program;
 pub mod running;
 pub mod slurm;
 pub mod terminal;
+mod timing;
 pub mod views;
 pub mod wiki;
+
+pub use timing::{QUICK_DETECTION, is_long, lease, let_pass, scaled, time_limit, wait_until};
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
@@ -20,6 +23,8 @@ use std::time::{Duration, Instant};
 
 /// How long a single command of a test may take.
 const COMMAND_WITHIN: Duration = Duration::from_secs(60);
+/// The processes that make up a node.
+const DAEMONS: [&str; 4] = ["ssi-keeper", "ssi-init", "ssid", "ssid-data"];
 
 /// A local cluster that lives as long as this value.
 pub struct Cluster {
@@ -75,11 +80,6 @@ pub fn has_cgroups(controllers: &[&str]) -> bool {
     controllers.iter().all(|name| in_v2(name) || writable(&root.join(name).join("tasks")))
 }
 
-/// The limit for a promised latency: exact in the long run, and with room for a slow or busy machine otherwise.
-pub fn time_limit(promised: Duration) -> Duration {
-    if std::env::var_os("SSI_TEST_LONG").is_some() { promised } else { promised * 3 }
-}
-
 /// Starts a cluster of `$n` nodes, or returns from the test (saying why) where none can run.
 #[macro_export]
 macro_rules! cluster {
@@ -96,12 +96,18 @@ macro_rules! cluster {
 
 impl Cluster {
     /// Starts `nodes` nodes with further flags of `ssi cluster up`; returns when all are UP.
+    /// Unless the flags set a timeout, the default run gives it a lease and a failure timeout that a busy machine can keep.
     pub fn start(nodes: u32, flags: &[&str]) -> Cluster {
         Cluster::start_of(&ssi_binary(), nodes, flags)
     }
 
     /// As [`Cluster::start`], from a copy of the binary.
     pub fn start_of(binary: &Path, nodes: u32, flags: &[&str]) -> Cluster {
+        Cluster::start_exactly(binary, nodes, &[flags, timing::timeout_flags(flags)].concat())
+    }
+
+    /// As [`Cluster::start_of`], with the product's default timeouts.
+    pub fn start_exactly(binary: &Path, nodes: u32, flags: &[&str]) -> Cluster {
         let dir = tempfile::Builder::new().prefix("ssi-t").tempdir().expect("a temporary directory").keep();
         let mut command = Command::new(binary);
         command.args(["cluster", "up", "--foreground", "--nodes", &nodes.to_string()]).args(flags);
@@ -204,12 +210,15 @@ impl Cluster {
     /// Host pids of every process of node `k`: keeper, daemons, and all of its view. They share its network namespace.
     pub fn processes(&self, k: u32) -> Vec<(i32, String)> {
         let keeper = all_processes().into_iter().find(|(pid, name)| {
+            if name != "ssi-keeper" {
+                return false;
+            }
             let line = command_line(*pid);
             let of_this =
                 line.contains(&self.dir.display().to_string()) && line.contains(&format!("--index {k} "));
             // One that was started again names its own directory.
             let again = line.trim_end().ends_with(&self.node_dir(k).display().to_string());
-            name == "ssi-keeper" && (of_this || again)
+            of_this || again
         });
         let Some((keeper, _)) = keeper else { return Vec::new() };
         let Some(network) = network_of(keeper) else { return Vec::new() };
@@ -217,8 +226,8 @@ impl Cluster {
         found.retain(|(pid, _)| network_of(*pid).as_ref() == Some(&network));
         // Signalling these in order must look like a failure of the whole node. In pid order, which wraps, a shadow may
         // die first, and its node would still forward that SIGKILL to the remote task.
-        const FIRST: [&str; 4] = ["ssi-keeper", "ssi-init", "ssid", "ssid-data"];
-        found.sort_by_key(|(_, name)| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
+        found
+            .sort_by_key(|(_, name)| DAEMONS.iter().position(|first| first == name).unwrap_or(DAEMONS.len()));
         found
     }
 
@@ -244,8 +253,7 @@ impl Cluster {
     pub fn lose_packets(&self, k: u32, length: Duration) {
         // The node keeps its carrier. A port that is merely set to "disabled" does not stay so.
         self.set_port(k, &["nomaster"]);
-        let since = Instant::now();
-        wait_until("packets were lost for long enough", length * 2, || since.elapsed() >= length);
+        let_pass(length);
         self.set_port(k, &["master", "br0"]);
     }
 
@@ -273,11 +281,10 @@ impl Drop for Cluster {
         let restarted = self.restarted.get_mut();
         let holders: Vec<i32> =
             restarted.iter().flat_map(|all| all.iter()).map(|child| child.id().cast_signed()).collect();
-        let pause = rustix::time::Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
         while let Ok(None) = self.foreground.try_wait() {
             // nsenter(1) stops itself when its node is paused and does not go on with it: then nobody would take in the node's end.
             faults::signal(&holders, rustix::process::Signal::CONT);
-            let _ = rustix::thread::nanosleep(&pause);
+            let_pass(Duration::from_millis(5));
         }
         for child in self.restarted.get_mut().into_iter().flatten() {
             let _ = child.wait();
@@ -308,7 +315,9 @@ pub fn run(mut command: Command) -> Ran {
     let pid = child.id() as i32;
     let (done, ended) = std::sync::mpsc::channel::<()>();
     let watch = std::thread::spawn(move || {
-        if ended.recv_timeout(COMMAND_WITHIN) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+        if ended.recv_timeout(timing::deadline(COMMAND_WITHIN))
+            == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+        {
             kill(pid);
         }
     });
@@ -325,16 +334,6 @@ impl Ran {
         let code = output.status.code().unwrap_or_else(|| 128 + output.status.signal().unwrap_or(0));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Ran { code, out: text(&output.stdout), err: text(&output.stderr) }
-    }
-}
-
-/// Waits until something is so; panics when it takes longer than `limit`.
-pub fn wait_until(what: &str, limit: Duration, mut is_so: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < limit, "not within {limit:?}: {what}");
-        let pause = rustix::time::Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
-        let _ = rustix::thread::nanosleep(&pause);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: what was waited for is not found a second time; each wait looks at what came after the one before.
 
-use crate::Cluster;
+use crate::{Cluster, let_pass};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// How long a screen may take to show what is waited for, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(90);
 /// What a shell of [`Terminal::shell`] prompts with, before and after the status of the last command.
 const PROMPT: [&str; 2] = ["@<", ">@ "];
 
@@ -43,6 +43,7 @@ impl Terminal {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let master = openpt(flags).expect("a terminal");
         unlockpt(&master).expect("unlockpt");
+        set_size(&master, 24, 80);
         let slave = ioctl_tiocgptpeer(&master, flags).expect("its other side");
         let copy = || Stdio::from(slave.try_clone().expect("a descriptor"));
         let mut session = std::process::Command::new("setsid");
@@ -54,9 +55,7 @@ impl Terminal {
         let (ours, theirs) = UnixStream::pair().expect("a socket pair");
         let (shown, on) = (master.clone(), screen.clone());
         let thread = std::thread::spawn(move || show(&shown, &theirs, &on));
-        let terminal = Terminal { master, child, screen, reader: Some((ours, thread)) };
-        terminal.resize(24, 80);
-        terminal
+        Terminal { master, child, screen, reader: Some((ours, thread)) }
     }
 
     /// An interactive bash on node `k` with job control, at its first prompt.
@@ -116,8 +115,7 @@ impl Terminal {
 
     /// Gives the terminal this size.
     pub fn resize(&self, rows: u16, columns: u16) {
-        let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-        tcsetwinsize(&self.master, size).expect("a size");
+        set_size(&self.master, rows, columns);
     }
 
     /// Has the shell exit; then the terminal's window is closed, with nobody of its session there to hear of that but jobs.
@@ -156,8 +154,7 @@ impl Terminal {
             if start.elapsed() > PATIENCE {
                 return false;
             }
-            let pause = rustix::time::Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
-            let _ = rustix::thread::nanosleep(&pause);
+            let_pass(Duration::from_millis(5));
         }
         true
     }
@@ -167,6 +164,11 @@ impl Drop for Terminal {
     fn drop(&mut self) {
         self.close();
     }
+}
+
+fn set_size(master: &OwnedFd, rows: u16, columns: u16) {
+    let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+    tcsetwinsize(master, size).expect("a size");
 }
 
 fn show(master: &OwnedFd, until: &UnixStream, screen: &Screen) {

@@ -3,7 +3,7 @@
 //!
 //! Invariant: every view that a node told is kept, in the order in which it came, with the moment.
 
-use crate::Cluster;
+use crate::{Cluster, is_long, timing};
 use admin::wire::{Answer, VERSION};
 use admin::wire::{NodeState, View};
 use base::codec::ServiceHello;
@@ -144,6 +144,7 @@ impl Watch {
         is_so: impl Fn(&View) -> bool + Sync,
     ) -> Duration {
         let is_so: &(dyn Fn(&View) -> bool + Sync) = &is_so;
+        let limit = timing::deadline(limit);
         let deadline = Instant::now() + limit;
         let (begin, seen) = std::thread::scope(|scope| {
             let mut waiting = Vec::new();
@@ -172,6 +173,13 @@ impl Watch {
         self.time(what, limit, || {}, is_so)
     }
 
+    /// Keeps only the latest view of each node.
+    pub fn forget_earlier_views(&mut self) {
+        for views in &mut self.nodes {
+            views.seen.drain(..views.seen.len() - 1);
+        }
+    }
+
     /// Listens for a length of time, whatever comes.
     pub fn listen(&mut self, span: Duration) {
         let deadline = Instant::now() + span;
@@ -196,6 +204,19 @@ impl Watch {
                 assert_eq!(*known, view, "one epoch is one table");
             }
         }
+    }
+
+    /// Reads the views that have arrived, and checks that nodes left the state UP only as `is_expected` allows.
+    /// A starved node is rightly STALLED, so that state is held against a node only in the long run.
+    ///
+    /// # Panics
+    /// If a node was in another state.
+    #[track_caller]
+    pub fn check_troubles(&mut self, is_expected: impl Fn(u32, &str) -> bool) {
+        self.listen(Duration::from_millis(20));
+        let mut troubles = self.troubles();
+        troubles.retain(|(node, state)| !is_expected(*node, state) && (is_long() || state != "STALLED"));
+        assert_eq!(troubles, [], "nodes in unexpected states");
     }
 
     /// Every (node, state) that any of them told and that is not UP.

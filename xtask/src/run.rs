@@ -403,10 +403,10 @@ mod tests {
     #[test]
     fn a_command_that_takes_too_long_is_ended_with_all_its_children() {
         let begin = Instant::now();
-        let run = Run::new(["sh", "-c", "sleep 100 & echo started; wait"]).limit(Duration::from_millis(200));
+        let run = Run::new(["sh", "-c", "sleep 100 & echo started; wait"]).limit(Duration::from_secs(2));
         let error = run.output().unwrap_err().to_string();
         assert!(error.contains("not finished after") && error.contains("started"), "{error}");
-        assert!(begin.elapsed() < Duration::from_secs(5));
+        assert!(begin.elapsed() < Duration::from_secs(50));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::process::Command;
 pub fn cluster(nodes: u32, flags: &[&str]) -> Result<Cluster, Error> {
     match ssi_tests::cannot_run() {
         Some(why) => Err(why.into()),
-        None => Ok(Cluster::start(nodes, flags)),
+        None => Ok(Cluster::start_exactly(&ssi_tests::ssi_binary(), nodes, flags)),
     }
 }
 

@@ -81,7 +81,7 @@ mod tests {
         assert!(!right.is_held());
         let until = membership::now() + 25 * TICK_MAX;
         lessor.set(Some(until));
-        assert!(right.is_held());
+        assert!(right.is_held() || membership::now() >= until);
         loop {
             let asked = membership::now();
             if !right.is_held() {

@@ -9,8 +9,9 @@ mod world;
 
 use world::{Plan, World};
 
-/// Runs `seeds` from `first` on; the seed of a failure is in its message.
+/// Runs `seeds` from `first` on, or a third of them outside the long run; the seed of a failure is in its message.
 fn run(first: u64, seeds: u64, plan: Plan) {
+    let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { seeds } else { seeds / 3 };
     let mut counted = [0; 8];
     for seed in first..first + seeds {
         let mut world = World::new(seed, plan);

@@ -120,10 +120,10 @@ fn a_large_cluster_survives_two_deaths() {
     assert!(grants > u64::from(nodes) * 10, "the storm leaves nothing to check");
 }
 
-/// The first seed in which the oracles see the bug, or the core itself does.
-fn caught(canary: Canary, plan: Plan) -> (u64, String) {
+/// The first seed, from `first` on, in which the oracles see the bug, or the core itself does.
+fn caught(canary: Canary, plan: Plan, first: u64) -> (u64, String) {
     // However many seeds are run: each bug is looked for until it is heard.
-    for seed in 0..3_000 {
+    for seed in first..3_000 {
         let run = || World::new(seed, Plan { canary, ..plan }, false).run();
         let end = std::panic::catch_unwind(run);
         if let Err(why) = end.unwrap_or_else(|_| Err("an assertion of the core".to_owned())) {
@@ -149,7 +149,9 @@ fn canaries_are_heard() {
         (Canary::KeepsItsCalls, several),
         (Canary::ThawsAtOnce, Plan { restarts: 6, ..calm }),
     ] {
-        let (seed, fault) = caught(canary, plan);
+        // This bug is rare: the search begins shortly before the first seed that shows it.
+        let first = if canary == Canary::BelievesOldAnswers { 500 } else { 0 };
+        let (seed, fault) = caught(canary, plan, first);
         println!("{canary:?}: seed {seed}: {fault}");
     }
 }

@@ -29,7 +29,7 @@ async fn a_node_that_is_declared_down_fails_its_calls_at_once(world: World) {
     };
     let (outcome, declared) = tokio::join!(call, declare);
     assert!(matches!(outcome, Err(Error::NodeDown(down)) if down == peer(2)));
-    assert!(declared.elapsed() < Duration::from_secs(1));
+    assert!(declared.elapsed() < crate::world::time_limit(Duration::from_secs(1)));
     assert!(matches!(ask(&caller, b"").await, Err(Error::NodeDown(_))));
     caller.set_down(peer(2), false);
     ask(&caller, b"back").await.unwrap();

@@ -15,10 +15,7 @@ async fn intrude(world: World, server: &Endpoint) -> Error {
 }
 
 fn hasty() -> World {
-    World {
-        limits: Limits { handshake: Duration::from_millis(100), ..Limits::default() },
-        ..World::default()
-    }
+    World { limits: Limits { handshake: Duration::from_secs(2), ..Limits::default() }, ..World::default() }
 }
 
 /// Sends bytes and waits until the other end hangs up.

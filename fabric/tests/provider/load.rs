@@ -105,7 +105,7 @@ async fn all_calls_of_a_node_fail_at_once_when_it_is_declared_down(world: World)
         Instant::now()
     };
     let (outcomes, declared) = tokio::join!(futures_util::future::join_all(calls), declare);
-    assert!(declared.elapsed() < Duration::from_secs(5));
+    assert!(declared.elapsed() < crate::world::time_limit(Duration::from_secs(5)));
     assert!(outcomes.iter().all(|outcome| matches!(outcome, Err(Error::NodeDown(down)) if *down == peer(2))));
     let key = there.grant(peer(1), Rights::ALL).unwrap();
     let here = patterned(&caller, 10, 1);

@@ -55,10 +55,10 @@ async fn an_agent_that_hangs_is_killed_with_its_children() {
         p = pids.display()
     );
     let agent = script(dir.path(), "agent", &body);
-    let device = Device { timeout: Duration::from_millis(700), ..device(agent.to_str().unwrap()) };
+    let device = Device { timeout: Duration::from_secs(3), ..device(agent.to_str().unwrap()) };
     let began = Instant::now();
     let report = run(&device, Action::Off, "node2").await;
-    assert!(began.elapsed() < Duration::from_secs(10));
+    assert!(began.elapsed() < Duration::from_secs(25));
     assert!(report.result().unwrap_err().contains("did not end"));
     let pids = std::fs::read_to_string(pids).unwrap();
     assert_eq!(pids.lines().count(), 2);
@@ -72,7 +72,7 @@ async fn an_agent_that_leaves_a_child_with_its_pipe_does_not_hold_us_up() {
     let began = Instant::now();
     let report = ran("sleep 600 & exit 0", 30_000).await;
     assert_eq!(report.result(), Ok(()));
-    assert!(began.elapsed() < Duration::from_secs(10));
+    assert!(began.elapsed() < Duration::from_secs(25));
 }
 
 #[tokio::test]

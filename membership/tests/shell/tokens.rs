@@ -74,7 +74,7 @@ async fn a_machine_that_reaches_no_member_is_told_all_addresses_that_were_tried(
     let token = Token::new(&ClusterKey::from_bytes(KEY), &ticket, CLUSTER, &seeds).unwrap();
     let machine = newcomer(&token).await;
     let wanted = row(0, 0, seeds[0], seeds[1]);
-    let error = membership::enter(&machine, &token, &wanted, Duration::from_millis(600)).await.unwrap_err();
+    let error = membership::enter(&machine, &token, &wanted, Duration::from_secs(3)).await.unwrap_err();
     let text = error.to_string();
     assert!(seeds.iter().all(|seed| text.contains(&seed.to_string())), "{text}");
     machine.close().await;

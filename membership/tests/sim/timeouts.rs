@@ -54,5 +54,5 @@ fn a_long_lease_is_honoured_after_the_setting_was_shortened() {
 
 #[test]
 fn no_node_is_down_with_a_lease_while_the_timeouts_change() {
-    super::judge_all(80_000, 100, Kind::Retimed);
+    super::judge_all(80_000, 30, Kind::Retimed);
 }

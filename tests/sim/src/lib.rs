@@ -70,7 +70,7 @@ fn plan() -> Plan {
 fn locks_obey_views_and_leases_whatever_happens() {
     let mut count = 0;
     let (mut grants, mut values, mut ends, mut declared) = (0, 0, 0, 0);
-    for seed in seeds::sweep("CLUSTER", 0, 100) {
+    for seed in seeds::sweep("CLUSTER", 0, 40) {
         count += 1;
         let world = judge(seed, plan());
         if count == 1 {

@@ -186,7 +186,10 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
         cluster.life(1, 3) > life && cluster.state(1, 3) == "UP"
     });
     // The daemon of the waiter's own node goes, and comes back.
+    let unkept = cluster.unkept(2);
     cluster.process(2, "ssid").into_iter().for_each(kill);
+    cluster.wait_state(1, 2, "STALLED", PATIENCE);
+    drop(unkept);
     wait_until("node 2 is UP again", PATIENCE, || {
         let told = transitions(&cluster, 1, inside.since).join("\n") + "\n";
         told.contains(" 2 3 9 3\n") && told.contains(" 2 9 3 2\n")

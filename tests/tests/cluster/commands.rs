@@ -273,7 +273,11 @@ fn a_debugger_reaches_a_process_of_another_node() {
         assert!(out.contains("node2") && out.contains(&format!("process {pid}")), "{out}");
     }
     // strace says nothing of a sleeping process but that it waits; its own process is traced as ever.
-    let out = cluster.sh(1, &format!("timeout -s INT 3 strace -p {pid} 2>&1")).out;
+    let trace = format!(
+        "cd {}; timeout 150 strace -p {pid} 2> trace & until grep -qs attached trace; do sleep 0.05; done; kill -INT $!; wait; cat trace",
+        cluster.dir.display()
+    );
+    let out = cluster.sh(1, &trace).out;
     assert!(out.contains("attached") && out.contains("detached"), "{out}");
     assert!(cluster.ok(1, "strace -e trace=write echo local 2>&1").contains("write(1"));
     let nowhere = cluster.sh(1, "PATH=/run/ssi/bin ltrace -p 1");

@@ -3,7 +3,7 @@
 
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::{Cluster, cluster, kill, run, wait_until};
+use ssi_tests::{Cluster, cluster, kill, run, scaled, wait_until};
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,9 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// Where the subjects run, the node of those who call, and the words that start a program there.
-const PLACES: [(&str, u32, &[&str]); 4] = [
+type Place = (&'static str, u32, &'static [&'static str]);
+
+const PLACES: [Place; 4] = [
     ("local", 1, &[]),
     ("foreign", 1, &["onnode", "2"]),
     ("shadowed", 1, &["onnode", "2"]),
@@ -63,14 +65,18 @@ fn failures(place: &str, out: &str) -> (Vec<String>, usize) {
     (failed, count)
 }
 
-/// Every case of `family` gives the same in every place, also for a program that is linked statically.
+/// Every case of `family` gives the same in every place.
 fn family(family: &str) {
-    let Some(((_dir, shared), (_other_dir, alone))) = program().zip(linked(&["-static"])) else { return };
+    // The local place checks the expectations themselves, against the kernel.
+    in_places(family, &[], &PLACES[scaled(1, 0)..]);
+}
+
+fn in_places(family: &str, link_flags: &[&str], places: &[Place]) {
+    let Some((_dir, program)) = linked(link_flags) else { return };
     let cluster = cluster!(3);
-    let [shared, alone] = [shared, alone].map(|program| program.display().to_string());
+    let program = program.to_str().unwrap();
     let mut failed = Vec::new();
-    let runs = PLACES.map(|place| (&shared, place)).into_iter().chain([(&alone, PLACES[1])]);
-    for (program, (place, node, starter)) in runs {
+    for &(place, node, starter) in places {
         let words = [&[PROGRAM, "run", family, place], starter].concat();
         let words = words.into_iter().map(|word| if word == PROGRAM { program } else { word });
         let ran = cluster.on(node, &words.collect::<Vec<_>>());
@@ -111,6 +117,14 @@ fn signals() {
 #[test]
 fn strangers() {
     family("strangers");
+}
+
+#[test]
+fn a_static_program_gets_the_same_results() {
+    let all = ["signals", "attributes", "children", "groups", "pidfds", "strangers"];
+    for family in scaled(&all[..1], &all[..]) {
+        in_places(family, &["-static"], &PLACES[1..2]);
+    }
 }
 
 /// A program that is asked and answers, line by line; it ends with the test.
@@ -233,11 +247,11 @@ fn nobody_inherits_a_call_that_waits_for_a_daemon() {
 
 /// Signals queued while the control daemon of node 1 or 2 is killed, again and again: what `subject` says of them.
 fn flood(cluster: &Cluster, (program, way): (&str, &str), subject: &mut Talk, pid: &str) -> String {
-    const ROUNDS: usize = 4;
     const EACH: usize = 1_000;
+    let rounds = scaled(2, 4);
     let (mut sender, ready) = Talk::start(cluster, &[program, way, pid]);
     assert_eq!(ready, "ready");
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let node = 1 + round as u32 % 2;
         let daemon = cluster.process(node, "ssid");
         writeln!(sender.to.as_mut().unwrap(), "{EACH}").unwrap();
@@ -248,7 +262,7 @@ fn flood(cluster: &Cluster, (program, way): (&str, &str), subject: &mut Talk, pi
             !new.is_empty() && new != daemon && cluster.state(node, node) == "UP"
         });
     }
-    subject.ask(&format!("flood {}", ROUNDS * EACH))
+    subject.ask(&format!("flood {}", rounds * EACH))
 }
 
 const WHOLE: &str = "missing 0 doubled 0 disordered 0";
@@ -275,6 +289,7 @@ fn trapped_signals_arrive_once_whichever_daemon_dies() {
 }
 
 #[test]
+#[ignore = "long"]
 fn signals_by_a_pidfd_arrive_once_whichever_daemon_dies() {
     arrive_once("fork", "flood-pidfd");
 }
@@ -284,7 +299,7 @@ fn signals_arrive_once_while_links_are_cut_and_a_node_goes_and_comes() {
     const EACH: usize = 1_000;
     let Some((_dir, program)) = program() else { return };
     let program = program.display().to_string();
-    let cluster = cluster!(3, "--no-shm", "--failure-timeout", "3s");
+    let cluster = cluster!(3, "--no-shm", "--lease", "2s", "--failure-timeout", "3s");
     let third = cluster.network(3);
     let (mut subject, ids) = Talk::start(&cluster, &["onnode", "2", &program, "fork"]);
     let (mut sender, ready) = Talk::start(&cluster, &[&program, "flood", ids.split(' ').next().unwrap()]);

@@ -7,7 +7,7 @@ use admin::wire::{NodeState, View};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::views::{Watch, all_up, is};
-use ssi_tests::{Cluster, cluster, kill, time_limit, wait_until};
+use ssi_tests::{Cluster, QUICK_DETECTION, cluster, kill, let_pass, time_limit, wait_until};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Stdio};
@@ -58,16 +58,18 @@ fn a_killed_data_daemon_is_stalled_and_files_go_on_where_they_were() {
     assert_eq!(written.trim(), "60");
     watch.wait("node 2 is UP again", PATIENCE, all_up);
     watch.check_agreement();
-    assert!(watch.troubles().iter().all(|(node, state)| (*node, state.as_str()) == (2, "STALLED")));
+    watch.check_troubles(|node, state| (node, state) == (2, "STALLED"));
 }
 
 #[test]
 fn a_killed_keeper_is_seen_by_nobody() {
     let cluster = cluster!(3);
     let mut watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
+    let daemons = ["ssi-init", "ssid", "ssid-data"].map(|name| cluster.process(2, name)[0]);
     cluster.process(2, "ssi-keeper").into_iter().for_each(kill);
     watch.listen(2 * SECOND);
-    assert_eq!(watch.troubles(), [], "its daemons run on");
+    watch.check_troubles(|_, _| false);
+    assert!(daemons.iter().all(|pid| Path::new(&format!("/proc/{pid}/exe")).exists()), "its daemons run on");
     assert_eq!(cluster.ok(1, "onnode 2 echo alive"), "alive");
 }
 
@@ -83,7 +85,7 @@ fn a_paused_ssid_is_stalled_its_processes_live_and_it_is_up_again() {
     signal(&ssid, Signal::CONT);
     watch.wait("node 2 is UP again", PATIENCE, all_up);
     watch.check_agreement();
-    assert!(watch.troubles().iter().all(|(node, state)| (*node, state.as_str()) == (2, "STALLED")));
+    watch.check_troubles(|node, state| (node, state) == (2, "STALLED"));
     assert_eq!(life(watch.nodes[0].last(), 2), life(&lives, 2), "no new life");
     assert_eq!(task.try_wait().unwrap(), None, "the task goes on");
     task.kill().unwrap();
@@ -102,13 +104,13 @@ fn a_supervisor_that_hangs_for_good_is_the_end_of_its_life_and_the_keeper_begins
         is(view, 2, NodeState::Up) && life(view, 2) > before
     });
     watch.check_agreement();
-    assert!(watch.troubles().iter().all(|(node, _)| *node == 2), "{:?}", watch.troubles());
+    watch.check_troubles(|node, _| node == 2);
     works(&cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn a_node_that_is_paused_as_a_whole_is_down_and_finds_that_its_life_has_ended() {
-    let cluster = cluster!(3, "--no-shm");
+    let cluster = cluster!(3, "--no-shm", QUICK_DETECTION);
     let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
     let before = life(watch.nodes[0].last(), 3);
     let (mut task, _out) = long_task(&cluster, 1, 3);
@@ -141,7 +143,7 @@ fn a_node_that_is_paused_as_a_whole_is_down_and_finds_that_its_life_has_ended() 
 
 #[test]
 fn a_node_that_nobody_hears_is_down_though_it_hears_all_and_returns_in_a_later_life() {
-    let cluster = cluster!(3, "--no-shm");
+    let cluster = cluster!(3, "--no-shm", QUICK_DETECTION);
     let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
     let before = life(watch.nodes[0].last(), 3);
     let network = cluster.network(3);
@@ -166,7 +168,7 @@ fn a_node_that_nobody_hears_is_down_though_it_hears_all_and_returns_in_a_later_l
 #[test]
 fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
     let cluster = cluster!(4, "--no-shm");
-    let watch = Watch::on(&cluster, [1, 2, 3, 4], PATIENCE);
+    let mut watch = Watch::on(&cluster, [1, 2, 3, 4], PATIENCE);
     let master = watch.nodes[0].last().master;
     let silent = 1 + master % 4;
     let (network, to) = (cluster.network(silent), format!("10.77.0.{master}/32"));
@@ -176,21 +178,22 @@ fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
     while Instant::now() < until {
         assert_eq!(cluster.ok(silent, &format!("onnode {master} echo there")), "there");
         assert_eq!(cluster.ok(master, &format!("onnode {silent} echo there")), "there");
+        let_pass(SECOND / 10);
     }
     cluster.set_deaf(&network, &to, false);
     works(&cluster, &[1, 2, 3, 4]);
     watch.check_agreement();
-    assert!(watch.troubles().iter().all(|(_, state)| state == "STALLED"), "{:?}", watch.troubles());
+    watch.check_troubles(|_, state| state == "STALLED");
 }
 
 #[test]
 fn a_voter_whose_disk_is_full_ends_nobodys_processes_and_heals_when_there_is_room() {
     // One has a full disk and one is away: three are a majority of the voters, whether these are three or all.
     let cluster = cluster!(5);
-    let network = cluster.network(3);
+    let (network, before) = (cluster.network(3), cluster.life(1, 3));
     cluster.onto_small_disk(&network, 4_096, PATIENCE);
     let mut watch = Watch::on(&cluster, [1, 2, 5], PATIENCE);
-    watch.wait("node 3 is back", PATIENCE, all_up);
+    watch.wait("node 3 is back", PATIENCE, |view| all_up(view) && life(view, 3) > before);
     works(&cluster, &[1, 3]);
     let (mut task, _out) = long_task(&cluster, 3, 3);
     let lives = watch.nodes[0].last().clone();
@@ -215,7 +218,7 @@ fn a_voter_whose_disk_is_full_ends_nobodys_processes_and_heals_when_there_is_roo
 
 #[test]
 fn a_voter_that_lost_its_disk_joins_again_under_its_name_and_number() {
-    let cluster = cluster!(3);
+    let cluster = cluster!(3, QUICK_DETECTION);
     let network = cluster.network(3);
     let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
     let before = life(watch.nodes[0].last(), 3);
@@ -252,7 +255,7 @@ fn set_cut(cluster: &Cluster, (one, other): (u32, u32), cut: bool) {
 fn a_link_that_is_cut_is_gone_round_by_commands_signals_and_files() {
     let cluster = cluster!(3, "--no-shm");
     let (mut task, mut out) = long_task(&cluster, 2, 3);
-    let watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
+    let mut watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
     cluster.ok(1, "echo before > /ssi/file");
     let master = watch.nodes[0].last().master;
     let (second, third) = (1 + master % 3, 1 + (master + 1) % 3);
@@ -273,14 +276,14 @@ fn a_link_that_is_cut_is_gone_round_by_commands_signals_and_files() {
     task.wait().unwrap();
     wait_until("the task is gone", PATIENCE, || cluster.ok(3, "ps -e | grep -c sleep || true") == "0");
     watch.check_agreement();
-    assert!(watch.troubles().is_empty(), "all stay in the view: {:?}", watch.troubles());
+    watch.check_troubles(|_, _| false);
 }
 
 /// The node between the two ends of a cut link loses its `ssid`, and with that the mastership: to one of the two.
 #[test]
 fn what_goes_round_arrives_whole_though_who_passes_it_on_is_restarted() {
     let cluster = cluster!(3, "--no-shm");
-    let watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
+    let mut watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
     let by = watch.nodes[0].last().master;
     let (here, there) = (1 + by % 3, 1 + (by + 1) % 3);
     set_cut(&cluster, (here, there), true);
@@ -299,9 +302,5 @@ fn what_goes_round_arrives_whole_though_who_passes_it_on_is_restarted() {
     });
     assert_eq!((bytes(&out), bytes(&back)), (12_000_000, 12_000_000));
     watch.check_agreement();
-    assert!(
-        watch.troubles().iter().all(|(node, state)| *node == by && state == "STALLED"),
-        "{:?}",
-        watch.troubles()
-    );
+    watch.check_troubles(|node, state| (node, state) == (by, "STALLED"));
 }

@@ -6,12 +6,12 @@ use admin::wire::NodeState;
 use rustix::process::Signal;
 use ssi_tests::faults::{Network, signal};
 use ssi_tests::views::{Watch, is};
-use ssi_tests::{Cluster, cluster, kill, run, time_limit, wait_until};
+use ssi_tests::{Cluster, cluster, kill, run, scaled, time_limit, wait_until};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Nodes may be slow to start on a busy machine; what is timed is timed apart.
@@ -50,11 +50,11 @@ fn lease_ms(cluster: &Cluster, k: u32) -> u64 {
 struct Recorder(PathBuf);
 
 impl Recorder {
-    /// Gives node `k` one.
-    fn on(cluster: &Cluster, asked: u32, k: u32) -> Recorder {
+    /// Gives node `k` one, which tolerates `gap` without a lease.
+    fn on(cluster: &Cluster, asked: u32, k: u32, gap: Duration) -> Recorder {
         let path = cluster.dir.join("watchdog");
         std::fs::write(&path, "").unwrap();
-        let (device, timeout, gap) = (path.display(), TIMEOUT.as_secs(), GAP.as_secs());
+        let (device, timeout, gap) = (path.display(), TIMEOUT.as_secs(), gap.as_secs());
         let text = format!(
             "\n[watchdog]\ndevice = '{device}'\ntimeout_s = {timeout}\ngap_s = {gap}\nassume_reliable = true\n"
         );
@@ -90,6 +90,15 @@ fn row(cluster: &Cluster, asked: u32, k: u32) -> serde_json::Value {
     table["nodes"].as_array().unwrap().iter().find(|row| row["id"] == k).unwrap().clone()
 }
 
+/// When the master last proposed that node `k` is in `state`, in milliseconds since the epoch.
+pub fn proposed_ms(cluster: &Cluster, asked: u32, k: u32, state: &str) -> u64 {
+    let mut ssi = cluster.ssi_on(asked);
+    ssi.args(["transitions", "--json", "-n", "100"]);
+    let steps: serde_json::Value = serde_json::from_str(&run(ssi).out).unwrap();
+    let is_it = |step: &&serde_json::Value| step["node"] == k && step["to"] == state;
+    steps.as_array().unwrap().iter().rfind(is_it).unwrap()["at_ms"].as_u64().unwrap()
+}
+
 /// The lines of `ssi transitions` about fencing.
 fn told(cluster: &Cluster, asked: u32) -> Vec<String> {
     let mut ssi = cluster.ssi_on(asked);
@@ -100,12 +109,12 @@ fn told(cluster: &Cluster, asked: u32) -> Vec<String> {
 #[test]
 fn a_watchdog_is_fed_over_restarts_of_daemons_and_stood_down_by_an_orderly_stop() {
     let cluster = cluster!(3);
-    let watchdog = Recorder::on(&cluster, 1, 3);
+    let watchdog = Recorder::on(&cluster, 1, 3, 60 * SECOND);
     let life = cluster.life(1, 3);
-    assert_eq!(row(&cluster, 1, 3)["harmless_ms"], 3_000, "all know how long it may be dangerous");
+    assert_eq!(row(&cluster, 1, 3)["harmless_ms"], 62_000, "all know how long it may be dangerous");
     watchdog.wait(2);
     // STALLED for shorter than the gap, again and again: the machine is not reset, and no process ends.
-    for _ in 0..3 {
+    for _ in 0..scaled(1, 3) {
         cluster.process(3, "ssid").into_iter().for_each(kill);
         watchdog.wait(3);
         cluster.wait_state(1, 3, "UP", PATIENCE);
@@ -117,28 +126,36 @@ fn a_watchdog_is_fed_over_restarts_of_daemons_and_stood_down_by_an_orderly_stop(
     let stopped = run(stop);
     assert_eq!(stopped.code, 0, "{}", stopped.err);
     assert!(watchdog.fed().ends_with('V') && watchdog.fed().matches('V').count() == 1, "{}", watchdog.fed());
-    assert_eq!(cluster.state(1, 3), "DOWN", "it left: nothing need be fenced");
+    // It left, so it need not be fenced.
+    cluster.wait_state(1, 3, "DOWN", PATIENCE);
 }
 
 #[test]
 fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced() {
     let cluster = cluster!(3, "--no-shm");
-    let watchdog = Recorder::on(&cluster, 1, 3);
+    let watchdog = Recorder::on(&cluster, 1, 3, GAP);
     let before = cluster.life(1, 3);
     let supervisor = cluster.process(3, "ssi-init");
     let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
     let cut = Instant::now();
     cluster.set_link(3, false);
-    wait_until("its view has ended", PATIENCE, || cluster.process(3, "ssi-init") != supervisor);
+    // The last time at which the supervisor was seen to run.
+    let mut ended_ms = 0;
+    wait_until("its view has ended", PATIENCE, || {
+        let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+        let runs = cluster.process(3, "ssi-init") == supervisor;
+        ended_ms = if runs { now_ms } else { ended_ms };
+        !runs
+    });
     let ended = cut.elapsed();
     println!("its view has ended after {ended:?}");
     assert!(ended > GAP, "a gap is forgiven: {ended:?}");
     assert!(ended < GAP + time_limit(SECOND + SECOND / 2), "{ended:?}");
-    assert!(!is(watch.nodes[0].last(), 3, NodeState::Fenced));
     // Its next life serves nothing yet: no danger.
     watchdog.wait(2);
     watch.wait("node 3 is FENCED", PATIENCE, |view| is(view, 3, NodeState::Fenced));
     let result = row(&cluster, 1, 3)["fencing"].clone();
+    assert!(ended_ms < proposed_ms(&cluster, 1, 3, "FENCED"), "it was FENCED while it still ran");
     assert_eq!((&result["by"], &result["done"]), (&"watchdog".into(), &true.into()), "{result}");
     assert_eq!(result["incarnation"], before);
     cluster.set_link(3, true);
@@ -151,7 +168,7 @@ fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced
 #[test]
 fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_surely_acted() {
     let cluster = cluster!(3, "--no-shm");
-    let watchdog = Recorder::on(&cluster, 1, 3);
+    let watchdog = Recorder::on(&cluster, 1, 3, GAP);
     let before = cluster.life(1, 3);
     let mut watch = Watch::on(&cluster, [1], PATIENCE);
     let all = cluster.pids(3);
@@ -160,25 +177,27 @@ fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_sure
     let paused = Paused(all.clone());
     let stop = || signal(&all, Signal::STOP);
     watch.time("node 3 is DOWN", PATIENCE, stop, |view| is(view, 3, NodeState::Down));
-    let (down, fed) = (Instant::now(), watchdog.fed().len());
+    let fed = watchdog.fed().len();
     watch.wait("node 3 is FENCED", PATIENCE, |view| is(view, 3, NodeState::Fenced));
-    let took = down.elapsed();
+    let took =
+        Duration::from_millis(proposed_ms(&cluster, 1, 3, "FENCED") - proposed_ms(&cluster, 1, 3, "DOWN"));
     println!("FENCED {took:?} after DOWN");
     let surely = (TIMEOUT + GAP) * 5 / 4 + SECOND;
-    assert!(took > surely - SECOND / 10, "{took:?}: DOWN was seen a moment after it was agreed");
+    assert!(took > surely - SECOND / 10, "{took:?}: the stamps are those of the last tick");
     assert!(took < surely + time_limit(2 * SECOND), "{took:?}");
     assert_eq!(watchdog.fed().len(), fed, "by now a device would have reset it");
     assert_eq!(row(&cluster, 1, 3)["fencing"]["by"], "watchdog");
-    assert!(
+    wait_until("node 2 lists the transition", PATIENCE, || {
         told(&cluster, 2).iter().any(|line| line.contains("DOWN -> FENCED") && line.contains("watchdog"))
-    );
+    });
     // There is no device: it goes on, finds that it has starved, and ends what it served.
     drop(paused);
     wait_until("node 3 is UP in a later life", PATIENCE, || {
         cluster.life(1, 3) > before && cluster.state(1, 3) == "UP"
     });
-    let old: Vec<i32> = daemons.into_iter().filter(|pid| cluster.pids(3).contains(pid)).collect();
-    assert_eq!(old, [0; 0], "nothing of the old life runs on");
+    wait_until("nothing of the old life runs on", PATIENCE, || {
+        !cluster.pids(3).iter().any(|pid| daemons.contains(pid))
+    });
 }
 
 #[test]
@@ -186,7 +205,11 @@ fn a_mount_stands_still_before_its_node_is_declared_down_though_its_server_is_ne
     let cluster = cluster!(3, "--no-shm");
     let (log, mut watch) = (cluster.dir.join("made"), Watch::on(&cluster, [2, 3], PATIENCE));
     // Node 1 has the metadata server: names are made without the network.
-    let script = format!("n=0; while mkdir /ssi/d$n; do date +%s%3N >> {}; n=$((n+1)); done", log.display());
+    // A stamp is taken before its call, so that a starved shell cannot make the call look late.
+    let script = format!(
+        "n=0; while t=$(date +%s%3N); mkdir /ssi/d$n; do echo $t >> {}; n=$((n+1)); sleep 0.01; done",
+        log.display()
+    );
     let mut maker = cluster.command(1, &["bash", "-c", &script]).spawn().unwrap();
     let made = || std::fs::read_to_string(&log).unwrap_or_default();
     wait_until("names are made", PATIENCE, || made().lines().count() > 5);
@@ -197,11 +220,7 @@ fn a_mount_stands_still_before_its_node_is_declared_down_though_its_server_is_ne
         || cluster.set_link(1, false),
         |view| is(view, 1, NodeState::Down),
     );
-    let mut ssi = cluster.ssi_on(2);
-    ssi.args(["transitions", "--json", "-n", "100"]);
-    let steps: serde_json::Value = serde_json::from_str(&run(ssi).out).unwrap();
-    let down = |step: &&serde_json::Value| step["node"] == 1 && step["to"] == "DOWN";
-    let proposed = steps.as_array().unwrap().iter().rfind(down).unwrap()["at_ms"].as_u64().unwrap();
+    let proposed = proposed_ms(&cluster, 2, 1, "DOWN");
     cluster.set_link(1, true);
     // It learns that its life is over: the view ends, and with it who made names.
     maker.wait().unwrap();

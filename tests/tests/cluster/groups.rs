@@ -220,5 +220,5 @@ for number in range(5):
     let script = cluster.dir.join("left");
     std::fs::write(&script, left).unwrap();
     cluster.ok(1, &format!("python3 {}", script.display()));
-    assert_eq!(cluster.sh(2, "pgrep -fx 'sleep 1048'").out, "");
+    wait_count(&cluster, "sleep 1048", 0);
 }

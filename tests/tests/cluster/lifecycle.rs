@@ -64,7 +64,7 @@ fn a_cluster_with_stores_in_memory_is_not_stopped() {
 
 #[test]
 fn a_refused_rmnode_stops_nothing() {
-    let cluster = cluster!(3, "--failure-timeout", "5s");
+    let cluster = cluster!(3, "--lease", "2s", "--failure-timeout", "5s");
     assert_refused(cluster.sh(2, "ssi rmnode --force 1"), "metadata");
     cluster.ok(1, "ssi fs setstripe -c 1 -i 3 /ssi/precious; echo data >> /ssi/precious");
     assert_refused(ssi(&cluster, "rmnode --force 3"), "only copy of data of 1 file");

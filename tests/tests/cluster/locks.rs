@@ -9,7 +9,7 @@ mod stuck;
 use dlm::client::status;
 use dlm::{Flags, Mode};
 use ssi_tests::program::Program;
-use ssi_tests::{Cluster, Ran, cluster, kill, run, wait_until};
+use ssi_tests::{Cluster, Ran, cluster, kill, run, time_limit, wait_until};
 use std::io::Write as _;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -65,8 +65,7 @@ fn wait_row(cluster: &Cluster, asked: u32, name: &str, node: u32, state: &str) {
 #[test]
 fn a_lock_holds_on_all_nodes() {
     let cluster = cluster!(3);
-    let holder =
-        Running::start(&cluster, 1, "ssi lock a bash -c 'echo held; read -t 60 < <(tail -f /dev/null)'");
+    let holder = Running::start(&cluster, 1, "ssi lock a bash -c 'echo held; read < <(tail -f /dev/null)'");
     wait_row(&cluster, 3, "a", 1, "granted");
     // At once or not at all; in time or not at all.
     assert_eq!(cluster.on(2, &["ssi", "lock", "-n", "a", "true"]).code, 1);
@@ -158,7 +157,7 @@ fn the_locks_of_a_node_that_is_killed_are_given_on_and_those_that_it_mastered_st
     }
     let took = killed.elapsed();
     println!("given on after {took:?}");
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(took < time_limit(Duration::from_secs(5)), "{took:?}");
     assert_eq!(two.lock("shared", Mode::EX, Flags::NOQUEUE).status, status::AGAIN, "node 1 still has it");
     assert_eq!(one.unlock(kept.lkid).status, status::UNLOCKED);
     assert_eq!(two.lock("shared", Mode::EX, Flags::NONE).status, status::OK);

@@ -95,9 +95,9 @@ fn a_list_for_a_full_disk_is_an_error_and_no_panic() {
         assert!(told, "{line}: {} {}", ran.code, ran.err);
     }
     // A reader that has enough ends it, though nothing more happens.
-    assert_eq!(cluster.ok(1, "timeout 20 ssi transitions --follow | head -1 | cut -c1-6"), "NUMBER");
+    assert_eq!(cluster.ok(1, "timeout 100 ssi transitions --follow | head -1 | cut -c1-6"), "NUMBER");
     let ended =
-        cluster.ok(1, "timeout 20 ssi transitions --follow | head -1 >/dev/null; echo ${PIPESTATUS[0]}");
+        cluster.ok(1, "timeout 100 ssi transitions --follow | head -1 >/dev/null; echo ${PIPESTATUS[0]}");
     assert!(ended == "0" || ended == "141", "by itself, or by SIGPIPE at the next line: {ended}");
 }
 
@@ -126,10 +126,10 @@ fn nothing_of_a_node_that_is_stopped_runs_on_when_others_have_its_locks() {
     let cluster = cluster!(3);
     let place = tempfile::tempdir().unwrap();
     let beats = place.path().join("beats");
-    let write = format!("while :; do echo $EPOCHREALTIME; done > {}", beats.display());
+    let write = format!("while :; do echo $EPOCHREALTIME; sleep 0.001; done > {}", beats.display());
     let mut holder = cluster.command(3, &["ssi", "lock", "x", "bash", "-c", &write]).spawn().unwrap();
     let written = || std::fs::metadata(&beats).map_or(0, |file| file.len());
-    ssi_tests::wait_until("it writes under its lock", PATIENCE, || written() > 0);
+    ssi_tests::wait_until("it has written two lines", PATIENCE, || written() > 40);
     let mut next = cluster.command(1, &["ssi", "lock", "x", "bash", "-c", "echo $EPOCHREALTIME"]);
     let next = next.stdout(Stdio::piped()).spawn().unwrap();
     let stopped = ssi(&cluster, 3, "node stop");

@@ -1,6 +1,8 @@
 //! Who is in the cluster: what every node sees when nodes and daemons come and go.
 
-use ssi_tests::{cluster, kill, run, time_limit, wait_until};
+use admin::wire::NodeState;
+use ssi_tests::views::{Watch, all_up, is};
+use ssi_tests::{QUICK_DETECTION, cluster, kill, run, time_limit, wait_until};
 use std::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -30,7 +32,7 @@ fn every_node_lists_the_same_table() {
 
 #[test]
 fn a_node_whose_processes_are_all_killed_is_down_within_a_second_and_the_view_moves_on() {
-    let cluster = cluster!(3);
+    let cluster = cluster!(3, QUICK_DETECTION);
     cluster.kill_node(3);
     let killed = Instant::now();
     for asked in [1, 2] {
@@ -44,7 +46,7 @@ fn a_node_whose_processes_are_all_killed_is_down_within_a_second_and_the_view_mo
 
 #[test]
 fn the_cluster_survives_its_master() {
-    let cluster = cluster!(3);
+    let cluster = cluster!(3, QUICK_DETECTION);
     cluster.kill_node(1);
     let killed = Instant::now();
     for asked in [2, 3] {
@@ -64,7 +66,7 @@ fn the_cluster_survives_its_master() {
 #[test]
 fn a_node_whose_link_is_cut_is_down_within_a_second_and_comes_back_as_a_new_life() {
     // With memory shared, its ssid would still answer.
-    let cluster = cluster!(3, "--no-shm");
+    let cluster = cluster!(3, "--no-shm", QUICK_DETECTION);
     cluster.set_link(2, false);
     let cut = Instant::now();
     for asked in [1, 3] {
@@ -92,28 +94,15 @@ fn a_node_whose_link_is_cut_is_down_within_a_second_and_comes_back_as_a_new_life
 #[test]
 fn a_killed_ssid_is_stalled_and_up_again_and_no_process_of_its_view_ends() {
     let cluster = cluster!(3);
-    let seen = std::thread::scope(|scope| {
-        let watch = scope.spawn(|| {
-            let start = Instant::now();
-            let mut seen = Vec::new();
-            while start.elapsed() < PATIENCE {
-                let state = cluster.state(1, 2);
-                if seen.last() != Some(&state) {
-                    seen.push(state);
-                }
-                if seen.len() > 1 && seen.last().is_some_and(|state| state == "UP") {
-                    break;
-                }
-            }
-            seen
-        });
-        let ssid = cluster.process(2, "ssid");
-        assert_eq!(ssid.len(), 1);
-        ssid.into_iter().for_each(kill);
-        watch.join().unwrap()
-    });
-    assert!(!seen.contains(&"DOWN".to_owned()), "{seen:?}");
-    cluster.wait_state(1, 2, "UP", PATIENCE);
+    let sleeper = cluster.ok(2, "sleep 1000 > /dev/null & echo $!");
+    let mut watch = Watch::on(&cluster, [1], PATIENCE);
+    let (unkept, ssid) = (cluster.unkept(2), cluster.process(2, "ssid"));
+    assert_eq!(ssid.len(), 1);
+    watch.time("node 2 is STALLED", PATIENCE, || kill(ssid[0]), |view| is(view, 2, NodeState::Stalled));
+    drop(unkept);
+    watch.wait("node 2 is UP again", PATIENCE, all_up);
+    watch.check_troubles(|node, state| (node, state) == (2, "STALLED"));
+    cluster.ok(2, &format!("kill {sleeper}"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Daemons are killed in the middle of whatever processes need them for: nobody hangs, and nobody is told anything wrong.
 
-use ssi_tests::{Cluster, cluster, kill};
+use ssi_tests::{Cluster, cluster, kill, scaled};
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
@@ -32,7 +32,7 @@ fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
     };
     assert_eq!(ask(), "going");
     // After five deaths in a row the keeper lets a daemon rest.
-    for (node, daemon) in DAEMONS.repeat(4) {
+    for (node, daemon) in DAEMONS.repeat(scaled(1, 4)) {
         kill_daemon(&cluster, node, daemon);
         assert_eq!(ask(), "going", "after {daemon} of node {node} was killed");
     }

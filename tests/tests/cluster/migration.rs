@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A directory with `state.c` compiled; `None`, with the reason printed, where processes cannot move or be compiled.
 fn compile(flags: &[&str]) -> Option<tempfile::TempDir> {

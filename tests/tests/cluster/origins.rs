@@ -3,7 +3,7 @@
 //!
 //! `SSI_TEST_LONG` (`cargo xtask test --long`) makes the storm of forks last a minute.
 
-use ssi_tests::{Cluster, cluster, wait_until};
+use ssi_tests::{Cluster, cluster, scaled, wait_until};
 use std::collections::BTreeMap;
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use std::time::Duration;
 /// On a busy machine everything may be slow.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A process of node `k` that asks for another one without a pause, and ends when it is told that there is none.
+/// A process of node `k` that keeps asking for another one, and ends when it is told that there is none.
 fn asker(cluster: &Cluster, k: u32, pid: &str) -> Child {
-    let script = format!("while kill -0 {pid}; do :; done");
-    let mut command = cluster.command(k, &["sh", "-c", &script]);
+    let script = format!("exec 3<> <(:); while kill -0 {pid}; do {}; done", scaled("read -t 0.01 -u 3", ":"));
+    let mut command = cluster.command(k, &["bash", "-c", &script]);
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
@@ -47,9 +47,9 @@ fn a_detached_process_outlives_the_node_of_its_number_which_never_gives_that_out
     cluster.start_node(&network);
     wait_until("node 4 is back", PATIENCE, || cluster.state(1, 4) == "UP" && cluster.sh(4, "true").code == 0);
     assert!(runs(4, &pid), "node 4 knows again where its numbers are");
-    let forks = || cluster.ok(4, "for i in $(seq 1200); do (echo $BASHPID); done");
+    let forks = || cluster.ok(4, "for i in $(seq 800); do (echo $BASHPID); done");
     let given = forks();
-    assert!(given.lines().any(|line| line > pid.as_str()) && given.lines().count() == 1_200);
+    assert!(given.lines().any(|line| line > pid.as_str()) && given.lines().count() == 800);
     assert!(
         given.lines().all(|line| line != pid && !others.iter().any(|other| line == other)),
         "{pid}: {given}"
@@ -80,7 +80,7 @@ fn the_number_of_a_group_is_not_given_out_while_it_has_members_elsewhere() {
         cluster.ok(1, "cat /run/ssi/localproc/[0-9]*/stat | cut -d' ' -f5").lines().any(|of| of == id)
     };
     wait_until("both numbers are kept", PATIENCE, || ids[1..].iter().all(|id| kept(id)));
-    let forks = || cluster.ok(1, "for i in $(seq 1200); do (echo $BASHPID); done");
+    let forks = || cluster.ok(1, "for i in $(seq 800); do (echo $BASHPID); done");
     let given = forks();
     assert!(given.lines().all(|line| !ids.contains(&line)), "{ids:?}: {given}");
     assert_eq!(cluster.sh(1, &format!("kill -0 {group}")).code, 1, "no process has it");
@@ -105,7 +105,7 @@ fn in_a_storm_of_forks_no_number_is_out_twice_and_no_signal_hits_another_process
     const NODE_LOCAL: u32 = 512;
     let cluster = cluster!(3, "--pid-region", "512");
     // Each round takes more than 80 numbers, so that those of a region have come round after seven.
-    let rounds = if std::env::var_os("SSI_TEST_LONG").is_some() { 200 } else { 12 };
+    let rounds = scaled(9, 200);
     let storm = |k: u32| {
         let other = k % 3 + 1;
         let script = format!(

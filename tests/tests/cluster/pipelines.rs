@@ -51,12 +51,14 @@ fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     let cluster = cluster!(2);
     let mut bash = Terminal::bash(&cluster, 1);
     // The shell has given the job the terminal when its first member has ended. And a shell that begins a command cannot be stopped.
-    bash.line("true | onnode 2 sh -c 'cat; sleep 1.007; while read a < /dev/tty; do echo $a$a; done'");
-    wait_count(&cluster, "sleep 1.007", 1);
+    bash.line("true | onnode 2 sh -c 'cat; sleep 1007; while read a < /dev/tty; do echo $a$a; done'");
+    wait_count(&cluster, "sleep 1007", 1);
     for key in ["one", "two"] {
         bash.keys(SUSPEND);
         bash.shows("Stopped");
         bash.prompt();
+        // The first ^Z came before it read the terminal, the second while it did.
+        cluster.sh(2, "pkill -fx 'sleep 1007'");
         bash.line("fg");
         bash.line(key);
         bash.shows(&format!("{key}{key}"));

@@ -3,7 +3,7 @@
 //! `SSI_TEST_LONG` (`cargo xtask test --long`) asks for 10,000 processes.
 
 use ssi_tests::terminal::Terminal;
-use ssi_tests::{Cluster, cluster, wait_until};
+use ssi_tests::{Cluster, cluster, scaled, time_limit, wait_until};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -49,6 +49,8 @@ fn end(mut child: Child) {
 fn programs_say_the_same_here_and_there() {
     let cluster = cluster!(2);
     let (child, pid) = family(&cluster, 2, &["4", "3", "marker-child"]);
+    let states = format!("ps -L -o state= -p {pid} --ppid {pid} | sort -u");
+    wait_until("all of them sleep", PATIENCE, || cluster.ok(2, &states) == "S");
     for program in [
         "ps -o pid,ppid,pgid,sid,uid,nlwp,ni,tty,stat,wchan:20,args -p PID",
         "ps -L -o pid,lwp,comm -p PID",
@@ -121,8 +123,8 @@ fn htop_lists_processes_and_threads_of_every_node() {
 #[test]
 fn thousands_of_processes_and_threads_are_all_shown() {
     let cluster = cluster!(2);
-    let many = if std::env::var_os("SSI_TEST_LONG").is_some() { "10000" } else { "2500" };
-    let (processes, parent) = family(&cluster, 2, &["0", many]);
+    let many = scaled("1100", "10000");
+    let (processes, parent) = family(&cluster, 2, &["0", many, "marker"]);
     let (threads, pid) = family(&cluster, 2, &["1000", "0"]);
     for node in [1, 2] {
         assert_eq!(cluster.ok(node, &format!("ps -e -o ppid= | grep -cw {parent}")), many);
@@ -135,9 +137,10 @@ fn thousands_of_processes_and_threads_are_all_shown() {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_of_thousands_is_found_and_all_are_signalled_as_a_group() {
     let cluster = cluster!(2);
-    let many = if std::env::var_os("SSI_TEST_LONG").is_some() { 5_000 } else { 1_000 };
+    let many = 5_000;
     let (mut crowd, parent) = family(&cluster, 2, &["0", &many.to_string()]);
     let (alone, _) = family(&cluster, 2, &["0", "1", "marker-alone"]);
     let group = cluster.ok(1, &format!("ps -o pgid= -p {parent}")).trim().to_owned();
@@ -168,10 +171,13 @@ fn who_stays_is_seen_once_in_every_scan_while_others_come_and_go() {
     let (child, _) = family(&cluster, 2, &["0", "50", "marker-stays"]);
     let coming_and_going = "while :; do /bin/true & /bin/true & wait; done";
     let noise = [1, 2].map(|node| cluster.command(node, &["bash", "-c", coming_and_going]).spawn().unwrap());
-    let scans = "for i in $(seq 20); do ps -e -o pid=,args= | grep -E '^ *[0-9]+ marker-stays' | sort -u | wc -l; done | sort | uniq -c";
-    assert_eq!(cluster.ok(1, scans).split_whitespace().collect::<Vec<_>>(), ["20", "50"]);
-    let names = "for i in $(seq 20); do ls /proc | sort | uniq -d; done";
-    assert_eq!(cluster.ok(1, names), "", "nobody is listed twice");
+    let rounds = scaled("6", "20");
+    let scans = format!(
+        "for i in $(seq {rounds}); do ps -e -o pid=,args= | grep -E '^ *[0-9]+ marker-stays' | sort -u | wc -l; done | sort | uniq -c"
+    );
+    assert_eq!(cluster.ok(1, &scans).split_whitespace().collect::<Vec<_>>(), [rounds, "50"]);
+    let names = format!("for i in $(seq {rounds}); do ls /proc | sort | uniq -d; done");
+    assert_eq!(cluster.ok(1, &names), "", "nobody is listed twice");
     noise.into_iter().for_each(end);
     end(child);
 }
@@ -197,7 +203,7 @@ fn a_dead_daemon_hides_nobody_and_holds_nobody_up() {
         cluster.process(2, "ssid").into_iter().for_each(ssi_tests::kill);
         let begun = Instant::now();
         assert_eq!(count(), "20", "the daemon of their node was killed");
-        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < time_limit(Duration::from_secs(20)), "{:?}", begun.elapsed());
         wait_until("the next daemon answers", PATIENCE, || {
             let limits = "cat /proc/$(pgrep -f '^marker-stays' | head -1)/limits";
             cluster.sh(1, limits).out.contains("Max processes")

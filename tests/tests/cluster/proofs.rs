@@ -1,5 +1,7 @@
 //! The riskiest ideas, each proved by an unmodified shell on a real cluster.
 
+use rustix::process::Signal;
+use ssi_tests::faults::signal;
 use ssi_tests::{cluster, kill, wait_until};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -110,9 +112,10 @@ fn a_signal_to_a_node_whose_ssid_is_being_restarted_arrives() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_runs_out_of_ids_goes_on_in_spare_ones_and_no_id_is_out_twice() {
     let cluster = cluster!(2, "--pid-region", "512");
-    let spawn = r#"for i in $(seq 700); do sleep 60 & echo $!; done; trap - EXIT; kill $(jobs -p)"#;
+    let spawn = r#"for i in $(seq 700); do sleep 1000 & echo $!; done; trap - EXIT; kill $(jobs -p)"#;
     let ids = |k| -> Vec<u32> { cluster.ok(k, spawn).lines().map(|line| line.parse().unwrap()).collect() };
     let (one, two) = std::thread::scope(|scope| {
         let one = scope.spawn(|| ids(1));
@@ -141,24 +144,22 @@ fn a_node_without_a_free_id_says_so_and_works_again_when_it_gets_some() {
     let go = cluster.dir.join("go");
     assert!(Command::new("mkfifo").arg(&go).status().unwrap().success());
     let fill = "import os, sys, time\nprint('ready', flush=True)\nopen(sys.argv[1]).read()\nwhile True:\n try:\n  \
-                if os.fork() == 0: time.sleep(1000)\n except OSError as e:\n  print(e.errno, flush=True); sys.stdin.read(); sys.exit()";
+                if os.fork() == 0: time.sleep(1000)\n except OSError as e:\n  os.mkdir(sys.argv[1] + '.refused'); print(e.errno, flush=True); sys.stdin.read(); sys.exit()";
     let go_word = go.display().to_string();
     let mut command = cluster.command(1, &["/usr/bin/python3", "-c", fill, &go_word]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     assert_eq!(output.next().unwrap().unwrap(), "ready");
-    let ssid = cluster.process(1, "ssid")[0];
-    signal(ssid, rustix::process::Signal::STOP);
+    let (unkept, ssid) = (cluster.unkept(1), cluster.process(1, "ssid"));
+    signal(&ssid, Signal::STOP);
     std::fs::write(&go, "").unwrap();
-    wait_until("all ids are taken", PATIENCE, || cluster.processes(1).len() > 700);
-    signal(ssid, rustix::process::Signal::CONT);
+    wait_until("all ids are taken", PATIENCE, || go.with_extension("refused").exists());
+    assert!(cluster.processes(1).len() > 700);
+    signal(&ssid, Signal::CONT);
+    drop(unkept);
     assert_eq!(output.next().unwrap().unwrap(), "11", "EAGAIN");
     wait_until("it has spare ids", PATIENCE, || cluster.on(1, &["true"]).code == 0);
     assert_eq!(cluster.ok(2, "onnode 1 hostname"), "node1");
     child.kill().unwrap();
     child.wait().unwrap();
-}
-
-fn signal(pid: i32, signal: rustix::process::Signal) {
-    rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), signal).unwrap();
 }

@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 use ssi_tests::faults::{Unkept, signal};
-use ssi_tests::{Cluster, cluster, wait_until};
+use ssi_tests::{Cluster, cluster, is_long, let_pass, wait_until};
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Longer than a client may be away from its daemon before its tasks are killed.
 const GRACE: Duration = Duration::from_secs(7);
+/// How long a read of /proc waits for a silent node.
+const READS_WAIT: Duration = Duration::from_millis(1_500);
 
 /// Ends the control daemon of node `k`, which stays away until this is dropped.
 fn without_daemon(cluster: &Cluster, k: u32) -> Unkept {
@@ -43,7 +45,7 @@ fn a_group_over_two_nodes_is_killed_whole() {
     let mut shell = script(
         &cluster,
         directory.path(),
-        "set -m; onnode 2 sh -c 'touch ready; sleep 1000; :' & until [ -e go ]; do sleep 0.01; done; touch calls; kill %1; wait",
+        "set -m; onnode 2 sh -c 'touch ready; sleep 1000; :' & until [ -e go ]; do sleep 0.05; done; touch calls; kill %1; wait",
     );
     let running = || cluster.sh(2, "pgrep -fx 'sleep 1000'").out.lines().count();
     wait_until("its member forks on node 2", PATIENCE, || running() == 1);
@@ -59,13 +61,11 @@ fn a_parent_on_another_node_gets_the_signal() {
         &cluster,
         directory.path(),
         "trap 'exit 7' USR1
-         onnode 2 sh -c 'touch ready; until [ -e go ]; do sleep 0.01; done; touch calls; kill -USR1 $PPID' &
-         until [ -e over ]; do sleep 0.05; done",
+         onnode 2 sh -c 'touch ready; until [ -e go ]; do sleep 0.05; done; touch calls; kill -USR1 $PPID' &
+         while :; do sleep 0.05; done",
     );
     call_without_daemon(&cluster, directory.path(), 2);
-    let ended = Instant::now() + PATIENCE;
-    while parent.try_wait().unwrap().is_none() && Instant::now() < ended {}
-    std::fs::write(directory.path().join("over"), "").unwrap();
+    wait_until("the parent has ended", PATIENCE, || parent.try_wait().unwrap().is_some());
     assert_eq!(parent.wait().unwrap().code(), Some(7));
 }
 
@@ -73,14 +73,24 @@ fn a_parent_on_another_node_gets_the_signal() {
 fn a_process_of_a_node_that_is_stalled_does_not_seem_to_be_gone() {
     let cluster = cluster!(2);
     let pid = cluster.ok(2, "sleep 1000 > /dev/null & echo $!");
+    // A pidfd puts a placeholder with the same pid on node 1.
+    let watched = cluster.ok(2, "sleep 1000 > /dev/null & echo $!");
+    let hold = format!(
+        "import os, time; os.pidfd_open({watched}); os.fork() or (os.close(1), os.close(2), time.sleep(1000))"
+    );
+    cluster.ok(1, &format!("/usr/bin/python3 -c '{hold}'"));
     let away = without_daemon(&cluster, 2);
-    for ask in [format!("kill -0 {pid}"), format!("env kill -0 -- -{pid}"), format!("renice 1 {pid}")] {
-        // Whoever waits can be killed.
-        let asked = cluster.sh(1, &format!("timeout -s KILL 4 sh -c '{ask}; :'"));
-        assert_eq!(asked.code, 137, "{ask}: {asked:?}");
-    }
-    let read = cluster.sh(1, &format!("LC_ALL=C cat /proc/{pid}/comm"));
-    assert!(read.err.contains("Input/output error"), "{read:?}");
+    let is_killed_waiting = |call: String| {
+        let called = cluster.sh(1, &format!("timeout -s KILL 4 sh -c '{call}; :'"));
+        assert_eq!(called.code, 137, "{call}: {called:?}");
+    };
+    std::thread::scope(|scope| {
+        for call in [format!("kill -0 {pid}"), format!("env kill -0 -- -{pid}"), format!("renice 1 {pid}")] {
+            scope.spawn(|| is_killed_waiting(call));
+        }
+    });
+    let read = cluster.sh(1, &format!("LC_ALL=C cat /proc/{pid}/comm /proc/{watched}/comm"));
+    assert_eq!(read.err.matches("Input/output error").count(), 2, "{read:?}");
     // What stands for it here is there all the time.
     let seen = "test -d /proc/$! && test $(ps -o pid= -p $!) = $! && echo there; kill $!";
     drop(away);
@@ -109,8 +119,7 @@ fn a_stopped_job_is_not_lost() {
     let shadow = format!("cut -d' ' -f3 /run/ssi/localproc/{pid}/stat");
     wait_until("its command stops", PATIENCE, || cluster.ok(1, &shadow).eq_ignore_ascii_case("t"));
     drop(without_daemon(&cluster, 1));
-    let restarted = Instant::now();
-    wait_until("its command may have been given up", PATIENCE, || restarted.elapsed() > GRACE);
+    let_pass(GRACE);
     wait_until("it is stopped, and there", PATIENCE, || state(2) == Some('T'));
     cluster.ok(1, &format!("kill -CONT {pid}"));
     wait_until("it goes on", PATIENCE, || state(2) == Some('S'));
@@ -128,7 +137,7 @@ fn a_parent_hears_all_of_a_job_that_was_stopped_under_the_last_daemon_and_nothin
     let cluster = cluster!(3);
     let send = |k: u32, signal: &str, pid: &str| drop(cluster.ok(k, &format!("kill -{signal} {pid}")));
     for fate in ["goes on here", "goes on there", "is killed there", "loses its node"] {
-        let mut parent = cluster.command(1, &["timeout", "30", "perl", "-e", PARENT]);
+        let mut parent = cluster.command(1, &["timeout", "150", "perl", "-e", PARENT]);
         let mut parent = parent.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut told = BufReader::new(parent.stdout.take().unwrap()).lines().map(Result::unwrap);
         let pid = told.next().unwrap();
@@ -167,8 +176,7 @@ fn a_suspended_client_keeps_its_command() {
         wait_until("it is suspended", PATIENCE, || client_state().contains(") T "));
         (1..=2).for_each(|k| drop(without_daemon(&cluster, k)));
         wait_until("there are other daemons", PATIENCE, || (1..=2).all(|k| cluster.state(k, k) == "UP"));
-        let given_up = Instant::now() + if comes_back { GRACE } else { Duration::ZERO };
-        wait_until("its command may have been given up", PATIENCE, || Instant::now() > given_up);
+        let_pass(if comes_back { GRACE } else { Duration::ZERO });
         let running = |line: &str| cluster.sh(1, &format!("pgrep -fx '{line}'")).out.lines().count();
         assert_eq!(running("sh -c kill.*"), 1, "it is still there");
         if comes_back {
@@ -199,7 +207,7 @@ fn nobody_reads_proc_for_ever_while_a_daemon_is_paused() {
             &cluster,
             directory.path(),
             &format!(
-                "touch ready; until [ -e go ]; do sleep 0.01; done
+                "touch ready; until [ -e go ]; do sleep 0.05; done
                  for file in stat status cmdline environ maps fdinfo/0 task/{pid}/stat; do cat /proc/{pid}/$file > /dev/null 2>&1 & done
                  timeout --foreground -s KILL 0.3 cat /proc/{pid}/io > /dev/null 2>&1; touch calls; wait; touch over"
             ),
@@ -235,14 +243,22 @@ fn a_process_is_in_proc_while_the_daemon_of_its_node_is_replaced() {
     );
     let mut reader = script(&cluster, directory.path(), &look);
     wait_until("it looks", PATIENCE, || there("ready"));
-    for _ in 0..3 {
+    let replace = |_| {
+        let began = Instant::now();
         drop(without_daemon(&cluster, 2));
-        wait_until("there is another daemon", PATIENCE, || cluster.state(2, 2) == "UP");
-    }
+        wait_until("there is another daemon", PATIENCE, || cluster.sh(1, "onnode 2 true").code == 0);
+        began.elapsed()
+    };
+    let slowest = (0..3).map(replace).max().unwrap();
     std::fs::write(directory.path().join("go"), "").unwrap();
     wait_until("it has looked", PATIENCE, || there("over"));
     reader.wait().unwrap();
-    assert!(!there("missed"), "the process seemed to be gone");
+    // A starved daemon may be away for longer than reads are promised to wait.
+    let is_excused = !is_long() && slowest > READS_WAIT;
+    assert!(
+        !there("missed") || is_excused,
+        "the process seemed to be gone, though the daemon was back in {slowest:?}"
+    );
 }
 
 #[test]

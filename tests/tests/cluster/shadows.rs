@@ -61,7 +61,7 @@ fn what_a_process_sends_reaches_the_command() {
              until grep -q ready $0; do sleep 0.05; done; kill -{signal} $!; wait $!; echo $? $(cat $0); rm $0"
         );
         assert_eq!(
-            cluster.on(1, &["bash", "-c", &caught, "/tmp/caught"]).out,
+            cluster.on(1, &["bash", "-c", &caught, "/dev/shm/caught"]).out,
             "7 ready caught\n",
             "{signal}"
         );

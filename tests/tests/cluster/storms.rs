@@ -7,46 +7,42 @@ use base::Prng;
 use rustix::process::Signal;
 use ssi_tests::faults::{Load, signal};
 use ssi_tests::views::{Watch, all_up, is};
-use ssi_tests::{Cluster, cluster, time_limit, wait_until};
+use ssi_tests::{Cluster, QUICK_DETECTION, cluster, is_long, scaled, time_limit, wait_until};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-fn long() -> bool {
-    std::env::var_os("SSI_TEST_LONG").is_some()
-}
-
 #[test]
 fn on_a_machine_with_every_core_busy_nobody_is_suspected() {
-    let cluster = cluster!(3);
+    let cluster = cluster!(3, QUICK_DETECTION);
     let mut watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
     let load = Load::of(2);
-    watch.listen(if long() { 60 * SECOND } else { 3 * SECOND });
+    watch.listen(scaled(2, 60) * SECOND);
     drop(load);
-    assert_eq!(watch.troubles(), [], "not one DOWN or STALLED");
+    watch.check_troubles(|_, _| false);
     watch.check_agreement();
 }
 
 #[test]
+#[ignore = "long"]
 fn of_seven_nodes_two_die_at_once_and_the_others_say_so_within_a_second() {
-    let cluster = cluster!(7);
+    let cluster = cluster!(7, QUICK_DETECTION);
     let mut watch = Watch::on(&cluster, 1..=5, PATIENCE);
     let first = watch.nodes[0].last().epoch;
     let dying: Vec<i32> = [6, 7].iter().flat_map(|k| cluster.pids(*k)).collect();
     let both = |view: &View| is(view, 6, NodeState::Down) && is(view, 7, NodeState::Down);
     let took = watch.time("both are DOWN", PATIENCE, || signal(&dying, Signal::KILL), both);
-    let last = watch.nodes[0].last();
-    println!("both DOWN after {took:?}, {} changes", last.epoch - first);
+    println!("both DOWN after {took:?}, {} changes", watch.nodes[0].last().epoch - first);
     assert!(took < time_limit(SECOND), "{took:?}");
-    assert!(last.nodes[..5].iter().all(|row| row.state() == NodeState::Up), "{last:?}");
+    watch.check_troubles(|node, _| node > 5);
     watch.check_agreement();
     assert_eq!(cluster.ok(1, "onnode 5 echo alive"), "alive");
 }
 
 #[test]
 fn the_loss_of_most_voters_stops_all_changes_and_their_return_starts_them() {
-    let cluster = cluster!(3, "--no-shm");
+    let cluster = cluster!(3, "--no-shm", QUICK_DETECTION);
     let mut watch = Watch::on(&cluster, [1], PATIENCE);
     cluster.set_link(2, false);
     cluster.set_link(3, false);
@@ -72,7 +68,7 @@ fn the_loss_of_most_voters_stops_all_changes_and_their_return_starts_them() {
 
 /// One fault after the other, on nodes chosen by chance; after each, all nodes come to rest with one table.
 fn storm(nodes: u32, rounds: u32, seed: u64) {
-    let cluster = Cluster::start(nodes, &["--no-shm"]);
+    let cluster = Cluster::start(nodes, &["--no-shm", QUICK_DETECTION]);
     let mut random = Prng::new(seed);
     let networks: Vec<_> = (1..=nodes).map(|k| cluster.network(k)).collect();
     for round in 0..rounds {
@@ -81,6 +77,8 @@ fn storm(nodes: u32, rounds: u32, seed: u64) {
         println!("round {round}: fault {kind} on node {victim}");
         let others: Vec<u32> = (1..=nodes).filter(|k| *k != victim).collect();
         let mut watch = Watch::on(&cluster, others.iter().copied(), PATIENCE);
+        watch.wait("all are UP", PATIENCE, all_up);
+        watch.forget_earlier_views();
         let down = |view: &View| is(view, victim, NodeState::Down);
         let all = cluster.pids(victim);
         match kind {
@@ -114,8 +112,7 @@ fn storm(nodes: u32, rounds: u32, seed: u64) {
         }
         watch.wait("all are UP again", PATIENCE, all_up);
         watch.check_agreement();
-        let troubled = watch.troubles();
-        assert!(troubled.iter().all(|(node, _)| *node == victim), "{troubled:?}");
+        watch.check_troubles(|node, _| node == victim);
         let alive = cluster.sh(others[0], &format!("onnode {} echo alive", others[1]));
         assert_eq!(alive.out, "alive\n", "{}", alive.err);
     }
@@ -127,7 +124,7 @@ fn storms_leave_one_table() {
         println!("{why}");
         return;
     }
-    if long() {
+    if is_long() {
         storm(16, 40, 1);
         storm(5, 60, 2);
     } else {

@@ -1,6 +1,6 @@
 //! Bytes in and out of commands elsewhere: all of them, and a failure where some are lost.
 
-use ssi_tests::{cluster, run};
+use ssi_tests::{cluster, run, scaled};
 use std::process::Stdio;
 
 #[test]
@@ -32,7 +32,7 @@ fn who_writes_to_a_reader_that_has_gone_ends_as_here() {
     let cluster = cluster!(2);
     for writer in ["yes", "sh -c 'yes; true'", "sh -c 'trap \"\" PIPE; yes 2> /dev/null'"] {
         let piped =
-            cluster.sh(1, &format!("set -o pipefail; timeout 20 onnode 2 {writer} | head -1; echo $?"));
+            cluster.sh(1, &format!("set -o pipefail; timeout 100 onnode 2 {writer} | head -1; echo $?"));
         assert!(piped.out.starts_with("y\n") && !piped.out.ends_with("\n124\n"), "{writer}: {piped:?}");
     }
     assert_eq!(cluster.sh(2, "pgrep -x yes").out, "");
@@ -43,9 +43,11 @@ fn who_writes_to_a_reader_that_has_gone_ends_as_here() {
 #[test]
 fn what_a_command_does_not_read_is_there_for_the_next() {
     let cluster = cluster!(2);
-    let counted = "seq 200 > $0.200; n=0; while read a; do onnode 2 true; n=$((n+1)); done < $0.200; echo $n";
+    let lines = scaled("40", "200");
+    let counted =
+        format!("seq {lines} > $0; n=0; while read a; do onnode 2 true; n=$((n+1)); done < $0; echo $n");
     let list = cluster.dir.join("list");
-    assert_eq!(cluster.ok(1, &format!("bash -c '{counted}' {}", list.display())), "200");
+    assert_eq!(cluster.ok(1, &format!("bash -c '{counted}' {}", list.display())), lines);
     std::fs::write(&list, "one\ntwo\nthree\nfour\n").unwrap();
     let list = list.display();
     for command in ["onnode 2", "ssirun -n 1 -hosts node2"] {
@@ -72,14 +74,13 @@ fn dev_null_is_that_of_the_commands_node() {
     let cluster = cluster!(2);
     let ends = "for n in 0 1 2; do end=$(readlink /proc/$$/fd/$n); echo $end >&3; done";
     let seen = |how: &str| {
-        cluster.ok(1, &format!("onnode 2 sh -c 'exec 3> $0; {ends}' /tmp/seen.$$ {how}; cat /tmp/seen.$$"))
+        cluster.ok(1, &format!("onnode 2 sh -c 'exec 3> $0; {ends}' /ssi/seen.$$ {how}; cat /ssi/seen.$$"))
     };
     assert_eq!(seen("< /dev/null > /dev/null 2>&1"), "/dev/null\n/dev/null\n/dev/null");
     assert_eq!(
         seen("< /dev/null 2> /dev/null").replace(char::is_numeric, ""),
         "/dev/null\npipe:[]\n/dev/null"
     );
-    cluster.ok(1, "rm -f /tmp/seen.*");
     assert_eq!(cluster.ok(1, "onnode 2 sh -c 'echo lost; exit 3' > /dev/null; echo $?"), "3");
     if rustix::process::geteuid().is_root() {
         cluster.ok(1, "setpriv --reuid 61003 --clear-groups onnode 2 true < /dev/null > /dev/null 2>&1");
@@ -132,11 +133,13 @@ fn what_a_command_has_left_behind_is_heard_to_its_end() {
     let late = "x=$(onnode 2 sh -c '(sleep 1.2; echo late) & echo early; exit 3'); echo $? $x";
     assert_eq!(cluster.ok(1, late), "3 early late");
     // Who has neither of the two holds up nobody; and the command's end is told at once.
-    let quiet = "x=$(onnode 2 sh -c 'sleep 30 > /dev/null & echo $!'); kill $x && echo it lives";
+    let quiet = "x=$(onnode 2 sh -c 'sleep 1000 > /dev/null & echo $!'); kill $x && echo it lives";
     assert_eq!(cluster.ok(1, quiet), "it lives");
-    let told = "onnode 2 sh -c 'sleep 30 & echo $!' > $0; kill $(cat $0) && echo it lives";
-    assert_eq!(cluster.ok(1, &format!("bash -c '{}' /tmp/left.$$", told.replace('\'', "'\\''"))), "it lives");
-    cluster.ok(1, "rm -f /tmp/left.*");
+    let told = "onnode 2 sh -c 'sleep 1000 & echo $!' > $0; kill $(cat $0) && echo it lives";
+    assert_eq!(
+        cluster.ok(1, &format!("bash -c '{}' /dev/shm/left.$$", told.replace('\'', "'\\''"))),
+        "it lives"
+    );
 }
 
 #[test]

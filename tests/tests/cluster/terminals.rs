@@ -194,14 +194,18 @@ fn only_the_foreground_reads_the_terminal() {
 fn what_a_command_has_left_behind_still_writes_on_the_terminal() {
     let cluster = cluster!(2);
     let mut bash = Terminal::bash(&cluster, 1);
-    let late = "onnode 2 sh -c '(sleep 1; echo late > /dev/tty) & echo early; exit 3'";
-    let (shown, status) = bash.run(late);
+    let go = cluster.dir.join("go");
+    let wait = format!("until rm {} 2> /dev/null; do sleep 0.05; done", go.display());
+    let late = format!("onnode 2 sh -c '({wait}; echo late > /dev/tty) & echo early; exit 3'");
+    let (shown, status) = bash.run(&late);
     assert!(shown.contains("early") && status == 3, "{status} {shown}");
     // Others come and go meanwhile.
     assert!(bash.run("onnode 2 echo other").0.contains("other"));
+    std::fs::write(&go, "").unwrap();
     bash.shows("late\r\n");
     bash.line(&format!("{late} 2>&1 | cat"));
     bash.shows("\nearly");
+    std::fs::write(&go, "").unwrap();
     bash.shows("late\r\n");
     // The shell may have been told before that, or not.
     bash.line("echo $((6 * 7))");
@@ -211,6 +215,7 @@ fn what_a_command_has_left_behind_still_writes_on_the_terminal() {
     bash.run("onnode 2 sh -c 'sleep 1012 &'");
     (0..5).for_each(|_| drop(bash.run("onnode 2 echo other")));
     wait_count(&cluster, "onnode 2 .*", 1);
+    wait_count(&cluster, "sleep 1012", 1);
     bash.run("kill $(pgrep -x sleep)");
     wait_count(&cluster, "onnode 2 .*", 0);
     bash.run("onnode 2 sh -c 'sleep 1013 & while echo tick; do sleep 0.2; done &'");
@@ -254,6 +259,7 @@ fn a_full_screen_program_of_another_node_fills_the_terminal() {
     let mut bash = Terminal::bash(&cluster, 1);
     let name = format!("{}-end", "long".repeat(20));
     bash.run(&format!("(exec -a {name} sleep 1000) &"));
+    wait_count(&cluster, &format!("{name} 1000"), 1);
     bash.line("HOME=/nowhere onnode 2 htop -C -p $!");
     bash.shows("longlong");
     // Only a wider screen has room for all of it.
@@ -324,6 +330,7 @@ fn a_debugger_is_told_what_gets_it_to_its_process() {
     let cluster = cluster!(2);
     let mut bash = Terminal::bash(&cluster, 1);
     bash.run("onnode 2 sleep 1004 &");
+    wait_state(&cluster, "sleep 1004", "S");
     let (told, status) = bash.run(&format!("python3 -c '{SEIZE}' $!"));
     assert!(status == 1 && told.contains("runs on 2") && told.contains("onnode -P "), "{status}: {told}");
     assert!(bash.run("onnode -P $! cat /proc/$!/comm").0.contains("sleep"));

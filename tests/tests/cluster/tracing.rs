@@ -43,7 +43,7 @@ fn debuggers_tell_of_a_process_elsewhere_what_they_tell_here() {
         for text in ["$1 = 4242", "Breakpoint 1, spoken (times=", "in main () at", "$2 = void"] {
             assert!(out.contains(text), "{text}: {out}");
         }
-        let write = format!("timeout 20 strace -e trace=write -p {pid} 2>&1 | grep -m 1 -o 'write(1, .*'");
+        let write = format!("timeout 100 strace -e trace=write -p {pid} 2>&1 | grep -m 1 -o 'write(1, .*'");
         let write = cluster.ok(node, &write);
         assert!(write.starts_with("write(1, \"spoken\", 6)") && write.ends_with("= 6"), "{write}");
         let core = format!(

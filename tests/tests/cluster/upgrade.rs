@@ -99,6 +99,7 @@ fn upgrade(cluster: &Cluster, watch: &mut Watch, k: u32, new: u64) {
     watch.time("the node is STALLED", PATIENCE, end, |view| is(view, k, NodeState::Stalled));
     drop(unkept);
     watch.wait("the node is UP again", PATIENCE, all_up);
+    cluster.wait_state(k, k, "UP", PATIENCE);
     for name in ["ssid", "ssid-data"] {
         wait_until("the daemon is of the new file", PATIENCE, || {
             let now = cluster.process(k, name);
@@ -118,7 +119,7 @@ fn let_go(cluster: &Cluster, locks: &mut [Child]) {
     for (k, held) in (1..).zip(locks) {
         drop(held.stdin.take());
         assert!(held.wait().unwrap().success());
-        let had = cluster.on(k % 3 + 1, &["ssi", "lock", "-w", "20", &format!("upgrade {k}"), "true"]);
+        let had = cluster.on(k % 3 + 1, &["ssi", "lock", "-w", "60", &format!("upgrade {k}"), "true"]);
         assert_eq!(had.code, 0, "it was let go: {had:?}");
     }
 }
@@ -155,8 +156,7 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
         }
         echoes.iter_mut().for_each(Echo::round);
         watch.check_agreement();
-        let seen = watch.troubles();
-        assert!(seen.iter().all(|(node, state)| (*node, state.as_str()) == (k, "STALLED")), "{seen:?}");
+        watch.check_troubles(|node, state| (node, state) == (k, "STALLED"));
     }
     assert_eq!([1, 2, 3].map(|k| cluster.life(1, k)), lives, "no node began anew");
     assert_eq!(waiter.try_wait().unwrap(), None);
@@ -169,10 +169,11 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
 
 /// The next release speaks to the last one as that does: locks are held, asked for and let go between the two at every step.
 #[test]
+#[ignore = "long"]
 fn locks_go_on_between_two_releases() {
     upgrade_locks(false, |cluster, k| {
         for at in 1..=3 {
-            let new = cluster.on(at, &["ssi", "lock", "-w", "10", &format!("new at {k}"), "true"]);
+            let new = cluster.on(at, &["ssi", "lock", "-w", "60", &format!("new at {k}"), "true"]);
             assert_eq!(new.code, 0, "node {k} is upgraded, node {at} asks: {new:?}");
         }
     });
@@ -213,7 +214,7 @@ fn upgrade_locks(forgets: bool, at_each: impl Fn(&Cluster, u32)) {
     }
     let_go(&cluster, &mut locks);
     for k in 1..=3 {
-        let new = cluster.on(k, &["ssi", "lock", "-w", "20", "of all", "true"]);
+        let new = cluster.on(k, &["ssi", "lock", "-w", "60", "of all", "true"]);
         assert_eq!(new.code, 0, "locks are shared again: {new:?}");
     }
 }

@@ -23,17 +23,18 @@ fn has_one_user() -> bool {
     !geteuid().is_root()
 }
 
-/// Starts children until it may have no more, for a second; says how many it has. They end with its input.
+/// Starts children until it has the expected number and was then refused for a second; says how many it has. They end with its input.
 const GREEDY: &str = r#"
 import os, signal, sys, time
 # Who has become this user by itself is found within some seconds.
 while sys.argv[1:] and f"/{os.getuid()}/" not in open("/proc/self/cgroup").read(): time.sleep(0.05)
-children, refused = [], None
-while refused is None or time.monotonic() < refused + 1:
+children, refused, expected = [], None, int(sys.argv[1]) if sys.argv[1:] else 0
+while refused is None or time.monotonic() < refused + (60 if len(children) < expected else 1):
     try:
         child = os.fork()
     except BlockingIOError:
         refused = refused or time.monotonic()
+        time.sleep(0.01)
         continue
     if child == 0:
         signal.pause()
@@ -46,10 +47,11 @@ for child in children: os.kill(child, 9)
 "#;
 
 /// As many children as the user gets on `node`, and how many they are: none also if not even their parent may start.
-fn greedy(cluster: &Cluster, node: u32, limited: bool) -> (Child, u32) {
+/// `at_least` is given while the user has a limit.
+fn greedy(cluster: &Cluster, node: u32, at_least: Option<u32>) -> (Child, u32) {
     let words: Vec<&str> = AS_USER.split(' ').collect();
     let start = ["onnode", &node.to_string(), "/usr/bin/python3", "-c", GREEDY].map(str::to_owned);
-    let limited = limited.then(|| "limited".to_owned());
+    let limited = at_least.map(|count| count.to_string());
     let words: Vec<String> = words.into_iter().map(str::to_owned).chain(start).chain(limited).collect();
     let mut child = cluster.command(1, &words).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let line = BufReader::new(child.stdout.take().unwrap()).lines().next();
@@ -83,18 +85,18 @@ fn a_user_has_no_more_processes_than_the_cluster_lets_him() {
         limit()["held"].as_object().is_some_and(|held| held.len() == 2)
     });
     // Itself and its children, wherever they are; the commands here that have started them come on top.
-    let (first, there) = greedy(&cluster, 2, true);
+    let (first, there) = greedy(&cluster, 2, Some(LIMIT - 10));
     assert!((LIMIT - 10..LIMIT).contains(&there), "{there} on node 2 alone: {}", limit());
-    let (second, here) = greedy(&cluster, 1, true);
+    let (second, here) = greedy(&cluster, 1, Some(0));
     assert!(there + here < LIMIT, "{there} and {here}: {}", limit());
     end(first);
     end(second);
-    let (third, here) = greedy(&cluster, 1, true);
+    let (third, here) = greedy(&cluster, 1, Some(LIMIT - 10));
     assert!((LIMIT - 10..LIMIT).contains(&here), "{here} on node 1, when node 2 needs none: {}", limit());
     end(third);
     cluster.ok(2, &format!("ssi limit {USER} --processes none"));
     wait_until("he may have as many as he likes", PATIENCE, || {
-        let (child, count) = greedy(&cluster, 1, false);
+        let (child, count) = greedy(&cluster, 1, None);
         end(child);
         count == 100
     });

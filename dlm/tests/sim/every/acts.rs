@@ -27,6 +27,18 @@ pub const SCENES: &[Scene] = &[
         dies: 2,
     },
     Scene {
+        name: "PR to EX; a holder dies",
+        master: 2,
+        directory: 2,
+        before: [&[PR], &[PR], &[PR]],
+        then: [&[EX, None], &[None, EX, None], &[None]],
+        dies: 1,
+    },
+];
+
+/// With SSI_TEST_LONG only: minutes.
+pub const LONG_SCENES: &[Scene] = &[
+    Scene {
         name: "PR to CW and CW to PR in turn; the master dies",
         master: 2,
         directory: 1,
@@ -43,14 +55,6 @@ pub const SCENES: &[Scene] = &[
         dies: 1,
     },
     Scene {
-        name: "PR to EX; a holder dies",
-        master: 2,
-        directory: 2,
-        before: [&[PR], &[PR], &[PR]],
-        then: [&[EX, None], &[None, EX, None], &[None]],
-        dies: 1,
-    },
-    Scene {
         name: "EX down to CW and up again; the master, that is the directory, dies",
         master: 2,
         directory: 2,
@@ -58,14 +62,12 @@ pub const SCENES: &[Scene] = &[
         then: [&[CW, EX, None], &[CW, None], &[PR, None]],
         dies: 2,
     },
+    Scene {
+        name: "three who convert up and down; the master dies",
+        master: 2,
+        directory: 0,
+        before: [&[PR], &[PR], &[PR]],
+        then: [&[CW, PR, None], &[None, CW, None], &[None, PR, None]],
+        dies: 2,
+    },
 ];
-
-/// With SSI_TEST_LONG only: minutes.
-pub const LONG_SCENES: &[Scene] = &[Scene {
-    name: "three who convert up and down; the master dies",
-    master: 2,
-    directory: 0,
-    before: [&[PR], &[PR], &[PR]],
-    then: [&[CW, PR, None], &[None, CW, None], &[None, PR, None]],
-    dies: 2,
-}];

@@ -148,7 +148,7 @@ static void is_killed(void) {
 
 static void arrives(int line, sigset_t *set, pid_t pid, int code, int status) {
     siginfo_t info = {0};
-    struct timespec limit = {.tv_sec = 10};
+    struct timespec limit = {.tv_sec = 60};
     if (sigtimedwait(set, &info, &limit) != SIGCHLD || info.si_pid != pid || info.si_uid != getuid() ||
         info.si_code != code || info.si_status != status)
         note("line %d: SIGCHLD told pid %d, uid %u, code %d, status %d", line, info.si_pid, info.si_uid,
@@ -180,7 +180,7 @@ static void tells_its_parent(void) {
 static void signals_its_parent(void) {
     skip_without_children();
     struct subject child = {0};
-    struct timespec limit = {.tv_sec = 10};
+    struct timespec limit = {.tv_sec = 60};
     siginfo_t info = {0};
     sigset_t set, before;
     sigemptyset(&set);

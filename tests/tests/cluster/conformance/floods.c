@@ -5,7 +5,7 @@
 #include <sys/time.h>
 #include <time.h>
 
-enum { PATIENCE_S = 10 };
+enum { PATIENCE_S = 60 };
 
 static void be_interrupted(int number) { (void)number; }
 

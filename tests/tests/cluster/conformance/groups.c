@@ -38,7 +38,7 @@ static void kill_of_a_group(void) {
 static void kill_of_our_own_group(void) {
     skip_without_children();
     struct subject child = {0};
-    struct timespec limit = {.tv_sec = 10};
+    struct timespec limit = {.tv_sec = 60};
     pid_t before = getpgid(0);
     sigset_t set, old;
     sigemptyset(&set);

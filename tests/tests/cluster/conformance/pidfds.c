@@ -6,7 +6,7 @@
 #include <sys/resource.h>
 
 #define NONBLOCK O_NONBLOCK
-enum { PATIENCE_MS = 10000 };
+enum { PATIENCE_MS = 60000 };
 
 static int pidfd_open(pid_t pid, unsigned flags) { return syscall(SYS_pidfd_open, pid, flags); }
 

@@ -30,7 +30,7 @@ static pthread_barrier_t turn;
 static void answer_signal(void) {
     sigset_t all;
     siginfo_t info;
-    struct timespec limit = {.tv_sec = 10};
+    struct timespec limit = {.tv_sec = 60};
     sigfillset(&all);
     // glibc's own hides SI_TKILL.
     int number = (int)syscall(SYS_rt_sigtimedwait, &all, &info, &limit, 8);

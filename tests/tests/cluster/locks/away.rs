@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(6);
 /// `ssi lock` on node 1, and how long it took.
 fn tries(cluster: &Cluster, line: &[&str]) -> (i32, String, Duration) {
     let began = Instant::now();
-    let ran = cluster.on(1, &[&["timeout", "20", "ssi", "lock"], line].concat());
+    let ran = cluster.on(1, &[&["timeout", "100", "ssi", "lock"], line].concat());
     (ran.code, ran.err, began.elapsed())
 }
 
@@ -23,10 +23,11 @@ fn tries(cluster: &Cluster, line: &[&str]) -> (i32, String, Duration) {
 fn without_a_quorum_nobody_waits_longer_than_he_wants_to_and_is_told_why() {
     let cluster = cluster!(3);
     assert_eq!(cluster.on(1, &["ssi", "lock", "q", "true"]).code, 0);
+    let before = stops(&cluster.node_dir(1));
     cluster.kill_node(2);
     cluster.kill_node(3);
     // Whoever is there at that moment stands still, and would not come back.
-    wait_until("node 1 has no lease", PATIENCE, || stops(&cluster.node_dir(1)) == 1);
+    wait_until("node 1 has no lease", PATIENCE, || stops(&cluster.node_dir(1)) > before);
     let why = "node 1 has no quorum";
     let (code, err, took) = tries(&cluster, &["-n", "q", "true"]);
     assert!(code == 1 && err.contains(why) && took < time_limit(SOON), "{code} {err} {took:?}");
@@ -58,5 +59,5 @@ fn a_try_does_not_wait_for_a_node_whose_daemon_is_stopped() {
         assert!(code == 1 && took < time_limit(SOON), "{name}: {code} {err} {took:?}");
     }
     faults::signal(&ssid, Signal::CONT);
-    assert_eq!(cluster.on(1, &["ssi", "lock", "-n", "u", "true"]).code, 0);
+    assert_eq!(cluster.on(1, &["ssi", "lock", "-w", "60", "u", "true"]).code, 0);
 }

@@ -1,6 +1,7 @@
 //! Who has lost its lease touches nothing more: its processes stand still before others have what it held.
 
 use super::{PATIENCE, Running, wait_row};
+use crate::fencing::proposed_ms;
 use admin::wire::NodeState;
 use dlm::client::status;
 use dlm::{Flags, Mode};
@@ -8,13 +9,10 @@ use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::program::Program;
 use ssi_tests::views::{Watch, is};
-use ssi_tests::{Cluster, cluster, kill, wait_until};
+use ssi_tests::{Cluster, cluster, kill, lease, let_pass, wait_until};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// Longer than any lease of a small cluster, by far.
-const LONG: Duration = Duration::from_secs(2);
 
 /// A file to which a command on some node appends the time, nanoseconds, again and again.
 struct Stamps(PathBuf);
@@ -26,7 +24,7 @@ impl Stamps {
 
     /// The command.
     fn writer(&self) -> String {
-        format!("sh -c 'while :; do date +%s%N >> {}; done'", self.0.display())
+        format!("sh -c 'while :; do date +%s%N >> {}; sleep 0.01; done'", self.0.display())
     }
 
     fn last(&self) -> u64 {
@@ -99,7 +97,7 @@ fn processes_go_on_while_their_daemon_is_away_and_stand_still_while_nobody_is_ma
         let before = stops(&cluster.node_dir(node));
         let unkept = cluster.unkept(node);
         end_ssid(&cluster, node);
-        stamps[node as usize - 1].wait("it goes on without its ssid", LONG);
+        stamps[node as usize - 1].wait("it goes on without its ssid", lease() + Duration::from_secs(1));
         assert_eq!(stops(&cluster.node_dir(node)), before, "node {node} stood still");
         drop(unkept);
         cluster.wait_state(2, node, "UP", PATIENCE);
@@ -129,15 +127,13 @@ fn a_node_that_loses_its_lease_grants_nothing_any_more_when_it_is_declared_down(
         // Of its own tree: node 3 is asked for nothing by the others, and asks them for nothing.
         let locking = scope.spawn(|| {
             let mut last = (0, 0);
-            while let Some(end) = program.try_lock("mine", Mode::EX) {
-                let counts = cut.load(Ordering::Relaxed);
-                last = (
-                    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64,
-                    last.1 + u64::from(counts),
-                );
+            // The stamp is taken before the request, so that a starved test cannot make a grant look late.
+            while let (requested, Some(end)) = (now() / 1_000_000, program.try_lock("mine", Mode::EX)) {
+                last = (requested, last.1 + u64::from(cut.load(Ordering::Relaxed)));
                 if program.try_unlock(end.lkid).is_none() {
                     break;
                 }
+                let_pass(Duration::from_millis(1));
             }
             last
         });
@@ -150,10 +146,7 @@ fn a_node_that_loses_its_lease_grants_nothing_any_more_when_it_is_declared_down(
         cluster.set_link(3, true);
         locking.join().unwrap()
     });
-    let ran = cluster.on(1, &["ssi", "transitions", "--json", "-n", "100"]);
-    let steps: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
-    let down = |step: &&serde_json::Value| step["node"] == 3 && step["to"] == "DOWN";
-    let proposed = steps.as_array().unwrap().iter().rfind(down).unwrap()["at_ms"].as_u64().unwrap();
+    let proposed = proposed_ms(&cluster, 1, 3, "DOWN");
     println!(
         "{} locks after the cut; the last {} ms before DOWN was proposed",
         last.1,

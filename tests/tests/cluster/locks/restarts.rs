@@ -4,7 +4,7 @@ use super::{PATIENCE, Running, compiled, is_there, libraries, locks, wait_row};
 use dlm::client::status;
 use dlm::{Flags, Mode};
 use ssi_tests::program::Program;
-use ssi_tests::{Cluster, cluster, kill, wait_until};
+use ssi_tests::{Cluster, cluster, kill, time_limit, wait_until};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::time::{Duration, Instant};
@@ -56,7 +56,7 @@ impl Holder {
 fn programs_hold_their_locks_over_the_end_of_their_daemon() {
     let cluster = cluster!(3);
     let Some(mut c) = Holder::start(&cluster, 2, "c", "written in EX") else { return };
-    let command = "ssi lock s bash -c 'echo held; read -t 60 < <(tail -f /dev/null)'";
+    let command = "ssi lock s bash -c 'echo held; read < <(tail -f /dev/null)'";
     let shell = Running::start(&cluster, 2, command);
     wait_row(&cluster, 1, "s", 2, "granted");
     assert_eq!(cluster.on(2, &["ssi", "lock", "left"]).code, 0);
@@ -137,7 +137,7 @@ fn who_has_died_with_the_daemon_loses_its_locks_after_the_grace_time() {
     println!("given on after {:?}", begun.elapsed());
     assert_eq!(had.status, status::OK);
     assert_ne!(had.flags & status::VALUE_NOT_VALID, 0, "its writer has died");
-    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < time_limit(Duration::from_secs(15)), "{:?}", begun.elapsed());
     drop(c);
 }
 

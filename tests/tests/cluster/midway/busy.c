@@ -16,7 +16,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { PATIENCE_S = 30 };
+enum { PATIENCE_S = 90 };
 static pid_t other;
 
 static bool call_here(void) { return getpgid(getpid()) == getpgid(0); }
@@ -33,7 +33,11 @@ static bool is_called(pid_t pid, const char *name) {
     char path[64], text[64] = "";
     sprintf(path, "/proc/%d/comm", pid);
     int fd = open(path, O_RDONLY);
-    return fd >= 0 && read(fd, text, sizeof text - 1) > 0 && close(fd) == 0 && !strcmp(text, name);
+    if (fd < 0 || read(fd, text, sizeof text - 1) < 0 || close(fd) < 0)
+        return false;
+    if (strcmp(text, name))
+        fprintf(stderr, "%s holds \"%s\"\n", path, text);
+    return !strcmp(text, name);
 }
 
 static bool read_here(void) { return is_called(getpid(), "busy\n"); }

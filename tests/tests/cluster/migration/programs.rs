@@ -41,13 +41,15 @@ fn xz_with_two_threads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sha256sum() {
     compare("sha256sum", "sha256sum");
 }
 
 #[test]
+#[ignore = "long"]
 fn a_python_computation() {
-    let program = "import math, sys\ntotal = 0.0\nfor line in sys.stdin:\n total += math.sin(int(line)); print(total)\nsys.exit(3)";
+    let program = "import math, sys\ntotal = 0.0\nfor line in sys.stdin:\n total += math.sin(int(line))\n if int(line) % 100 == 0: print(total)\nsys.exit(3)";
     compare(&format!("/usr/bin/python3 -c '{program}'"), "python3");
 }
 

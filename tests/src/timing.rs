@@ -1,0 +1,68 @@
+//! Time in tests. The default run shares the machine with other tests, so it must pass when any process is starved for a while.
+//! The long run has the machine to itself, and holds the product to its exact figures.
+
+use std::time::{Duration, Instant};
+
+/// Flags of a cluster whose test is about detecting a failure within a second.
+pub const QUICK_DETECTION: &str = "--failure-timeout=600ms";
+
+/// Flags that let a starved node keep its lease and its place in the cluster.
+const TOLERANT: [&str; 2] = ["--lease=2s", "--failure-timeout=3s"];
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// True in `cargo xtask test --long`.
+pub fn is_long() -> bool {
+    std::env::var_os("SSI_TEST_LONG").is_some()
+}
+
+/// `quick` in the default run, `long` in the long one.
+pub fn scaled<T>(quick: T, long: T) -> T {
+    if is_long() { long } else { quick }
+}
+
+/// The limit for a promised latency: exact in the long run, and with room for a slow or busy machine otherwise.
+pub fn time_limit(promised: Duration) -> Duration {
+    promised * scaled(10, 1)
+}
+
+/// How long a wait with this limit lasts before it counts as hung.
+pub(crate) fn deadline(limit: Duration) -> Duration {
+    limit * scaled(3, 1)
+}
+
+/// The lease of a cluster whose test sets no timeout.
+pub fn lease() -> Duration {
+    Duration::from_millis(scaled(2_000, 400))
+}
+
+/// The timeout flags to add to a test's own `flags`.
+pub(crate) fn timeout_flags(flags: &[&str]) -> &'static [&'static str] {
+    let sets_timeout = |flag: &&str| flag.starts_with("--failure-timeout") || flag.starts_with("--lease");
+    if is_long() || flags.iter().any(sets_timeout) { &[] } else { &TOLERANT }
+}
+
+/// Sleeps, for a fault or a timer that must last this long. To wait for a result, use [`wait_until`].
+pub fn let_pass(length: Duration) {
+    let end = Instant::now() + length;
+    while let Some(left) = end.checked_duration_since(Instant::now()) {
+        let _ = rustix::thread::nanosleep(&left.try_into().expect("a short time"));
+    }
+}
+
+/// Polls until `is_so`, less and less often, since most checks start processes.
+///
+/// # Panics
+/// If a check that began after the deadline fails. That is `limit` in the long run, and three times as much otherwise.
+#[track_caller]
+pub fn wait_until(what: &str, limit: Duration, mut is_so: impl FnMut() -> bool) {
+    let (start, limit) = (Instant::now(), deadline(limit));
+    loop {
+        let waited = start.elapsed();
+        if is_so() {
+            return;
+        }
+        assert!(waited < limit, "not within {limit:?}: {what}");
+        let_pass((start.elapsed() / 4).clamp(PAUSE_MIN, scaled(PAUSE_MAX, PAUSE_MIN)));
+    }
+}
