@@ -13,7 +13,7 @@ const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)
 /// Serve Prometheus metrics at /metrics and a status page at /.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "There is no login: whoever can connect sees what you see, which for root is everyone's jobs."
+    after_help = "There is no login: anyone who can connect sees the jobs that you can see, which for root is all jobs."
 )]
 pub struct Monitor {
     /// Where to listen.

@@ -1,6 +1,6 @@
 //! A process stopped by ptrace(2), and system calls injected into it.
 //!
-//! Invariant: between two methods every thread is stopped. Whoever injects calls puts the registers and signal masks back with
+//! Invariant: between two methods every thread is stopped. A caller that injects system calls puts the registers and signal masks back with
 //! [`Tracee::put_back`]; until then the process is killed if the mover dies, so that it never continues in a corrupted state.
 
 use super::arch::{self, PAGE, Registers};
