@@ -76,7 +76,7 @@ async fn every_request_is_carried_out_once_however_links_are_cut(world: World) {
 }
 
 async fn links_that_die_in_their_handshake_lose_nothing(world: World) {
-    let limits = Limits { reconnect_max: Duration::from_millis(20), ..Limits::default() };
+    let limits = Limits { reconnect_max: Duration::from_millis(20), ..crate::world::patient() };
     let (caller, _server, relay, ledger) = relayed(&World { limits, ..world.clone() }, 12).await;
     ledger
         .call(&caller, peer(2), Kind { priority: Priority::Control, bulk: 0, reply: 0 }, SOON)
@@ -114,7 +114,7 @@ async fn a_network_that_stands_still_loses_nothing(world: World) {
 }
 
 async fn what_was_sent_to_a_former_life_fails_and_the_rest_succeeds(world: World) {
-    let world = World { limits: Limits { slots: [4; 4], ..Limits::default() }, ..world };
+    let world = World { limits: Limits { slots: [4; 4], ..crate::world::patient() }, ..world };
     let (caller, server, relay, _) = relayed(&world, 14).await;
     let (never, asked) = silent();
     server.serve(ServiceId(101), never);

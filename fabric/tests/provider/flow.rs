@@ -50,7 +50,7 @@ async fn requests_of_a_priority_are_started_in_the_order_in_which_they_were_sent
 }
 
 async fn calls_in_flight_are_bounded_and_the_rest_waits_its_turn(world: World) {
-    let world = World { limits: Limits { slots: [4; 4], ..Limits::default() }, ..world };
+    let world = World { limits: Limits { slots: [4; 4], ..crate::world::patient() }, ..world };
     let (caller, server) = world.pair().await;
     let (gate, running, most) =
         (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
@@ -81,7 +81,7 @@ async fn calls_in_flight_are_bounded_and_the_rest_waits_its_turn(world: World) {
 }
 
 async fn a_slow_receiver_stops_its_senders_and_nothing_else(world: World) {
-    let world = World { limits: Limits { slots: [2; 4], ..Limits::default() }, ..world };
+    let world = World { limits: Limits { slots: [2; 4], ..crate::world::patient() }, ..world };
     let (caller, server) = world.pair().await;
     let (gate, started) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
     let there = (gate.clone(), started.clone());
@@ -112,7 +112,7 @@ async fn a_slow_receiver_stops_its_senders_and_nothing_else(world: World) {
 }
 
 async fn replies_that_nobody_reads_in_time_do_not_stop_the_server(world: World) {
-    let world = World { limits: Limits { window_kib: [9 << 10; 4], ..Limits::default() }, ..world };
+    let world = World { limits: Limits { window_kib: [9 << 10; 4], ..crate::world::patient() }, ..world };
     let (caller, server) = world.pair().await;
     let long = Message { head: Bytes::new(), bulk: pattern(4 << 20, 3) };
     let answer = long.clone();
@@ -125,7 +125,8 @@ async fn replies_that_nobody_reads_in_time_do_not_stop_the_server(world: World) 
 }
 
 async fn one_way_messages_that_nobody_takes_are_refused_at_last(world: World) {
-    let world = World { limits: Limits { slots: [2; 4], calls_waiting: 50, ..Limits::default() }, ..world };
+    let world =
+        World { limits: Limits { slots: [2; 4], calls_waiting: 50, ..crate::world::patient() }, ..world };
     let (caller, server) = world.pair().await;
     let (gate, started) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
     let there = (gate.clone(), started.clone());

@@ -15,7 +15,10 @@ async fn intrude(world: World, server: &Endpoint) -> Error {
 }
 
 fn hasty() -> World {
-    World { limits: Limits { handshake: Duration::from_secs(2), ..Limits::default() }, ..World::default() }
+    World {
+        limits: Limits { handshake: Duration::from_secs(2), ..crate::world::patient() },
+        ..World::default()
+    }
 }
 
 /// Sends bytes and waits until the other end hangs up.
@@ -75,7 +78,7 @@ async fn who_says_nothing_is_sent_away_in_time() {
 
 #[tokio::test]
 async fn a_crowd_that_says_nothing_keeps_nobody_out() {
-    let world = World { limits: Limits { half_open: 8, ..Limits::default() }, ..World::default() };
+    let world = World { limits: Limits { half_open: 8, ..crate::world::patient() }, ..World::default() };
     let (caller, server) = world.pair().await;
     let crowd: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
     eventually("the crowd is there", || server.status().refused.crowded >= 92).await;

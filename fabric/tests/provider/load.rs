@@ -116,7 +116,7 @@ async fn all_calls_of_a_node_fail_at_once_when_it_is_declared_down(world: World)
 }
 
 async fn calls_that_are_given_up_leave_their_slots(world: World) {
-    let world = World { limits: Limits { slots: [1; 4], ..Limits::default() }, ..world };
+    let world = World { limits: Limits { slots: [1; 4], ..crate::world::patient() }, ..world };
     let (caller, server) = world.pair().await;
     let (never, asked) = silent();
     server.serve(ServiceId(101), never);
@@ -130,7 +130,7 @@ async fn calls_that_are_given_up_leave_their_slots(world: World) {
 }
 
 async fn a_message_longer_than_the_window_goes_alone(world: World) {
-    let world = World { limits: Limits { window_kib: [64; 4], ..Limits::default() }, ..world };
+    let world = World { limits: Limits { window_kib: [64; 4], ..crate::world::patient() }, ..world };
     let (caller, server) = world.pair().await;
     let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let there = (running.clone(), most.clone());

@@ -84,7 +84,7 @@ fn drawn(told: &[u8]) -> String {
 
 /// A world with the grants of the recorded one.
 fn world() -> World {
-    let limits = Limits { window_kib: [16 << 10; 4], ..Limits::default() };
+    let limits = Limits { window_kib: [16 << 10; 4], ..crate::world::patient() };
     World { limits, ..World::on(Ground::TcpAuthenticated) }
 }
 

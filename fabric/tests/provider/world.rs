@@ -70,6 +70,11 @@ impl Default for World {
     }
 }
 
+/// The default limits, with time for a starved endpoint to connect.
+pub fn patient() -> Limits {
+    Limits { handshake: SOON, connect: SOON, ..Limits::default() }
+}
+
 /// The endpoint's name of a node.
 pub fn peer(node: u32) -> Peer {
     Peer { node: NodeId(node), role: Role::Control }
@@ -107,7 +112,7 @@ impl World {
             ground,
             key: 7,
             cluster: "blue",
-            limits: Limits::default(),
+            limits: patient(),
             drivers: Arc::default(),
             directory: Arc::new(Directory { path: directory.to_owned(), ours: ours && ground.is_shm() }),
         }

@@ -205,6 +205,7 @@ fn a_pidfd_outlives_the_daemons_of_both_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_watch_shadow_goes_when_nobody_holds_its_pidfd() {
     let Some((_dir, program)) = program() else { return };
     let program = program.display().to_string();
@@ -278,6 +279,7 @@ fn arrive_once(subject: &str, way: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn signals_to_a_shadow_arrive_once_whichever_daemon_dies() {
     // It bears the number of the command that started it: what it is sent on node 1 its shadow gets.
     arrive_once("subject", "flood");
@@ -295,6 +297,7 @@ fn signals_by_a_pidfd_arrive_once_whichever_daemon_dies() {
 }
 
 #[test]
+#[ignore = "long"]
 fn signals_arrive_once_while_links_are_cut_and_a_node_goes_and_comes() {
     const EACH: usize = 1_000;
     let Some((_dir, program)) = program() else { return };

@@ -166,6 +166,7 @@ fn a_node_that_nobody_hears_is_down_though_it_hears_all_and_returns_in_a_later_l
 
 /// Who only is not heard by one other is heard by all the rest, whoever the two are.
 #[test]
+#[ignore = "long"]
 fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
     let cluster = cluster!(4, "--no-shm");
     let mut watch = Watch::on(&cluster, [1, 2, 3, 4], PATIENCE);

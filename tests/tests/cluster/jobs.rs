@@ -83,6 +83,7 @@ fn a_dead_node_ends_the_job_with_a_message() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_rank_is_left_when_ssirun_is_killed() {
     let cluster = cluster!(3);
     let mut command = cluster.command(1, &["ssirun", "-n", "6", "sleep", "1000"]);
@@ -95,6 +96,7 @@ fn no_rank_is_left_when_ssirun_is_killed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn flags_do_what_mpiexecs_users_expect() {
     let cluster = cluster!(3);
     let out = cluster.ok(1, "ssirun -n 4 -ppn 2 -hosts node2,node3 hostname | sort");

@@ -1,7 +1,5 @@
 //! Processes and the nodes of their numbers: what becomes of a process when the node of its number dies and returns, and that no number is out
 //! twice.
-//!
-//! `SSI_TEST_LONG` (`cargo xtask test --long`) makes the storm of forks last a minute.
 
 use ssi_tests::{Cluster, cluster, scaled, wait_until};
 use std::collections::BTreeMap;
@@ -101,11 +99,12 @@ fn lives(said: &str) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
 
 /// Forks on every node at once, more than its region holds, while tasks that bear numbers of theirs elsewhere are killed.
 #[test]
+#[ignore = "long"]
 fn in_a_storm_of_forks_no_number_is_out_twice_and_no_signal_hits_another_process() {
     const NODE_LOCAL: u32 = 512;
     let cluster = cluster!(3, "--pid-region", "512");
     // Each round takes more than 80 numbers, so that those of a region have come round after seven.
-    let rounds = scaled(9, 200);
+    let rounds = 200;
     let storm = |k: u32| {
         let other = k % 3 + 1;
         let script = format!(

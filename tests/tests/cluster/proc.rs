@@ -1,6 +1,4 @@
 //! /proc of the view under the programs that read it: for a process of another node they must say what they say at its own.
-//!
-//! `SSI_TEST_LONG` (`cargo xtask test --long`) asks for 10,000 processes.
 
 use ssi_tests::terminal::Terminal;
 use ssi_tests::{Cluster, cluster, scaled, time_limit, wait_until};
@@ -121,10 +119,11 @@ fn htop_lists_processes_and_threads_of_every_node() {
 }
 
 #[test]
+#[ignore = "long"]
 fn thousands_of_processes_and_threads_are_all_shown() {
     let cluster = cluster!(2);
-    let many = scaled("1100", "10000");
-    let (processes, parent) = family(&cluster, 2, &["0", many, "marker"]);
+    let many = "10000";
+    let (processes, parent) = family(&cluster, 2, &["0", many]);
     let (threads, pid) = family(&cluster, 2, &["1000", "0"]);
     for node in [1, 2] {
         assert_eq!(cluster.ok(node, &format!("ps -e -o ppid= | grep -cw {parent}")), many);

@@ -1,13 +1,13 @@
 //! Many nodes, many faults, much load: nobody is called dead who lives, and all tell one table.
 //!
-//! `SSI_TEST_LONG` (`cargo xtask test --long`) asks for more nodes, more rounds and a longer load.
+//! `SSI_TEST_LONG` (`cargo xtask test --long`) adds the storms and the larger clusters, and a longer load.
 
 use admin::wire::{NodeState, View};
 use base::Prng;
 use rustix::process::Signal;
 use ssi_tests::faults::{Load, signal};
 use ssi_tests::views::{Watch, all_up, is};
-use ssi_tests::{Cluster, QUICK_DETECTION, cluster, is_long, scaled, time_limit, wait_until};
+use ssi_tests::{Cluster, QUICK_DETECTION, cluster, scaled, time_limit, wait_until};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -119,17 +119,14 @@ fn storm(nodes: u32, rounds: u32, seed: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn storms_leave_one_table() {
     if let Some(why) = ssi_tests::cannot_run() {
         println!("{why}");
         return;
     }
-    if is_long() {
-        storm(16, 40, 1);
-        storm(5, 60, 2);
-    } else {
-        storm(5, 4, 3);
-    }
+    storm(16, 40, 1);
+    storm(5, 60, 2);
 }
 
 #[test]

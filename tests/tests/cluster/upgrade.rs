@@ -244,6 +244,7 @@ print(*sent)
 "#;
 
 #[test]
+#[ignore = "long"]
 fn signals_and_waits_go_on_while_another_release_takes_over() {
     if let Some(why) = ssi_tests::cannot_run() {
         println!("{why}");

@@ -18,8 +18,8 @@ use crate::vm::{Outcome, Part, quoted};
 /// The package, and the test program of which every test is about verbs.
 const PACKAGE: &str = "fabric";
 const PROGRAM: &str = "verbs";
-/// Parts of the names of tests that take an emulated machine long.
-const LONG_NAMES: [&str; 3] = ["driven_verbs::", "load::", "flow::"];
+/// Of the suites that every provider must pass, the default run has this one on verbs. The program `verbs` covers the rest more briefly.
+const QUICK_SUITE: &str = "calls::verbs::";
 /// To tell what was built already, behind another build of somebody else.
 const BUILD_LIMIT: Duration = Duration::from_secs(300);
 
@@ -179,7 +179,7 @@ fn is_all_about_verbs(path: &std::path::Path) -> bool {
 
 /// The chosen of a list with lines `name: test`.
 fn chosen(list: &str, all: bool, long: bool, filters: &[String]) -> Vec<String> {
-    let is_short = |name: &str| !LONG_NAMES.iter().any(|part| name.contains(part));
+    let is_short = |name: &str| name.starts_with(QUICK_SUITE);
     let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
     names
         .filter(|name| all || name.contains(PROGRAM))
@@ -193,18 +193,20 @@ fn chosen(list: &str, all: bool, long: bool, filters: &[String]) -> Vec<String> 
 mod tests {
     use super::*;
 
-    const LIST: &str =
-        "ports::up: test\nverbs::reads: test\nbench: benchmark\ntcp::reads: test\nload::verbs::storm: test\n";
+    const LIST: &str = "ports::up: test\ncalls::verbs::reads: test\nbench: benchmark\ntcp::reads: test\nload::verbs::storm: test\n";
 
     #[test]
     fn of_other_programs_only_what_names_verbs_is_chosen() {
-        assert_eq!(chosen(LIST, false, false, &[]), ["verbs::reads"]);
+        assert_eq!(chosen(LIST, false, false, &[]), ["calls::verbs::reads"]);
         assert_eq!(
             chosen(LIST, true, false, &[]),
-            ["ports::up", "verbs::reads", "tcp::reads", "load::verbs::storm"]
+            ["ports::up", "calls::verbs::reads", "tcp::reads", "load::verbs::storm"]
         );
-        assert_eq!(chosen(LIST, true, false, &["reads".into(), "x".into()]), ["verbs::reads", "tcp::reads"]);
-        assert_eq!(chosen(LIST, false, true, &[]), ["verbs::reads", "load::verbs::storm"]);
+        assert_eq!(
+            chosen(LIST, true, false, &["reads".into(), "x".into()]),
+            ["calls::verbs::reads", "tcp::reads"]
+        );
+        assert_eq!(chosen(LIST, false, true, &[]), ["calls::verbs::reads", "load::verbs::storm"]);
         assert_eq!(chosen(LIST, false, false, &["storm".into()]), ["load::verbs::storm"]);
         assert!(is_all_about_verbs("/t/deps/verbs-0123".as_ref()));
         assert!(!is_all_about_verbs("/t/deps/provider-0123".as_ref()));

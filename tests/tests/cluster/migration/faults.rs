@@ -75,6 +75,7 @@ fn the_source_daemon_dies_around_the_commit_point() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_target_daemon_dies_around_the_commit_point() {
     at_each_phase(&[2, 3], &["activate", "finish"], |cluster, _, target| restart_daemon(cluster, target));
 }
