@@ -53,6 +53,22 @@ pub trait StateMachine: Send + 'static {
     /// The whole state.
     fn snapshot(&mut self) -> Bytes;
 
+    /// What the log calls. A machine with a disk of its own implements this too.
+    ///
+    /// # Errors
+    /// Why the command could not be stored: this member ends.
+    fn try_apply(&mut self, index: Index, command: &[u8]) -> Result<Bytes, String> {
+        Ok(self.apply(index, command))
+    }
+
+    /// What the log calls. A machine with a disk of its own syncs it, and returns only a reference to its state.
+    ///
+    /// # Errors
+    /// Why the state is not durable: this member ends, and its log is not shortened.
+    fn try_snapshot(&mut self) -> Result<Bytes, String> {
+        Ok(self.snapshot())
+    }
+
     /// Takes a state over, in place of its own.
     ///
     /// # Errors

@@ -42,32 +42,34 @@ pub(super) struct Applier<S> {
 impl<S: StateMachine> Applier<S> {
     /// Runs until there are no more tasks.
     pub(super) fn run(mut self, tasks: &Receiver<Task>) {
-        while let Ok(task) = tasks.recv() {
-            match task {
-                Task::Apply(entries) => {
-                    entries.into_iter().for_each(|(committed, waiter)| self.apply(&committed, waiter));
-                }
-                Task::Look(query) => query(Ok(&self.machine)),
-                Task::Snapshot(meta) => {
-                    let bytes = self.snapshot();
-                    // If the disk's thread is gone, so is the core.
-                    let _ = self.orders.send(Work::Order(Order::SaveSnapshot { meta, bytes }));
-                }
-                Task::Restore(bytes) => {
-                    let read = bytes.recv().unwrap_or_else(|_| Err(Error::Ended("its disk fails".into())));
-                    if let Err(error) = read.and_then(|bytes| self.restore(bytes)) {
-                        tracing::error!("log {}: cannot restore the snapshot: {error}", self.log);
-                        let why = format!("cannot restore the snapshot: {error}");
-                        // If the core is gone, nobody need know.
-                        let _ = self.inbox.send(Input::Event(Event::StoreFailed(why)));
-                        return;
-                    }
-                }
-            }
+        if let Err(why) = tasks.iter().try_for_each(|task| self.execute(task)) {
+            tracing::error!("log {}: {why}", self.log);
+            // If the core is gone, nobody need know.
+            let _ = self.inbox.send(Input::Event(Event::StoreFailed(why)));
         }
     }
 
-    fn apply(&mut self, committed: &Committed, waiter: Option<Waiter>) {
+    fn execute(&mut self, task: Task) -> Result<(), String> {
+        match task {
+            Task::Apply(entries) => {
+                entries.into_iter().try_for_each(|(committed, waiter)| self.apply(&committed, waiter))?;
+            }
+            Task::Look(query) => query(Ok(&self.machine)),
+            Task::Snapshot(meta) => {
+                let bytes = self.snapshot()?;
+                // If the disk's thread is gone, so is the core.
+                let _ = self.orders.send(Work::Order(Order::SaveSnapshot { meta, bytes }));
+            }
+            Task::Restore(bytes) => {
+                let read = bytes.recv().unwrap_or_else(|_| Err(Error::Ended("its disk fails".into())));
+                let restored = read.and_then(|bytes| self.restore(bytes));
+                restored.map_err(|error| format!("cannot restore the snapshot: {error}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, committed: &Committed, waiter: Option<Waiter>) -> Result<(), String> {
         let index = committed.entry.stamp.index;
         let bytes = match &committed.entry.payload {
             Payload::Blank => Bytes::new(),
@@ -75,10 +77,10 @@ impl<S: StateMachine> Applier<S> {
                 self.machine.voters(index, voters);
                 Bytes::new()
             }
-            Payload::Command { origin: None, bytes } => self.machine.apply(index, bytes),
+            Payload::Command { origin: None, bytes } => self.machine.try_apply(index, bytes)?,
             Payload::Command { origin: Some(origin), bytes } => match self.sessions.turn(*origin) {
                 Turn::New => {
-                    let outcome = self.machine.apply(index, bytes);
+                    let outcome = self.machine.try_apply(index, bytes)?;
                     self.sessions.done(*origin, index, outcome.clone());
                     outcome
                 }
@@ -90,15 +92,16 @@ impl<S: StateMachine> Applier<S> {
             // Whoever asked may have gone away.
             let _ = waiter.send(Ok(Outcome { index, bytes }));
         }
+        Ok(())
     }
 
-    fn snapshot(&mut self) -> Bytes {
-        let (sessions, state) = (self.sessions.encode(), self.machine.snapshot());
+    fn snapshot(&mut self) -> Result<Bytes, String> {
+        let (sessions, state) = (self.sessions.encode(), self.machine.try_snapshot()?);
         let mut bytes = BytesMut::with_capacity(8 + sessions.len() + state.len());
         bytes.put_u64_le(sessions.len() as u64);
         bytes.put_slice(&sessions);
         bytes.put_slice(&state);
-        bytes.freeze()
+        Ok(bytes.freeze())
     }
 
     fn restore(&mut self, mut bytes: Bytes) -> Result<(), Error> {
