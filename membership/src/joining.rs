@@ -113,7 +113,7 @@ pub async fn join(
 }
 
 /// A log without a table is what is left of another cluster, or of an attempt that failed.
-fn remove_leftover(state_dir: &Path) -> Result<(), Error> {
+pub(crate) fn remove_leftover(state_dir: &Path) -> Result<(), Error> {
     let path = log_dir(state_dir);
     match std::fs::remove_dir_all(&path) {
         Err(source) if source.kind() != std::io::ErrorKind::NotFound => {

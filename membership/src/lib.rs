@@ -31,6 +31,7 @@ pub mod probe;
 pub mod quota;
 pub mod ranges;
 mod receiver;
+mod recovery;
 pub mod saved;
 mod service;
 mod shell;
@@ -56,6 +57,7 @@ pub use joining::{init_table, init_table_with, join, log_dir, persist_joined, sa
 pub use lease::{Lease, Lessor};
 pub use quota::Quotas;
 pub use ranges::Ranges;
+pub use recovery::{discard_log, recover_table};
 pub use shell::{Config, Driven, Ended, INBOX_MAX, Membership, Setup};
 pub use table::{Feed, Table};
 pub use timeouts::{Timeouts, TimeoutsError};

@@ -162,7 +162,7 @@ pub struct View {
     /// Ids in each home region.
     #[prost(uint32, tag = "5")]
     pub pid_region: u32,
-    /// The node that runs the metadata server.
+    /// The node that created the filesystem. Any replica of the metadata may lead it now.
     #[prost(uint32, tag = "6")]
     pub mds: u32,
     /// The largest id ever given out: ids are not used twice, also not after a removal.

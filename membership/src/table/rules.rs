@@ -158,9 +158,6 @@ pub fn remove(view: &mut View, id: NodeId) -> Result<(), String> {
             node.state()
         ));
     }
-    if id.0 == view.mds {
-        return Err(format!("node {id} ({}) holds the filesystem's metadata", node.name));
-    }
     if view.voters.contains(&id.0) {
         return Err(format!(
             "node {id} ({}) is a voter: replace it first (`ssi cluster voters --replace`)",
