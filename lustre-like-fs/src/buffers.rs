@@ -75,6 +75,15 @@ impl Pool {
         self.buffer(self.permits.clone().try_acquire_owned().ok()?)
     }
 
+    /// A payload that other servers can fetch by a one-sided read, if it is large and a buffer is free.
+    pub fn share(&self, bytes: Bytes) -> Payload {
+        let buffer = (ONE_SIDED_BYTES_MIN..=BUFFER_BYTES).contains(&bytes.len()).then(|| self.try_take());
+        let Some(Buffer::Pooled(pooled)) = buffer.flatten() else { return bytes.into() };
+        let (memory, mut buffer) = (pooled.memory.clone(), Buffer::Pooled(pooled));
+        buffer[..bytes.len()].copy_from_slice(&bytes);
+        Payload { bytes: Bytes::from_owner(buffer).slice(..bytes.len()), memory: Some((memory, 0)) }
+    }
+
     fn buffer(&self, permit: OwnedSemaphorePermit) -> Option<Buffer> {
         let reused = self.idle.lock().pop();
         let memory = reused
@@ -196,6 +205,10 @@ impl Payload {
         });
         let offset = (slot.as_ref().len() - bytes.len()) as u64;
         Payload { bytes, memory: registered.map(|memory| (memory, offset)) }
+    }
+
+    pub fn is_registered(&self) -> bool {
+        self.memory.is_some()
     }
 
     /// Lets object servers read it until the result is dropped.

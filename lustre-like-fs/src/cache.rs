@@ -241,8 +241,8 @@ impl Cache {
                         self.work_due.notify_one();
                     }
                     let response = result?;
-                    if call.is_durable() {
-                        Box::pin(self.flush(true)).await?;
+                    if call.is_durable(&response) {
+                        Box::pin(self.flush()).await?;
                     }
                     return Ok(Some(MetadataResponse { is_local: true, ..*response }));
                 }
@@ -252,7 +252,7 @@ impl Cache {
                     return Err(Errno::NOSPC.into());
                 }
                 Attempt::NoCredit => {
-                    Box::pin(self.send_changes(false, true)).await?;
+                    Box::pin(self.send_changes(true)).await?;
                     has_flushed = true;
                 }
             }
@@ -271,7 +271,7 @@ impl Cache {
             return Err(Error::Stopped);
         }
         if call.is_cacheable() && self.state().must_flush_before(call) {
-            Box::pin(self.flush(false)).await?;
+            Box::pin(self.flush()).await?;
         }
         let request = CacheRequest { execute, plus, ..self.state().begin_request(now().steady, call) };
         let under_way = UnderWay { cache: self, number: request.number };
@@ -294,34 +294,20 @@ impl Cache {
         }
     }
 
-    /// Returns when the server has all changes made so far, on disk if `durable`.
-    pub async fn flush(&self, durable: bool) -> Result<(), Error> {
-        self.send_changes(durable, durable).await
+    /// Returns when all changes made so far are durable.
+    pub async fn flush(&self) -> Result<(), Error> {
+        self.send_changes(false).await
     }
 
-    async fn send_changes(&self, durable: bool, even_if_none: bool) -> Result<(), Error> {
+    async fn send_changes(&self, even_if_none: bool) -> Result<(), Error> {
         let _turn = self.flush_turn.lock().await;
-        let flush = self.state().begin_flush(durable);
-        let rows = flush.rows.len();
-        if rows == 0 && !even_if_none {
+        let flush = self.state().begin_flush();
+        if flush.rows.is_empty() && !even_if_none {
             return Ok(());
         }
         self.counters.flushes.fetch_add(1, Relaxed);
-        let finish = |state: &mut State, Exchanged { response, .. }| match checked(response) {
-            Ok(_) => {
-                state.end_flush(false);
-                Ok(())
-            }
-            Err(Error::Errno(Errno::STALE)) => {
-                state.end_flush(true);
-                tracing::error!(
-                    rows,
-                    "the metadata server lost power, and with it the base of this node's unsynced changes"
-                );
-                if even_if_none { Err(Errno::IO.into()) } else { Ok(()) }
-            }
-            Err(error) => Err(error),
-        };
+        let finish =
+            |state: &mut State, Exchanged { response, .. }| checked(response).map(|_| state.end_flush());
         self.exchange(&MetadataCall::Flush(flush), false, false, finish).await?
     }
 }

@@ -3,6 +3,7 @@
 //! By itself it caches only where a file's objects are, and checks that whenever a read comes back short. The client of a
 //! mount sends its metadata calls through a [`Cache`].
 
+mod admin;
 pub mod attributes;
 mod file;
 pub(crate) mod locks;

@@ -69,6 +69,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Names the directory in an error of the Raft log.
+    pub(crate) fn log(directory: &std::path::Path) -> impl Fn(replog::Error) -> Error {
+        move |error| crate::identity::failed(directory)(std::io::Error::other(error))
+    }
+
     /// What a program sees in `errno`.
     pub fn errno(&self) -> Errno {
         match self {

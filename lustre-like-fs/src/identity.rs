@@ -38,6 +38,8 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Create,
+    /// An empty member of the metadata's group, never a new namespace.
+    Join,
     Upgrade,
     Ready,
 }
@@ -46,6 +48,7 @@ impl Stage {
     fn name(self) -> &'static str {
         match self {
             Stage::Create => "create",
+            Stage::Join => "join",
             Stage::Upgrade => "upgrade",
             Stage::Ready => "ready",
         }
@@ -54,11 +57,13 @@ impl Stage {
 
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
-    #[error("this node's store is missing or empty, and is not recreated; mount its disk or correct {}_dir in node.toml, then restart the node", .0.name())]
+    #[error("this node's store is missing or empty, and is not recreated; mount its disk or correct {}_dir in node.toml, then restart the node. If it is lost for good, run `ssi fs replace NODE`", .0.name())]
     Missing(Kind),
     #[error("this is the store of another node or cluster, or of another format; mount this node's disk or correct {}_dir in node.toml, then restart the node", .0.name())]
     Foreign(Kind),
-    #[error("line {0} is not `mdt|ost ID create|upgrade|ready`; each store's ID is in its `identity` file")]
+    #[error(
+        "line {0} is not `mdt|ost ID create|join|upgrade|ready`; each store's ID is in its `identity` file"
+    )]
     Damaged(usize),
 }
 
@@ -70,7 +75,7 @@ struct Entry {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct StoreId(u64);
+pub struct StoreId(pub u64);
 
 impl Entry {
     fn parse(line: &str) -> Option<Entry> {
@@ -78,7 +83,7 @@ impl Entry {
         Some(Entry {
             kind: [Kind::Metadata, Kind::Objects].into_iter().find(|known| known.name() == kind)?,
             id: StoreId(u64::from_str_radix(id, 16).ok()?),
-            stage: [Stage::Create, Stage::Upgrade, Stage::Ready]
+            stage: [Stage::Create, Stage::Join, Stage::Upgrade, Stage::Ready]
                 .into_iter()
                 .find(|known| known.name() == stage)?,
         })
@@ -110,19 +115,46 @@ impl Registry {
         for (kind, directory) in wanted.iter().copied().chain(implied) {
             if registry.stage(kind).is_none() {
                 let is_old = text.is_none() && (!lenient || kind.is_in(directory));
-                let id = getrandom::u64()
-                    .map_err(|error| failed(&registry.path)(io::Error::other(error.to_string())))?;
-                registry.entries.push(Entry {
-                    kind,
-                    id: StoreId(id),
-                    stage: if is_old { Stage::Upgrade } else { Stage::Create },
-                });
+                registry.put(kind, if is_old { Stage::Upgrade } else { Stage::Create })?;
             }
         }
         if registry.entries.len() > before {
             registry.save()?;
         }
         Ok(registry)
+    }
+
+    /// Gives the store of this kind a new identity.
+    fn put(&mut self, kind: Kind, stage: Stage) -> Result<(), Error> {
+        let id = getrandom::u64().map_err(|error| failed(&self.path)(io::Error::other(error.to_string())))?;
+        self.entries.retain(|entry| entry.kind != kind);
+        self.entries.push(Entry { kind, id: StoreId(id), stage });
+        Ok(())
+    }
+
+    /// Lets a node without a metadata store create one, as a member of the existing group.
+    pub fn add_replica(&mut self) -> Result<(), Error> {
+        if self.stage(Kind::Metadata).is_some() {
+            return Ok(());
+        }
+        self.put(Kind::Metadata, Stage::Join)?;
+        self.save()
+    }
+
+    /// Lets the next start create an empty store, if the one of this kind is missing from `directory`. True if it is.
+    pub fn replace_if_missing(&mut self, kind: Kind, directory: &Path) -> Result<bool, Error> {
+        if self.stage(kind).is_none() || kind.is_in(directory) {
+            return Ok(false);
+        }
+        if read_if_present(&directory.join("identity"))?.is_some() {
+            fs::remove_file(directory.join("identity")).map_err(failed(directory))?;
+        }
+        self.put(kind, if kind == Kind::Metadata { Stage::Join } else { Stage::Create })?;
+        self.save().map(|()| true)
+    }
+
+    pub fn id(&self, kind: Kind) -> Option<StoreId> {
+        self.entries.iter().find(|entry| entry.kind == kind).map(|entry| entry.id)
     }
 
     /// `None` if the node has no such store.
@@ -144,7 +176,7 @@ impl Registry {
         if found.as_ref().map_or(has_contents && entry.stage != Stage::Upgrade, |found| *found != identity) {
             return Err(refused(directory, Refusal::Foreign(kind)));
         }
-        if !has_contents && entry.stage != Stage::Create {
+        if !has_contents && !matches!(entry.stage, Stage::Create | Stage::Join) {
             return Err(refused(directory, Refusal::Missing(kind)));
         }
         fs::create_dir_all(directory).map_err(failed(directory))?;
@@ -166,17 +198,13 @@ impl Registry {
     }
 }
 
-/// Writes the registry of a machine that joins in place of the metadata server's node. That must not start an empty
-/// namespace: its inode numbers would name the objects of the old files.
+/// Writes the registry of a machine that joins in place of the node that created the filesystem. That must not start an
+/// empty namespace: its inode numbers would name the objects of the old files.
 ///
 /// # Errors
 /// The file cannot be written.
 pub fn forbid_new_metadata_store(registry: &Path) -> Result<(), Error> {
-    Registry {
-        path: registry.into(),
-        entries: vec![Entry { kind: Kind::Metadata, id: StoreId(0), stage: Stage::Ready }],
-    }
-    .save()
+    Registry { path: registry.into(), entries: Vec::new() }.add_replica()
 }
 
 /// Names the path in an I/O error.

@@ -1,23 +1,28 @@
-//! The parallel filesystem: one metadata server, object servers on the storage nodes, and a FUSE client on every node.
+//! The parallel filesystem: a metadata server on a Raft group, object servers that keep copies of the data on the storage
+//! nodes, and a FUSE client on every node.
 //!
 //! ```text
 //!  program --write(2)--> kernel --FUSE--> mount -> client --stripes-------> object servers -> disks
-//!                                                    '---- names, locks --> metadata server -> fjall
+//!                                                    '---- names, locks --> metadata server -> Raft log -> fjall
 //! ```
 //!
 //! Start a node's [`Servers`], then use a [`Client`] directly or through a [`mount::Mount`]. A mount caches under
 //! locks that the server revokes, so all nodes agree at every moment. Each change of the namespace is one atomic batch and happens once, however often it is sent.
 //! docs/design/filesystem.md describes the protocols and the on-disk format.
 
+pub mod admin;
 mod buffers;
 mod cache;
 mod checksum;
 pub mod client;
 mod clock;
 pub mod error;
+#[cfg(test)]
+mod fault_tests;
 mod file_mutex;
 mod identity;
 pub mod layout;
+mod leader;
 pub mod mds;
 pub mod mount;
 mod options;
@@ -29,10 +34,11 @@ pub mod wire;
 
 pub use cache::CacheStats;
 pub use client::Client;
-pub use client::stripes::{Figures, ServerSpace, Striping};
+pub use client::stripes::{Copies, Figures, ServerSpace, Striping};
 pub use error::Error;
 pub use identity::forbid_new_metadata_store;
 pub use layout::{Layout, Pattern};
+pub use mds::replica::recover_metadata;
 pub use mount::{fuse_config, mount_options};
 pub use options::Options;
 pub use ost::Traffic;

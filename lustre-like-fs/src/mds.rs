@@ -1,24 +1,32 @@
-//! The metadata server: the namespace and the file locks of the whole cluster, on one node.
+//! The metadata server: the namespace and the file locks of the whole cluster, on the leader of a Raft group.
 //!
 //! [`Namespace`] is the core. It reads and changes records of a [`store::Store`], uses no clock, socket or thread, and makes
-//! each request one atomic batch. `coordinator` adds the clients' cache locks. `server` runs requests one at a time, and `background` does the work that involves object
-//! servers.
+//! each request one atomic batch. `coordinator` adds the clients' cache locks. `server` runs requests one at a time on an
+//! `overlay`, whose batches `replica` replicates. `copies` tells which copies of an object are current, `rebuild` restores
+//! the others, and `background` does the remaining work that involves object servers.
 
-pub(crate) mod background;
+mod background;
 pub(crate) mod change;
 pub(crate) mod coordinator;
+mod copies;
+mod departures;
 mod lock_table;
 pub mod namespace;
+mod overlay;
 mod queue;
+mod rebuild;
 pub mod record;
-pub(crate) mod server;
+pub(crate) mod replica;
+mod server;
 pub mod store;
+mod survey;
 mod upgrade;
 mod waiters;
 
 pub(crate) mod ops {
     pub mod acl;
     mod attributes;
+    mod copies;
     mod create;
     mod execute;
     mod inline;

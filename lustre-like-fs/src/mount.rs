@@ -101,7 +101,7 @@ impl Mount {
         let client = client.for_mount();
         let (locks, requests) =
             (Arc::new(Locks::new(client.clone())), Requests::new(client.options.buffers_per_pool()));
-        let tasks = vec![runtime.spawn(locks.clone().follow_server())].into();
+        let tasks = vec![runtime.spawn(locks.clone().take_over())].into();
         let shared = Shared { client, locks, requests, processes, maps_direct_files: AtomicBool::new(false) };
         Mount { shared: Arc::new(shared), runtime, in_use: SetOnce::new(), tasks }
     }

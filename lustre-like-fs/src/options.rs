@@ -21,6 +21,8 @@ pub struct Options {
     pub store_registry: Option<PathBuf>,
     /// The incarnation of the servers' node. `None`: the one in the membership view.
     pub incarnation: Option<Incarnation>,
+    /// That node's lease. Without it the object server serves nothing, because its copies may be out of date.
+    pub lease: Option<membership::Lease>,
 }
 
 impl Options {
@@ -29,8 +31,8 @@ impl Options {
     /// The default of [`Options::cache_mib`].
     pub const CACHE_MIB: usize = 192;
 
-    /// Buffers of about 1 MiB in each of four pools: FUSE writes, reads, the object server, appends. A fifth share
-    /// is for write-back and idle journal slots, and the rest for small requests.
+    /// Buffers of about 1 MiB in each of four pools: FUSE writes, reads, the object server, and its appends and copies
+    /// together. A fifth share is for write-back and idle journal slots, and the rest for small requests.
     pub(crate) fn buffers_per_pool(&self) -> usize {
         (self.buffer_mib.saturating_sub(16) / 5).max(2)
     }
@@ -49,6 +51,7 @@ impl Default for Options {
             storage: true,
             store_registry: None,
             incarnation: None,
+            lease: None,
         }
     }
 }

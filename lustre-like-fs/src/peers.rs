@@ -1,12 +1,13 @@
 //! Sends RPCs and retries them. A server that is restarting is waited for until the I/O timeout; one whose node is DOWN is
-//! not. A node without its lease sends nothing and waits without limit.
+//! not. Metadata requests follow the leader. A node without its lease sends nothing and waits without limit.
 
 use crate::buffers::Exposure;
 use crate::error::Error;
+use crate::leader::Leader;
 use crate::rpc::{
-    self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, LockAction,
-    MetadataCall, MetadataRequest, MetadataResponse, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse,
-    PROTOCOL, Response, Sender,
+    self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, GROUP, GroupCall,
+    GroupRequest, GroupResponse, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall,
+    ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, Response, Sender,
 };
 use base::{Incarnation, NodeId};
 use bytes::Bytes;
@@ -26,7 +27,7 @@ const SLOW_TIMEOUT: Duration = Duration::from_secs(120);
 /// One attempt of a request that waits without limit.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a retry doubles from the first to the second.
-const BACKOFF: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
+pub const BACKOFF: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 
 /// The filesystem's daemons as one endpoint reaches them.
 #[derive(Clone)]
@@ -36,12 +37,17 @@ pub struct Peers {
     view: watch::Receiver<Arc<View>>,
     sender: Sender,
     timeout: Duration,
+    leader: Arc<Leader>,
     /// Nodes whose failure is in the log already.
     logged: Arc<Mutex<HashSet<NodeId>>>,
 }
 
+/// A reply, or why another attempt is worthwhile.
+type Attempt<R> = Result<(R, Bytes), Error>;
+
 struct Call {
-    node: NodeId,
+    /// `None`: the leader of the metadata's group.
+    node: Option<NodeId>,
     service: ServiceId,
     priority: Priority,
     message: Message,
@@ -49,7 +55,6 @@ struct Call {
 }
 
 impl Peers {
-    /// `incarnation` is that of a client; servers have none.
     pub fn new(
         endpoint: Endpoint,
         incarnation: Option<Incarnation>,
@@ -58,7 +63,7 @@ impl Peers {
     ) -> Peers {
         let sender =
             Sender { protocol: PROTOCOL, incarnation: incarnation.map_or(0, |incarnation| incarnation.0) };
-        Peers { endpoint, view, sender, timeout, lease: None, logged: Arc::default() }
+        Peers { endpoint, view, sender, timeout, lease: None, leader: Arc::default(), logged: Arc::default() }
     }
 
     pub fn local(&self) -> NodeId {
@@ -129,7 +134,8 @@ impl Peers {
         let head =
             CallbackRequest { sender: self.sender, incarnation, call: Some(call) }.encode_to_vec().into();
         let message = Message { head, bulk: Bytes::new() };
-        let call = Call { node, service: CALLBACKS, priority: Priority::Lock, message, slow: true };
+        let call =
+            Call { node: Some(node), service: CALLBACKS, priority: Priority::Lock, message, slow: true };
         checked::<CallbackResponse>(self.call(call, &Exposure::default()).await?.0).map(drop)
     }
 
@@ -138,18 +144,24 @@ impl Peers {
         call: MetadataCall,
         cache: Option<CacheRequest>,
     ) -> Result<MetadataResponse, Error> {
-        let node = NodeId(self.view.borrow().mds);
-        let slow =
-            matches!(call, MetadataCall::SyncFile(_) | MetadataCall::FilesOn(_) | MetadataCall::Flush(_));
+        let slow = matches!(
+            call,
+            MetadataCall::SyncFile(_)
+                | MetadataCall::Admin(_)
+                | MetadataCall::Register(_)
+                | MetadataCall::Flush(_)
+        );
         // Waiters must not use up the slots that an unlock or a flush needs.
         let priority = match &call {
             MetadataCall::Lock(request) if request.action() == LockAction::Wait => Priority::Lock,
             MetadataCall::Flush(_) | MetadataCall::Resume(_) => Priority::Data,
+            // Requests that wait for a revocation may be waiting for this.
+            MetadataCall::Placement(_) => Priority::Lock,
             _ => Priority::Meta,
         };
         let head = MetadataRequest { sender: self.sender, call: Some(call), cache }.encode_to_vec().into();
         let call = Call {
-            node,
+            node: None,
             service: service::METADATA,
             priority,
             message: Message { head, bulk: Bytes::new() },
@@ -158,9 +170,36 @@ impl Peers {
         Ok(self.call(call, &Exposure::default()).await?.0)
     }
 
+    pub async fn placement(&self, request: PlacementRequest) -> Result<Placement, Error> {
+        Ok(Box::pin(self.metadata(MetadataCall::Placement(request))).await?.placement.unwrap_or_default())
+    }
+
+    /// One attempt to call a member of the metadata's group. An errno in the response is an error.
+    pub async fn group(
+        &self,
+        node: NodeId,
+        call: GroupCall,
+        timeout: Duration,
+    ) -> Result<GroupResponse, Error> {
+        let head = GroupRequest { sender: self.sender, call: Some(call) }.encode_to_vec().into();
+        let message = Message { head, bulk: Bytes::new() };
+        let call = Call { node: Some(node), service: GROUP, priority: Priority::Lock, message, slow: false };
+        checked(self.attempt(node, &call, timeout, &Exposure::default()).await??.0)
+    }
+
     /// Calls an object server about a list of objects or its whole store. An errno in the response is an error.
     pub async fn store(&self, node: NodeId, call: ObjectCall) -> Result<ObjectResponse, Error> {
-        let request = ObjectRequest::new(ObjectRef::default(), call);
+        self.copy(node, ObjectRef::default(), call).await
+    }
+
+    /// The same about its copy of one object.
+    pub async fn copy(
+        &self,
+        node: NodeId,
+        object: ObjectRef,
+        call: ObjectCall,
+    ) -> Result<ObjectResponse, Error> {
+        let request = ObjectRequest { is_direct: true, ..ObjectRequest::new(object, call) };
         let (response, _) = self.object(node, request, Bytes::new(), &Exposure::default()).await?;
         match response.cause.is_empty() {
             true => checked(response),
@@ -179,22 +218,25 @@ impl Peers {
         bulk: Bytes,
         exposure: &Exposure<'_>,
     ) -> Result<(ObjectResponse, Bytes), Error> {
-        use ObjectCall::{Append, Destroy, Sync, SyncAndStat, SyncStore};
-        let slow =
-            matches!(request.call, Some(Sync(()) | SyncAndStat(_) | SyncStore(()) | Append(_) | Destroy(_)));
+        use ObjectCall::{Append, Destroy, Invalidate, Rebuild, Scrub, Sync, SyncAndStat, SyncStore};
+        let slow = matches!(
+            request.call,
+            Some(Sync(()) | SyncAndStat(_) | SyncStore(()) | Append(_) | Destroy(_) | Rebuild(_) | Scrub(_))
+        );
+        // A request must not need a slot on the channel of those that wait for it.
+        let priority = match request.call {
+            Some(Invalidate(_)) => Priority::Control,
+            Some(Rebuild(_) | Scrub(_)) => Priority::Data,
+            _ if request.is_direct => Priority::Meta,
+            _ => Priority::Data,
+        };
         request.sender = self.sender;
         let message = Message { head: request.encode_to_vec().into(), bulk };
-        self.call(Call { node, service: service::OBJECTS, priority: Priority::Data, message, slow }, exposure)
+        self.call(Call { node: Some(node), service: service::OBJECTS, priority, message, slow }, exposure)
             .await
     }
 
     async fn call<R: Response>(&self, call: Call, exposure: &Exposure<'_>) -> Result<(R, Bytes), Error> {
-        let Call { node, priority, message, .. } = call;
-        let service = match call.service {
-            service::METADATA => "metadata server",
-            service::OBJECTS => "object server",
-            _ => "file cache",
-        };
         let limit = self.limit();
         let timeout =
             limit.unwrap_or(ATTEMPT_TIMEOUT).max(if call.slow { SLOW_TIMEOUT } else { Duration::ZERO });
@@ -204,46 +246,88 @@ impl Peers {
                 self.pause(&mut backoff).await;
                 deadline = Instant::now() + timeout;
             }
-            if !self.view.borrow().node(node).is_some_and(membership::Node::is_alive) {
-                return Err(self.down(node, service));
-            }
-            let (peer, left) =
-                (Peer { node, role: Role::Data }, deadline.saturating_duration_since(Instant::now()));
-            exposure.request_sent();
-            let failure = match self.endpoint.call(peer, call.service, priority, message.clone(), left).await
-            {
-                Ok(reply) => {
-                    let malformed = |error: prost::DecodeError| Error::Malformed {
-                        node,
-                        service,
-                        what: error.to_string(),
-                    };
-                    let response = R::decode(reply.head).map_err(malformed)?;
-                    if response.errno() == rpc::code(&Error::Stopped) {
-                        Errno::IO.into()
-                    } else if response.protocol() != PROTOCOL {
-                        return Err(self.other_protocol(node).into());
-                    } else {
-                        if !response.transfer_failed() {
-                            exposure.transfer_ended();
-                        }
-                        if self.logged.lock().remove(&node) {
-                            tracing::info!(%node, "the {service} is back");
-                        }
-                        return Ok((response, reply.bulk));
-                    }
-                }
-                Err(fabric::Error::Closed) => return Err(Error::Stopped),
-                Err(source) if is_transient(&source) => Error::Unreachable { node, service, source },
-                Err(source) => return Err(Error::Unreachable { node, service, source }),
+            let (node, left) =
+                (call.node.unwrap_or_else(|| self.leader.node(self)), deadline - Instant::now());
+            let attempt = tokio::select! {
+                biased;
+                attempt = self.attempt(node, &call, left, exposure) => attempt?,
+                () = self.leader_moves_from(node), if call.node.is_none() => continue,
+            };
+            let failure = match attempt {
+                Ok(reply) => return Ok(reply),
+                Err(down @ Error::Down { .. }) if call.node.is_some() => return Err(down),
+                Err(failure) => failure,
             };
             if limit.is_none() {
                 deadline = Instant::now() + timeout;
             } else if Instant::now() + backoff >= deadline && !self.lacks_lease() {
                 return Err(failure);
             }
-            self.pause(&mut backoff).await;
+            if call.node.is_none() {
+                Box::pin(self.leader.search(self, Duration::ZERO)).await;
+            }
+            if call.node.is_some() || self.leader.node(self) == node {
+                self.pause(&mut backoff).await;
+            }
         }
+    }
+
+    /// Boxes the search only once it is needed: few requests get that far.
+    async fn leader_moves_from(&self, node: NodeId) {
+        tokio::time::sleep(BACKOFF[1]).await;
+        Box::pin(self.leader.moves_from(self, node)).await;
+    }
+
+    /// The outer error is final.
+    async fn attempt<R: Response>(
+        &self,
+        node: NodeId,
+        call: &Call,
+        timeout: Duration,
+        exposure: &Exposure<'_>,
+    ) -> Result<Attempt<R>, Error> {
+        let service = match call.service {
+            service::METADATA | GROUP => "metadata server",
+            service::OBJECTS => "object server",
+            _ => "file cache",
+        };
+        if !self.is_alive(node) {
+            return Ok(Err(Error::Down { node, service }));
+        }
+        exposure.request_sent();
+        let peer = Peer { node, role: Role::Data };
+        let reply = match self
+            .endpoint
+            .call(peer, call.service, call.priority, call.message.clone(), timeout)
+            .await
+        {
+            Ok(reply) => reply,
+            Err(fabric::Error::Closed) => return Err(Error::Stopped),
+            Err(source) if is_transient(&source) => {
+                return Ok(Err(Error::Unreachable { node, service, source }));
+            }
+            Err(source) => return Err(Error::Unreachable { node, service, source }),
+        };
+        let malformed =
+            |error: prost::DecodeError| Error::Malformed { node, service, what: error.to_string() };
+        let response = R::decode(reply.head).map_err(malformed)?;
+        if response.errno() == rpc::code(&Error::Stopped) {
+            return Ok(Err(Errno::IO.into()));
+        }
+        if response.protocol() != PROTOCOL {
+            return Err(self.other_protocol(node).into());
+        }
+        if !response.transfer_failed() {
+            exposure.transfer_ended();
+        }
+        if self.logged.lock().remove(&node) {
+            tracing::info!(%node, "the {service} is back");
+        }
+        Ok(Ok((response, reply.bulk)))
+    }
+
+    pub fn is_alive(&self, node: NodeId) -> bool {
+        self.view.borrow().node(node).is_some_and(membership::Node::is_alive)
     }
 
     /// The I/O timeout, if there is one.
@@ -265,7 +349,7 @@ impl Peers {
     }
 
     /// Waits for `backoff`, which it doubles, or until the view changes.
-    async fn pause(&self, backoff: &mut Duration) {
+    pub async fn pause(&self, backoff: &mut Duration) {
         let mut view = self.view.clone();
         view.mark_unchanged();
         tokio::select! {
@@ -275,12 +359,13 @@ impl Peers {
         *backoff = (*backoff * 2).min(BACKOFF[1]);
     }
 
-    fn down(&self, node: NodeId, service: &'static str) -> Error {
-        let error = Error::Down { node, service };
-        if self.sender.incarnation != 0 && self.logged.lock().insert(node) {
-            tracing::error!(%error, "files that need it cannot be used until the node is back");
+    /// Logs once that data is unavailable because a node is DOWN.
+    pub fn report_down(&self, error: &Error) {
+        if let Error::Down { node, .. } = error
+            && self.logged.lock().insert(*node)
+        {
+            tracing::error!(%error, "files that have no other copy cannot be used until the node is back");
         }
-        error
     }
 
     fn other_protocol(&self, node: NodeId) -> Errno {

@@ -5,10 +5,12 @@
 //! protocol refuses the other's requests without executing them.
 
 mod cache;
+mod group;
 mod metadata;
 mod objects;
 
 pub use cache::*;
+pub use group::*;
 pub use metadata::*;
 pub use objects::*;
 
@@ -24,7 +26,7 @@ pub const PROTOCOL: u32 = 2;
 pub struct Sender {
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
-    /// Of the client's node; 0 from a server.
+    /// Of the sender's node.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
 }
@@ -80,6 +82,7 @@ mod tests {
             let bytes = [&[0x82 | tag << 3, 2, body.len() as u8][..], &body].concat();
             prop_assert!(round_trips::<MetadataRequest>(&bytes) && round_trips::<MetadataResponse>(&bytes));
             prop_assert!(round_trips::<ObjectRequest>(&bytes) && round_trips::<ObjectResponse>(&bytes));
+            prop_assert!(round_trips::<GroupRequest>(&bytes) && round_trips::<GroupResponse>(&bytes));
         }
     }
 }

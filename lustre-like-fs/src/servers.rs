@@ -2,20 +2,20 @@
 
 use crate::error::Error;
 use crate::identity::{Kind, Registry, Stage};
-use crate::mds::background;
-use crate::mds::server::{MetadataServer, NoStore};
+use crate::mds::replica::Replica;
 use crate::options::Options;
 use crate::ost::{ObjectServer, Store, Traffic};
 use crate::peers::Peers;
-use crate::rpc::MetadataCall;
-use base::{Incarnation, NodeId};
+use crate::rpc::{MetadataCall, Registration};
+use base::NodeId;
 use fabric::{Endpoint, service};
 use membership::View;
+use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::{Notify, watch};
+use tokio::task::{JoinHandle, spawn_blocking};
 
 /// How long the first start waits until the metadata server knows the new store.
 const REGISTER_WAIT: Duration = Duration::from_secs(5);
@@ -26,9 +26,9 @@ const REGISTER_RETRY: Duration = Duration::from_secs(1);
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// The node with the metadata server.
+    /// The node that creates the filesystem.
     pub mds: NodeId,
-    /// The metadata server's directory; used only on its node.
+    /// The directory for this node's copy of the metadata, if it gets one.
     pub mdt_dir: PathBuf,
     /// The object server's directory.
     pub ost_dir: PathBuf,
@@ -36,20 +36,17 @@ pub struct Config {
 
 /// The running servers of a node.
 pub struct Servers {
-    metadata: Option<Arc<MetadataServer>>,
-    objects: Arc<ObjectServer>,
-    refused: Vec<Error>,
+    metadata: Arc<Replica>,
+    metadata_task: JoinHandle<()>,
+    pub(crate) objects: Arc<ObjectServer>,
+    /// Why the object store was refused.
+    refused: Option<Error>,
+    replaced: Arc<Notify>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-struct Stores {
-    metadata: Result<Option<Arc<MetadataServer>>, Error>,
-    objects: Result<Option<Arc<Store>>, Error>,
-    is_first_start: bool,
-}
-
 impl Servers {
-    /// Starts the object server, and the metadata server where it belongs, and registers them on `endpoint`.
+    /// Starts the object server, and this node's member of the metadata's group, and registers them on `endpoint`.
     ///
     /// # Errors
     /// A store is missing, foreign or cannot be opened, or another process has the metadata store open.
@@ -58,62 +55,79 @@ impl Servers {
         endpoint: Endpoint,
         view: watch::Receiver<Arc<View>>,
     ) -> Result<Servers, Error> {
-        let mut servers = Servers::start_with(config, Options::default(), endpoint, view).await?;
-        let Some(error) = servers.refused.pop() else { return Ok(servers) };
+        let (mut servers, metadata) = Servers::open(config, Options::default(), endpoint, view).await?;
+        let Some(error) = servers.refused.take().or(metadata.err()) else { return Ok(servers) };
         servers.stop().await;
         Err(error)
     }
 
-    /// The same with options. A missing or foreign store is no error here: it is logged and listed in
-    /// [`Servers::refused`], and the requests that need it fail with EIO.
+    /// The same with options. A store that cannot be opened is no error here: it is logged and listed in
+    /// [`Servers::problems`], and other copies serve in its place.
     ///
     /// # Errors
-    /// The registry of stores or the metadata database cannot be opened.
+    /// The registry of stores cannot be opened.
     pub async fn start_with(
         config: Config,
         options: Options,
         endpoint: Endpoint,
         view: watch::Receiver<Arc<View>>,
     ) -> Result<Servers, Error> {
-        let peers = Peers::new(endpoint.clone(), None, view, options.io_timeout);
-        let opening = (options.clone(), peers.clone());
-        let stores = tokio::task::spawn_blocking(move || open_stores(&config, &opening.0, opening.1));
-        let stores = stores.await.map_err(|_| Error::Stopped)??;
-        let accepts_objects = options.storage && stores.objects.is_ok();
-        let objects = Arc::new(ObjectServer::new(stores.objects.as_ref().cloned(), peers.clone(), &options));
-        let mut servers = Servers { metadata: None, objects, refused: Vec::new(), tasks: Vec::new() };
-        match stores.metadata {
-            Ok(None) => {}
-            Ok(Some(metadata)) => {
-                metadata.apply_view().await?;
-                endpoint.serve(service::METADATA, metadata.clone());
-                servers.tasks.push(tokio::spawn(background::run(metadata.clone())));
-                servers.metadata = Some(metadata);
-            }
-            Err(error @ Error::Directory { .. }) => {
-                endpoint.serve(service::METADATA, Arc::new(NoStore));
-                servers.refused.push(error);
-            }
-            Err(error) => return Err(error),
+        Ok(Servers::open(config, options, endpoint, view).await?.0)
+    }
+
+    /// Also returns why the metadata store is out of service.
+    async fn open(
+        config: Config,
+        options: Options,
+        endpoint: Endpoint,
+        view: watch::Receiver<Arc<View>>,
+    ) -> Result<(Servers, Result<(), Error>), Error> {
+        let in_view = view.borrow().node(config.node).map(membership::Node::incarnation);
+        let peers = Peers::new(endpoint.clone(), options.incarnation.or(in_view), view, options.io_timeout);
+        let mut tasks = vec![tokio::spawn(peers.clone().follow())];
+        let opening = (config.clone(), options.clone());
+        let mut registry = blocking(move || load_registry(&opening.0, &opening.1)).await?;
+        let is_first_start = registry.stage(Kind::Objects).is_some_and(|stage| stage != Stage::Ready);
+        let directory = config.ost_dir.clone();
+        let (registry, store) = blocking(move || {
+            let store = registry
+                .open(Kind::Objects, &directory, |stage| Store::open(&directory, stage).map(Arc::new));
+            Ok((registry, store))
+        })
+        .await?;
+        let registration = Registration {
+            store: registry.id(Kind::Objects).filter(|_| store.is_ok()).map_or(0, |id| id.0),
+            accepts_objects: options.storage && store.is_ok(),
+            has_failed: store.is_err(),
+            incarnation: peers.incarnation(),
+        };
+        let (registry, replaced) = (Arc::new(Mutex::new(registry)), Arc::new(Notify::new()));
+        let (metadata, opened) =
+            Replica::start(peers.clone(), config.mdt_dir.clone(), registry.clone()).await;
+        let notify = replaced.clone();
+        let replace = Box::new(move || replace_missing(&mut registry.lock(), &config, &notify));
+        let objects =
+            ObjectServer::new(store.as_ref().cloned(), registration, replace, peers.clone(), &options);
+        let objects = Arc::new(objects);
+        endpoint.serve(service::OBJECTS, objects.clone());
+        tasks.extend(store.iter().flatten().map(|store| tokio::spawn(store.clone().sync_periodically())));
+        tasks.push(tokio::spawn(register(peers, objects.clone())));
+        let refused = store.err().inspect(|error| tracing::error!("{error}"));
+        let metadata_task = tokio::spawn(metadata.clone().run());
+        if is_first_start && refused.is_none() && opened.is_ok() {
+            let _ = tokio::time::timeout(REGISTER_WAIT, objects.registered.wait()).await;
         }
-        match stores.objects {
-            Ok(store) => servers.tasks.extend(store.map(|store| tokio::spawn(store.sync_periodically()))),
-            Err(error) => servers.refused.push(error),
-        }
-        servers.refused.iter().for_each(|error| tracing::error!("{error}"));
-        endpoint.serve(service::OBJECTS, servers.objects.clone());
-        let (done, registered) = oneshot::channel();
-        servers.tasks.push(tokio::spawn(peers.clone().follow()));
-        servers.tasks.push(tokio::spawn(register(peers, accepts_objects, done)));
-        if stores.is_first_start && servers.refused.is_empty() {
-            let _ = tokio::time::timeout(REGISTER_WAIT, registered).await;
-        }
-        Ok(servers)
+        Ok((Servers { metadata, metadata_task, objects, refused, replaced, tasks }, opened))
     }
 
     /// Why stores of this node are out of service.
-    pub fn refused(&self) -> &[Error] {
-        &self.refused
+    pub fn problems(&self) -> Vec<String> {
+        self.metadata.problem().into_iter().chain(self.refused.iter().map(Error::to_string)).collect()
+    }
+
+    /// Returns once [`crate::Client::replace_stores`] has taken effect here. The next start creates the new stores.
+    pub async fn replaced(&self) {
+        self.replaced.notified().await;
     }
 
     /// What the object server has served.
@@ -121,34 +135,41 @@ impl Servers {
         self.objects.traffic()
     }
 
-    /// Makes this node's stores durable, for example before it stops.
+    /// Makes this node's objects durable, for example before it stops. Its metadata always are.
     ///
     /// # Errors
     /// A disk failed.
     pub async fn sync(&self) -> Result<(), Error> {
-        if let Some(metadata) = &self.metadata {
-            metadata.sync().await?;
-        }
         Ok(self.objects.sync_open_objects().await?)
     }
 
+    /// For a node that is about to stop: lets another lead the metadata's group, without the pause of an election.
+    pub fn hand_over(&self) {
+        self.metadata.hand_over();
+    }
+
     /// Ends the servers: the metadata store is closed when this returns.
-    pub async fn stop(mut self) {
-        if let Some(metadata) = self.metadata.take() {
-            metadata.stop().await;
-        }
-        for task in self.tasks.drain(..) {
+    pub async fn stop(self) {
+        self.metadata.stop();
+        let _ = self.metadata_task.await;
+        for task in self.tasks {
             task.abort();
             let _ = task.await;
         }
-        if let Err(error) = self.sync().await {
+        if let Err(error) = self.objects.sync_open_objects().await {
             tracing::error!(%error, "cannot sync the object store");
         }
     }
 }
 
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    spawn_blocking(work).await.map_err(|_| Error::Stopped)?
+}
+
 /// Blocks.
-fn open_stores(config: &Config, options: &Options, peers: Peers) -> Result<Stores, Error> {
+fn load_registry(config: &Config, options: &Options) -> Result<Registry, Error> {
     let Config { mdt_dir, ost_dir, .. } = config;
     let wanted = [
         (config.mds == config.node).then_some((Kind::Metadata, &**mdt_dir)),
@@ -160,25 +181,25 @@ fn open_stores(config: &Config, options: &Options, peers: Peers) -> Result<Store
         beside.push(".stores");
         beside.into()
     });
-    let mut registry = Registry::load(path, &wanted, options.store_registry.is_none())?;
-    let in_view = peers.view().node(config.node).map(membership::Node::incarnation);
-    let incarnation = options.incarnation.or(in_view).unwrap_or(Incarnation(0));
-    Ok(Stores {
-        is_first_start: registry.stage(Kind::Objects).is_some_and(|stage| stage != Stage::Ready),
-        metadata: registry
-            .open(Kind::Metadata, mdt_dir, |stage| MetadataServer::open(mdt_dir, stage, peers, incarnation)),
-        objects: registry.open(Kind::Objects, ost_dir, |stage| Store::open(ost_dir, stage).map(Arc::new)),
-    })
+    Registry::load(path, &wanted, options.store_registry.is_none())
 }
 
-/// Tells the metadata server whether this node accepts new objects.
-async fn register(peers: Peers, accepts_objects: bool, done: oneshot::Sender<()>) {
+fn replace_missing(registry: &mut Registry, config: &Config, replaced: &Notify) -> Result<bool, Error> {
+    let was_missing = registry.replace_if_missing(Kind::Metadata, &config.mdt_dir)?
+        | registry.replace_if_missing(Kind::Objects, &config.ost_dir)?;
+    if was_missing {
+        replaced.notify_one();
+    }
+    Ok(was_missing)
+}
+
+async fn register(peers: Peers, objects: Arc<ObjectServer>) {
     let mut views = peers.watch();
-    while peers.metadata(MetadataCall::Register(accepts_objects)).await.is_err() {
+    while peers.metadata(MetadataCall::Register(objects.registration)).await.is_err() {
         tokio::select! {
             () = tokio::time::sleep(REGISTER_RETRY) => {}
             Ok(()) = views.changed() => {}
         }
     }
-    let _ = done.send(());
+    let _ = objects.registered.set(());
 }

@@ -51,7 +51,7 @@ impl Cache {
             Ok(())
         };
         loop {
-            let result = match self.flush(false).await {
+            let result = match self.flush().await {
                 Ok(()) if modes.is_empty() => Ok(()),
                 Ok(()) => self.exchange(&call, false, false, take_over).await.and_then(|result| result),
                 failed => failed,
@@ -68,7 +68,7 @@ impl Cache {
             match self.try_io(write.ino(), Access::Write, true) {
                 _ if write.range().is_empty() => write.finish(),
                 Some(lock) => self.resend(client, lock, write),
-                // A power cut of the metadata server has lost the file's handle.
+                // The server no longer has the file's handle.
                 None => {
                     self.state().set_failure(write.ino(), Some(Errno::IO));
                     write.finish();
@@ -88,7 +88,7 @@ impl Cache {
                 self.start_all_writes(client);
             }
             let has_releases = self.state().has_releases();
-            let flushed = self.send_changes(false, has_releases).await;
+            let flushed = self.send_changes(has_releases).await;
             let has_names = now().steady < next_sweep || {
                 next_sweep = now().steady + SWEEP_INTERVAL;
                 self.state().names.sweep(now().steady)
@@ -113,11 +113,13 @@ impl Cache {
 
     /// Sends everything to the servers and gives up all locks for good, so that nobody waits for this node after its end.
     pub async fn leave(self: &Arc<Self>, client: &Client) -> Result<(), Error> {
+        // After the first attempt the node may be DOWN already.
+        if self.is_leaving.swap(true, Relaxed) {
+            return Ok(());
+        }
         self.resumed.wait().await;
-        self.is_leaving.store(true, Relaxed);
         self.drain_all(client).await;
-        self.flush(true).await?;
-        self.revoke_all(client).await?;
+        self.revoke_all(client, false).await?;
         self.exchange(&MetadataCall::Leave(()), false, false, |_, reply| checked(reply.response).map(drop))
             .await?
     }

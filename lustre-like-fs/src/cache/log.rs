@@ -26,9 +26,6 @@ pub type Area = Box<dyn AsMut<[u8]> + Send>;
 pub struct Record {
     #[prost(message, repeated, tag = "1")]
     pub rows: Vec<Row>,
-    /// The version of the store that the rows depend on.
-    #[prost(uint64, tag = "2")]
-    pub depends_on: u64,
     /// All earlier rows are being flushed.
     #[prost(bool, tag = "3")]
     pub flush_started: bool,
@@ -59,7 +56,6 @@ pub struct Contents {
     /// Changes that no flush has taken, and those that one has taken but not confirmed.
     pub dirty: Batch,
     pub flushing: Batch,
-    pub depends_on: u64,
     pub replies: VecDeque<StoredReply>,
     pub page_locks: BTreeMap<u64, u32>,
     pub failures: BTreeMap<u64, u32>,
@@ -74,7 +70,6 @@ impl Contents {
         if record.flush_ended {
             self.flushing.clear();
         }
-        self.depends_on = record.depends_on;
         self.replies.extend(record.replies);
         self.replies.drain(..self.replies.len().saturating_sub(REPLIES_MAX));
         for (table, changes) in
@@ -94,12 +89,10 @@ impl Contents {
     }
 
     fn summary(&self) -> [Record; 2] {
-        let depends_on = self.depends_on;
         [
-            Record { rows: rows_of(&self.flushing), flush_started: true, depends_on, ..Record::default() },
+            Record { rows: rows_of(&self.flushing), flush_started: true, ..Record::default() },
             Record {
                 rows: rows_of(&self.dirty),
-                depends_on,
                 replies: self.replies.iter().cloned().collect(),
                 page_locks: self.page_locks.clone(),
                 failures: self.failures.clone(),
@@ -197,7 +190,7 @@ mod tests {
         fn a_successor_finds_what_was_appended(steps in prop::collection::vec((0u8..8, 0u8..6, any::<Option<u8>>()), 0..300)) {
             let mut log = Log::open(Box::new(vec![0; 800]));
             for (kind, key, value) in steps {
-                let mut record = Record { flush_started: kind == 0, flush_ended: kind == 1, depends_on: key.into(), ..Record::default() };
+                let mut record = Record { flush_started: kind == 0, flush_ended: kind == 1, ..Record::default() };
                 record.rows.extend((kind > 3).then(|| Row { key: vec![key], value: value.map(|byte| vec![byte]) }));
                 record.page_locks.extend((kind == 2).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
                 record.failures.extend((kind == 3).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));

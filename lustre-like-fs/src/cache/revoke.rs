@@ -51,10 +51,11 @@ impl Callbacks {
         cache.resumed.wait().await;
         match request.call.ok_or(Errno::NOSYS)? {
             Callback::Revoke(revoke) => cache.revoke(client, &revoke.locks).await,
-            Callback::RevokeAll(()) => cache.revoke_all(client).await,
+            Callback::RevokeCaching(()) => cache.revoke_all(client, true).await,
+            Callback::RevokeAll(()) => cache.revoke_all(client, false).await,
             Callback::Flush(()) => {
                 cache.drain_all(client).await;
-                cache.flush(false).await
+                cache.flush().await
             }
             Callback::Grown(ino) => {
                 cache.push_size(client, ino).await;
@@ -77,13 +78,15 @@ impl Cache {
         self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
     }
 
-    pub(super) async fn revoke_all(self: &Arc<Self>, client: &Client) -> Result<(), Error> {
+    pub(super) async fn revoke_all(
+        self: &Arc<Self>,
+        client: &Client,
+        only_caching: bool,
+    ) -> Result<(), Error> {
         self.outlive_predecessor().await;
-        let inos = self.state().begin_revoking_all();
+        let inos = self.state().begin_revoking_all(only_caching);
         self.give_up(client, inos, false).await?;
-        self.flush(false).await?;
-        self.state().end_revoking_all();
-        Ok(())
+        self.flush().await
     }
 
     /// What the last daemon let the kernel cache is not known, so no lock is given up before that has expired.
@@ -138,7 +141,7 @@ impl Cache {
                         self.state().attributes_invalidated(ino, listing);
                     }
                     Step::Flush => loop {
-                        let flushed = self.flush(false).await;
+                        let flushed = self.flush().await;
                         if !must_retry(&flushed).await {
                             break flushed?;
                         }

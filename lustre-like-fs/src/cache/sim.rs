@@ -211,7 +211,7 @@ impl World {
     fn flush(&mut self, at: usize) {
         let Client { id, state, flush, .. } = &mut self.clients[at];
         let (request, call) = flush.get_or_insert_with(|| {
-            let call = MetadataCall::Flush(state.begin_flush(false));
+            let call = MetadataCall::Flush(state.begin_flush());
             (state.begin_request(self.now.steady, &call), call)
         });
         self.network.push((*id, Packet::Request(request.clone(), call.clone())));
@@ -289,9 +289,6 @@ impl World {
         if *is_reset && state.has_changes() {
             return self.flush(at);
         }
-        if *is_reset {
-            state.end_revoking_all();
-        }
         self.network.extend(callback.map(|callback| (*id, Packet::Confirmation(callback))));
         revocations.remove(index);
     }
@@ -324,7 +321,10 @@ impl World {
         }
         let first = u64::from(self.serial) + 1;
         for callback in self.server.take_callbacks() {
-            if self.hits > 10 && std::mem::take(&mut self.skips_a_revocation) {
+            if self.hits > 10
+                && matches!(callback.1, Callback::Revoke(_))
+                && std::mem::take(&mut self.skips_a_revocation)
+            {
                 self.server.confirmed(callback.0, &callback.1);
                 continue;
             }
@@ -352,7 +352,7 @@ impl World {
         let delegated = response.cache.as_ref().is_some_and(|cache| cache.delegated);
         let ignored = state.end_request(self.now.steady, number, response.cache.take());
         if flush.take_if(|(request, _)| request.number == number).is_some() {
-            state.end_flush(false);
+            state.end_flush();
         }
         let is_answered = |call: &Call| call.request.as_ref().is_some_and(|request| request.number == number);
         let Some(mut call) = calls.iter().position(is_answered).map(|index| calls.remove(index)) else {
@@ -391,9 +391,9 @@ impl World {
                         .inspect(|lock| state.begin_revocation(**lock))
                         .map(|lock| lock.ino)
                         .collect(),
-                    _ => state.begin_revoking_all(),
+                    _ => state.begin_revoking_all(callback == Callback::RevokeCaching(())),
                 };
-                revocations.push((Some(key), callback == Callback::RevokeAll(()), sorted(inos)));
+                revocations.push((Some(key), !matches!(callback, Callback::Revoke(_)), sorted(inos)));
             }
             Packet::Confirmation((start, number)) => {
                 if let Some((client, callback)) =
@@ -451,7 +451,7 @@ impl World {
             _ => self.deliver()?,
         }
         let live: Vec<ClientId> = self.clients.iter().map(|client| client.id).collect();
-        self.server.expire(self.now, |client| !live.contains(&client)).unwrap();
+        self.server.expire(self.now, |client| (!live.contains(&client)).then_some(self.now.steady)).unwrap();
         self.callbacks.retain(|_, (client, _)| self.server.has_client(*client));
         self.check_kernels()
     }

@@ -68,8 +68,8 @@ pub struct State {
     unborn: HashSet<Vec<u8>>,
     credit: u64,
     pub servers: Vec<NodeId>,
-    /// The latest version of the store that a reply came from.
-    depends_on: u64,
+    /// The default number of copies.
+    copies: u32,
     requests: BTreeMap<RequestNumber, Voided>,
     last_number: RequestNumber,
     released: Vec<LockRef>,
@@ -83,7 +83,7 @@ impl State {
         State {
             node,
             records: Records::default(),
-            depends_on: log.contents.depends_on,
+            copies: 1,
             log,
             names: Names::default(),
             lookups: HashMap::new(),
@@ -102,7 +102,7 @@ impl State {
     }
 
     fn append(&mut self, record: Record) {
-        self.log.append(Record { depends_on: self.depends_on, ..record });
+        self.log.append(record);
     }
 
     pub fn execute(&mut self, now: Now, call: &MetadataCall) -> Attempt {
@@ -115,7 +115,7 @@ impl State {
             return Attempt::Miss;
         }
         let mut change = Change::new(&self.records, now.wall, (0, 0), &self.servers);
-        change.keeps_replaced = true;
+        (change.keeps_replaced, change.copies) = (true, self.copies);
         let (result, mut writes) = (change.execute(call), change.into_batch());
         let response = match result {
             Ok(response) => response,
@@ -282,8 +282,8 @@ impl State {
         let (Some(voided), Some(response)) = (self.requests.remove(&number), response) else {
             return Vec::new();
         };
-        if !voided.all && response.version != 0 {
-            self.depends_on = self.depends_on.max(response.version);
+        if !voided.all && response.copies != 0 {
+            self.copies = response.copies;
             self.servers = response.servers.into_iter().map(NodeId).collect();
         }
         self.credit = response.credit;
@@ -321,24 +321,17 @@ impl State {
     }
 
     /// The changes to be sent. One flush runs at a time; one that is not ended is included in the next.
-    pub fn begin_flush(&mut self, durable: bool) -> Flush {
+    pub fn begin_flush(&mut self) -> Flush {
         if !self.log.contents.dirty.is_empty() {
             self.append(Record { flush_started: true, ..Record::default() });
         }
         self.unborn.clear();
         self.flushing_bytes += std::mem::take(&mut self.dirty_bytes);
-        Flush { rows: rows_of(&self.log.contents.flushing), depends_on: self.depends_on, durable }
+        Flush { rows: rows_of(&self.log.contents.flushing) }
     }
 
-    /// The server has the changes, or has `refused` them for good.
-    pub fn end_flush(&mut self, refused: bool) {
-        if refused {
-            let inos: Vec<u64> =
-                self.log.contents.flushing.keys().filter_map(|key| record::lock_of(key)).collect();
-            let open = |ino: &u64| self.records.cached(*ino).is_some_and(|entry| entry.is_open(*ino));
-            let lost: Vec<u64> = inos.into_iter().filter(open).collect();
-            lost.into_iter().for_each(|ino| self.set_failure(ino, Some(Errno::IO)));
-        }
+    /// The server has the changes.
+    pub fn end_flush(&mut self) {
         self.append(Record { flush_ended: true, ..Record::default() });
         self.flushing_bytes = 0;
     }

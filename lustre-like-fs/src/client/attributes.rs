@@ -133,11 +133,7 @@ impl Client {
         if is_plain && cached.fetched.elapsed() < MODE_VALID {
             return Ok(());
         }
-        let mode = match self.fetch(ino).await {
-            // Open files stay usable, and nobody can set a bit meanwhile.
-            Err(Error::Down { .. }) if is_plain => return Ok(()),
-            file => file?.attr.mode,
-        };
+        let mode = self.fetch(ino).await?.attr.mode;
         if cleared(mode) != mode {
             self.ask(MetaVerb::Setattr(Setattr { ino, mode: Some(cleared(mode)), ..Setattr::default() }))
                 .await?;

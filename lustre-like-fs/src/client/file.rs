@@ -4,15 +4,19 @@ use super::Client;
 use crate::buffers::Exposure;
 use crate::error::Error;
 use crate::layout::{Layout, Piece};
+use crate::peers::BACKOFF;
 use crate::rpc::{
-    self, MetadataCall, MetadataResponse, ObjectCall, ObjectMap, ObjectRef, ObjectRequest, ObjectResponse,
+    self, Extent, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectId, ObjectMap, ObjectRef,
+    ObjectRequest, ObjectResponse, PlacementRequest, Scrub,
 };
 use crate::wire::Attr;
+use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -53,16 +57,20 @@ impl File {
 }
 
 #[derive(Default)]
-pub struct FileCache(Mutex<HashMap<u64, Arc<File>>>);
+pub struct FileCache {
+    files: Mutex<HashMap<u64, Arc<File>>>,
+    /// The current copies of the objects for which the inode's list has failed.
+    moved: Mutex<HashMap<ObjectId, Vec<NodeId>>>,
+}
 
 impl FileCache {
     pub fn get(&self, ino: u64) -> Option<Arc<File>> {
-        self.0.lock().get(&ino).cloned()
+        self.files.lock().get(&ino).cloned()
     }
 
     /// Responses may overtake each other, so an older version does not replace a newer one.
     pub fn insert(&self, file: File) {
-        let mut files = self.0.lock();
+        let mut files = self.files.lock();
         if files.len() >= CACHED_MAX {
             files.clear();
         }
@@ -72,21 +80,143 @@ impl FileCache {
     }
 }
 
+/// A request about one object.
+pub(super) struct ObjectIo<'a> {
+    pub request: ObjectRequest,
+    /// The data of a write.
+    pub bulk: Bytes,
+    /// The part of the exposed buffer that a remote server may use for the data.
+    pub buffer: Option<Range<usize>>,
+    pub exposure: &'a Exposure<'a>,
+    /// Start with a later copy.
+    pub skip: usize,
+}
+
+/// Why no copy has served a request.
+enum Failure {
+    Down(Error),
+    Damage(NodeId, String),
+    Misdirected,
+}
+
 impl Client {
-    /// Calls the server of one object. An errno in the response is an error.
+    /// The nodes that probably have the current copies of an object, its primary first.
+    pub(super) fn copies_of(&self, file: &File, stripe: u32) -> Vec<NodeId> {
+        let moved = self.files.moved.lock().get(&ObjectId { ino: file.attr.ino, stripe }).cloned();
+        let listed = || file.map.get(stripe).map(|object| object.nodes(&file.layout));
+        moved.or_else(listed).unwrap_or_else(|| vec![file.layout.server(stripe)])
+    }
+
+    /// Calls the servers of one object until one serves. An errno in the response is an error.
     pub(super) async fn call_object(
         &self,
         file: &File,
-        request: ObjectRequest,
-        bulk: Bytes,
-        exposure: &Exposure<'_>,
-    ) -> Result<(ObjectResponse, Bytes), Error> {
-        let stripe = request.object.stripe;
-        let (response, bulk) = self.peers.object(file.layout.server(stripe), request, bulk, exposure).await?;
-        match response.errno {
-            0 => Ok((response, bulk)),
-            code if response.cause.is_empty() => Err(rpc::errno_of(code).into()),
-            _ => Err(self.report_damage(file, stripe, &response.cause).await),
+        io: ObjectIo<'_>,
+    ) -> Result<(NodeId, ObjectResponse, Bytes), Error> {
+        let (object, local, mut backoff) = (io.request.object, self.peers.local(), BACKOFF[0]);
+        let is_read = io.request.call.as_ref().is_some_and(ObjectCall::is_read_only);
+        loop {
+            let known = self.copies_of(file, object.stripe);
+            let mut nodes = known.clone();
+            // While the file is written, only the primary shows the writes in order.
+            if is_read && !file.map.stale {
+                nodes.sort_by_key(|node| *node != local);
+            }
+            nodes.rotate_left(io.skip % known.len());
+            let mut failures = Vec::new();
+            for node in nodes {
+                match self.call_copy(node, &io).await {
+                    Ok((response, bulk)) if response.errno == 0 => {
+                        if failures.iter().any(|failure| matches!(failure, Failure::Damage(..))) {
+                            Box::pin(self.repair(file, &io.request)).await;
+                        }
+                        return Ok((node, response, bulk));
+                    }
+                    Ok((response, _)) if !response.cause.is_empty() => {
+                        failures.push(Failure::Damage(node, response.cause))
+                    }
+                    Ok((response, _)) if rpc::errno_of(response.errno) == MISDIRECTED => {
+                        failures.push(Failure::Misdirected);
+                        break;
+                    }
+                    Ok((response, _)) => return Err(rpc::errno_of(response.errno).into()),
+                    Err(down @ Error::Down { .. }) => failures.push(Failure::Down(down)),
+                    Err(error) => return Err(error),
+                }
+            }
+            let current = Box::pin(self.locate(object)).await?;
+            if current.is_empty() {
+                // It was never written, and has been dropped.
+                let is_hole = is_read || io.request.call == Some(ObjectCall::Sync(()));
+                return if is_hole {
+                    Ok((local, ObjectResponse::default(), Bytes::new()))
+                } else {
+                    Err(Errno::IO.into())
+                };
+            }
+            if current == known {
+                Box::pin(self.give_up(file, object.stripe, failures)).await?;
+                Box::pin(self.peers.pause(&mut backoff)).await;
+            }
+        }
+    }
+
+    async fn call_copy(&self, node: NodeId, io: &ObjectIo<'_>) -> Result<(ObjectResponse, Bytes), Error> {
+        let range = io.buffer.clone().filter(|_| node != self.peers.local());
+        let mut buffer = range.and_then(|range| io.exposure.grant(node, range));
+        loop {
+            let bulk = if buffer.is_some() { Bytes::new() } else { io.bulk.clone() };
+            let request = ObjectRequest { buffer: buffer.take(), ..io.request.clone() };
+            let (response, bulk) = self.peers.object(node, request, bulk, io.exposure).await?;
+            if !response.transfer_failed || io.bulk.is_empty() {
+                return Ok((response, bulk));
+            }
+        }
+    }
+
+    /// Asks the metadata server for an object's current copies, and remembers them.
+    async fn locate(&self, object: ObjectRef) -> Result<Vec<NodeId>, Error> {
+        let ask = || self.peers.placement(PlacementRequest { object, ..PlacementRequest::default() });
+        let mut placement = ask().await?;
+        // Another request of this node may have assigned it a moment ago.
+        if let Some(cache) = self.cache().filter(|_| placement.current.is_empty()) {
+            cache.flush().await?;
+            placement = ask().await?;
+        }
+        let (current, mut moved) = (placement.nodes().collect::<Vec<_>>(), self.files.moved.lock());
+        if moved.len() >= CACHED_MAX {
+            moved.clear();
+        }
+        moved.extend((!current.is_empty()).then(|| (object.into(), current.clone())));
+        Ok(current)
+    }
+
+    /// The error of a request that the current copies have not served; none if one of them is about to.
+    async fn give_up(&self, file: &File, stripe: u32, failures: Vec<Failure>) -> Result<(), Error> {
+        let mut result = Ok(());
+        for failure in failures {
+            result = match failure {
+                Failure::Damage(node, cause) => {
+                    return Err(self.report_damage(file, stripe, node, &cause).await);
+                }
+                Failure::Down(error) => Err(error),
+                Failure::Misdirected => Ok(()),
+            };
+        }
+        result.inspect_err(|error| self.peers.report_down(error))
+    }
+
+    /// Has the primary restore the copies that `failed` could not use, as far as it can.
+    pub(super) async fn repair(&self, file: &File, failed: &ObjectRequest) {
+        let extent = match failed.call {
+            Some(ObjectCall::Read(extent)) => extent,
+            _ => Extent { offset: 0, length: 1 },
+        };
+        if let [primary, _, ..] = self.copies_of(file, failed.object.stripe)[..] {
+            let _ = self
+                .peers
+                .copy(primary, failed.object, ObjectCall::Scrub(Scrub { extent, repairs: true }))
+                .await;
         }
     }
 
@@ -100,8 +230,9 @@ impl Client {
         for record in &file.map.objects {
             let object = record.reference(file.attr.ino);
             calls.extend(call(object).map(|call| async move {
-                let (response, _) =
-                    self.call_object(file, ObjectRequest::new(object, call), Bytes::new(), nothing).await?;
+                let request = ObjectRequest::new(object, call);
+                let io = ObjectIo { request, bulk: Bytes::new(), buffer: None, exposure: nothing, skip: 0 };
+                let (_, response, _) = self.call_object(file, io).await?;
                 Ok((object.stripe, response))
             }));
         }
@@ -109,8 +240,8 @@ impl Client {
     }
 
     /// Logs which file is damaged on which node, and returns EIO.
-    pub(super) async fn report_damage(&self, file: &File, stripe: u32, cause: &str) -> Error {
-        let (ino, node) = (file.attr.ino, file.layout.server(stripe));
+    pub(super) async fn report_damage(&self, file: &File, stripe: u32, node: NodeId, cause: &str) -> Error {
+        let ino = file.attr.ino;
         let path =
             Box::pin(self.peers.metadata(MetadataCall::Path(ino))).await.unwrap_or_default().reply.data;
         tracing::error!(

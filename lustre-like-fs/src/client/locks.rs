@@ -1,13 +1,12 @@
 //! The file locks of one node. The metadata server decides. The copy kept here saves an RPC when an unlocked file is
-//! closed, and restores the server's records after a power cut.
+//! closed.
 
 use super::{Client, must_retry};
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::rpc::{
-    FileLock, LockAction, LockOwner, LockRequest, MetadataCall, MetadataResponse, Reclaim, WRITING_HANDLE,
+    FileLock, LockAction, LockOwner, LockRequest, MetadataCall, MetadataResponse, WRITING_HANDLE,
 };
-use base::NodeId;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -17,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::RwLock;
 use tokio::time::sleep;
 
-/// The pause between attempts while other nodes are reclaiming, or while a holder is closing its file.
+/// The pause between attempts while a holder is closing its file.
 const PAUSE: Duration = Duration::from_millis(20);
 const CLOSING_ATTEMPTS: u32 = 10;
 
@@ -27,36 +26,24 @@ pub struct Locks {
     held: Mutex<Option<HashMap<u64, Vec<FileLock>>>>,
     /// Keeps the changes on one file in order.
     files: FileMutex,
-    /// No change is under way during a reclaim.
-    reclaiming: RwLock<()>,
+    /// No change is under way while they are fetched.
+    fetching: RwLock<()>,
 }
 
 impl Locks {
     pub fn new(client: Client) -> Locks {
-        Locks { client, held: Mutex::default(), files: FileMutex::default(), reclaiming: RwLock::default() }
+        Locks { client, held: Mutex::default(), files: FileMutex::default(), fetching: RwLock::default() }
     }
 
-    /// Reclaims now, and whenever the metadata server's node has restarted.
-    pub async fn follow_server(self: Arc<Self>) {
-        let (mut views, mut reclaimed_from) = (self.client.peers.watch(), None);
-        loop {
-            let view = views.borrow_and_update().clone();
-            let server = view.node(NodeId(view.mds)).map(|node| node.incarnation);
-            if std::mem::replace(&mut reclaimed_from, server) != server {
-                while must_retry(&self.reclaim().await).await {}
-            }
-            if views.changed().await.is_err() {
-                return;
-            }
-        }
+    /// Learns which locks an earlier daemon has taken.
+    pub async fn take_over(self: Arc<Self>) {
+        while must_retry(&self.fetch().await).await {}
     }
 
-    async fn reclaim(&self) -> Result<(), Error> {
-        let _alone = self.reclaiming.write().await;
-        let held = self.held.lock().as_ref().map(|held| held.values().flatten().copied().collect::<Vec<_>>());
-        let reclaim = Reclaim { known: held.is_some(), held: held.unwrap_or_default() };
+    async fn fetch(&self) -> Result<(), Error> {
+        let _alone = self.fetching.write().await;
         let mut held: HashMap<u64, Vec<FileLock>> = HashMap::new();
-        for lock in self.client.call(MetadataCall::Reclaim(reclaim)).await?.held {
+        for lock in self.client.call(MetadataCall::HeldLocks(())).await?.held {
             held.entry(lock.ino).or_default().push(lock);
         }
         *self.held.lock() = Some(held);
@@ -136,19 +123,10 @@ impl Locks {
     }
 
     async fn change(&self, action: LockAction, lock: FileLock) -> Result<MetadataResponse, Error> {
-        loop {
-            let no_reclaim = self.reclaiming.read().await;
-            match self.send(action, lock).await {
-                Ok(mut response) => {
-                    self.update(lock.ino, |held| *held = std::mem::take(&mut response.held));
-                    return Ok(response);
-                }
-                Err(Error::Errno(Errno::BUSY)) => drop(no_reclaim),
-                Err(error) => return Err(error),
-            }
-            self.reclaim().await?;
-            sleep(PAUSE).await;
-        }
+        let _no_fetch = self.fetching.read().await;
+        let mut response = self.send(action, lock).await?;
+        self.update(lock.ino, |held| *held = std::mem::take(&mut response.held));
+        Ok(response)
     }
 
     fn update(&self, ino: u64, change: impl FnOnce(&mut Vec<FileLock>)) {

@@ -1,7 +1,7 @@
 //! Reading a file's data and finding its holes.
 
 use super::Client;
-use super::file::File;
+use super::file::{File, ObjectIo};
 use crate::buffers::{Buffer, Exposure, ONE_SIDED_BYTES_MIN};
 use crate::checksum;
 use crate::error::Error;
@@ -9,6 +9,7 @@ use crate::layout::Piece;
 use crate::rpc::{
     Extent, InlineIo, MetadataCall, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
 };
+use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -76,8 +77,9 @@ impl Client {
                 _ if round == 0 => {}
                 None => return Ok(fill(&pieces, parts, before.attr.size.min(after.attr.size).max(data_end))),
                 Some(lost) if !before.map.stale && before.map == after.map => {
+                    let (stripe, cause) = (pieces[lost].stripe, "the object is missing or too short");
                     return Err(self
-                        .report_damage(&before, pieces[lost].stripe, "the object is missing or too short")
+                        .report_damage(&before, stripe, self.copies_of(&before, stripe)[0], cause)
                         .await);
                 }
                 // It was truncated meanwhile.
@@ -96,7 +98,7 @@ impl Client {
             pieces.first().map_or(0, |first| first.file_offset),
             pieces.iter().map(|piece| piece.length).sum::<u64>(),
         );
-        let mut is_repeat = false;
+        let mut mismatches = vec![0; pieces.len()];
         loop {
             let mut buffer = if length < ONE_SIDED_BYTES_MIN as u64 {
                 Buffer::heap(0)
@@ -104,29 +106,41 @@ impl Client {
                 self.read_buffers.take().await
             };
             let (exposure, mut reads) = (buffer.expose(), Vec::new());
-            for piece in pieces {
-                reads.push(self.read_piece(file, piece, (piece.file_offset - start) as usize, &exposure));
+            for (piece, skip) in pieces.iter().zip(&mismatches) {
+                reads.push(self.read_piece(
+                    file,
+                    piece,
+                    (piece.file_offset - start) as usize,
+                    &exposure,
+                    *skip,
+                ));
             }
             let responses = join_all(reads).await;
             drop(exposure);
-            let (buffer, mut parts) = (Bytes::from_owner(buffer), Vec::new());
+            let (buffer, mut parts, mut source) = (Bytes::from_owner(buffer), Vec::new(), NodeId(0));
             for (piece, response) in pieces.iter().zip(responses) {
-                let ((response, bulk), at) = (response?, (piece.file_offset - start) as usize);
+                let ((node, response, bulk), at) = (response?, (piece.file_offset - start) as usize);
                 let placed = buffer.get(at..at + response.length.min(piece.length) as usize);
                 let part = placed.filter(|_| bulk.is_empty()).map_or(bulk, |placed| buffer.slice_ref(placed));
                 if checksum::of_range(piece.object_offset, &part) != response.checksums {
+                    source = node;
                     break;
                 }
                 parts.push(part);
             }
             let Some(bad) = pieces.get(parts.len()) else { return Ok(parts) };
-            // The first mismatch may have come about on the way.
-            if std::mem::replace(&mut is_repeat, true) {
+            // Each copy is tried, and the first again: it may be repaired by then, or the mismatch came about on the way.
+            mismatches[parts.len()] += 1;
+            if mismatches[parts.len()] > self.copies_of(file, bad.stripe).len() {
                 let cause = format!(
                     "checksum mismatch in the {} bytes at offset {} of the file",
                     bad.length, bad.file_offset
                 );
-                return Err(self.report_damage(file, bad.stripe, &cause).await);
+                return Err(self.report_damage(file, bad.stripe, source, &cause).await);
+            }
+            drop((parts, buffer));
+            if let Some(request) = read_request(file, bad) {
+                Box::pin(self.repair(file, &request)).await;
             }
         }
     }
@@ -137,17 +151,11 @@ impl Client {
         piece: &Piece,
         at: usize,
         exposure: &Exposure<'_>,
-    ) -> Result<(ObjectResponse, Bytes), Error> {
-        let Some(object) = file.object(piece.stripe) else { return Ok(Default::default()) };
-        let mut request = ObjectRequest::new(
-            object,
-            ObjectCall::Read(Extent { offset: piece.object_offset, length: piece.length }),
-        );
-        let node = file.layout.server(piece.stripe);
-        if node != self.peers.local() {
-            request.buffer = exposure.grant(node, at..at + piece.length as usize);
-        }
-        self.call_object(file, request, Bytes::new(), exposure).await
+        skip: usize,
+    ) -> Result<(NodeId, ObjectResponse, Bytes), Error> {
+        let Some(request) = read_request(file, piece) else { return Ok(Default::default()) };
+        let buffer = Some(at..at + piece.length as usize);
+        self.call_object(file, ObjectIo { request, bulk: Bytes::new(), buffer, exposure, skip }).await
     }
 
     /// lseek(2) with SEEK_HOLE, or else SEEK_DATA.
@@ -175,6 +183,12 @@ impl Client {
             .filter_map(|(stripe, at)| Some(layout.file_end(stripe, at?.saturating_add(1)) - 1));
         Ok(in_file.min().ok_or(Errno::NXIO)?.min(size))
     }
+}
+
+/// `None` for a hole.
+fn read_request(file: &File, piece: &Piece) -> Option<ObjectRequest> {
+    let extent = Extent { offset: piece.object_offset, length: piece.length };
+    Some(ObjectRequest::new(file.object(piece.stripe)?, ObjectCall::Read(extent)))
 }
 
 /// Cuts the parts at the file offset `end`, and pads those before it with zeros.

@@ -1,10 +1,11 @@
 //! What `ssi fs` asks: layouts by path, room on the servers.
 
-use super::Client;
+use super::{Client, idempotent};
+use crate::admin::{Call, Request};
 use crate::error::Error;
 use crate::layout::{Layout, Pattern};
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
-use crate::rpc::{MetadataCall, ObjectCall};
+use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest};
 use crate::wire::{Attr, Create, MetaReply, MetaVerb, Place, SetPattern, Space};
 use base::NodeId;
 use futures_util::future::join_all;
@@ -21,6 +22,16 @@ pub enum Striping {
     File(Layout),
     /// What a directory hands to new files; `None`: the default.
     Directory(Option<Pattern>),
+}
+
+/// The copies of a file's data.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Copies {
+    /// How many it should have, or new files in a directory.
+    pub wanted: u32,
+    /// By stripe, the nodes with a current copy, its primary first. None for an object that does not exist.
+    pub current: Vec<Vec<NodeId>>,
 }
 
 /// Room on one object server.
@@ -95,6 +106,41 @@ impl Client {
         }
     }
 
+    /// The copies of the file at `path`, or the number that a directory gives to new files.
+    ///
+    /// # Errors
+    /// As [`Client::resolve`].
+    pub async fn copies(&self, path: &str, uid: u32, gid: u32) -> Result<Copies, Error> {
+        let ino = self.resolve(path, uid, gid).await?.attr.ok_or(Errno::IO)?.ino;
+        let response = self.call(idempotent(MetaVerb::Getattr(ino))).await?;
+        let mut current = vec![Vec::new(); response.reply.layout.map_or(0, |layout| layout.osts.len())];
+        for object in response.objects.iter().flat_map(|map| &map.objects).map(|object| object.reference(ino))
+        {
+            let placement =
+                self.peers.placement(PlacementRequest { object, ..PlacementRequest::default() }).await?;
+            *current.get_mut(object.stripe as usize).ok_or(Errno::IO)? = placement.nodes().collect();
+        }
+        let wanted = match response.copies {
+            0 => {
+                self.administer(Request { call: Some(Call::Overview(())) }).await?.overview.settings.copies()
+            }
+            own => own,
+        };
+        Ok(Copies { wanted, current })
+    }
+
+    /// [`Client::set_copies_of`] by path. One that does not exist becomes an empty file.
+    ///
+    /// # Errors
+    /// As that and [`Client::setstripe`].
+    pub async fn set_copies(&self, path: &str, copies: u32, uid: u32, gid: u32) -> Result<(), Error> {
+        if let Err(Error::Errno(Errno::NOENT)) = self.resolve(path, uid, gid).await {
+            self.create_striped(path, Pattern::default(), uid, gid).await?;
+        }
+        let ino = self.resolve(path, uid, gid).await?.attr.ok_or(Errno::IO)?.ino;
+        self.set_copies_of(ino, copies, uid).await
+    }
+
     async fn create_striped(&self, path: &str, pattern: Pattern, uid: u32, gid: u32) -> Result<(), Error> {
         let path = path.trim_end_matches('/');
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -135,14 +181,6 @@ impl Client {
     /// The metadata server cannot be reached.
     pub async fn object_servers(&self) -> Result<Vec<NodeId>, Error> {
         Ok(self.call(MetadataCall::Servers(())).await?.servers.into_iter().map(NodeId).collect())
-    }
-
-    /// How many files have data on `node`, which may be DOWN. The metadata server scans all inodes for this.
-    ///
-    /// # Errors
-    /// The metadata server cannot be reached.
-    pub async fn files_on(&self, node: NodeId) -> Result<u64, Error> {
-        Ok(self.call(MetadataCall::FilesOn(node.0)).await?.reply.inodes)
     }
 
     /// Makes the metadata and the data on all live nodes durable.

@@ -2,7 +2,7 @@
 //!
 //! The `_open` methods need a handle that is open for writing; the public ones open one for the call.
 
-use super::file::File;
+use super::file::{File, ObjectIo};
 use super::{Caller, Client};
 use crate::buffers::{Exposure, Payload};
 use crate::checksum;
@@ -107,11 +107,13 @@ impl Client {
 
     /// Whether a write to `range` is unlikely to fail, so that it may be answered before it is stored.
     pub(crate) async fn has_room_for(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
-        let (file, view) = (self.file(ino).await?, self.peers.view());
+        let file = self.file(ino).await?;
         let has_room = |piece: &Piece| {
-            let server = file.layout.server(piece.stripe);
-            view.node(server).is_some_and(membership::Node::is_alive)
-                && self.has_room.lock().get(&server).is_some_and(|said| said.elapsed() < ROOM_VALID)
+            let server =
+                self.copies_of(&file, piece.stripe).into_iter().find(|node| self.peers.is_alive(*node));
+            server.is_some_and(|server| {
+                self.has_room.lock().get(&server).is_some_and(|said| said.elapsed() < ROOM_VALID)
+            })
         };
         Ok(file.layout.pieces(range.start, range.end - range.start).iter().all(has_room))
     }
@@ -167,36 +169,29 @@ impl Client {
         range: Range<usize>,
         exposure: &Exposure<'_>,
     ) -> Result<u64, Error> {
-        let (node, bytes) = (file.layout.server(stripe), payload.bytes.slice(range.clone()));
+        let bulk = payload.bytes.slice(range.clone());
         let checksums =
-            checksum::of_range(if let ObjectCall::Write(offset) = call { offset } else { 0 }, &bytes);
-        let inline = ObjectRequest {
+            checksum::of_range(if let ObjectCall::Write(offset) = call { offset } else { 0 }, &bulk);
+        let request = ObjectRequest {
             checksums,
             time,
             ..ObjectRequest::new(file.object(stripe).ok_or(Errno::IO)?, call)
         };
-        let mut buffer = if node == self.peers.local() { None } else { exposure.grant(node, range) };
-        loop {
-            let bulk = if buffer.is_some() { Bytes::new() } else { bytes.clone() };
-            let (response, _) = self
-                .call_object(file, ObjectRequest { buffer: buffer.take(), ..inline.clone() }, bulk, exposure)
-                .await?;
-            if !response.transfer_failed {
-                let mut has_room = self.has_room.lock();
-                if response.has_room {
-                    has_room.insert(node, Instant::now())
-                } else {
-                    has_room.remove(&node)
-                };
-                return Ok(response.length);
-            }
-        }
+        let io = ObjectIo { request, bulk, buffer: Some(range), exposure, skip: 0 };
+        let (node, response, _) = self.call_object(file, io).await?;
+        let mut has_room = self.has_room.lock();
+        if response.has_room {
+            has_room.insert(node, Instant::now())
+        } else {
+            has_room.remove(&node)
+        };
+        Ok(response.length)
     }
 
     /// Makes sure that the metadata server knows of an object before it is created.
     async fn assign(&self, file: &mut Arc<File>, stripe: u32) -> Result<(), Error> {
         if file.object(stripe).is_none() {
-            let object = ObjectRef { ino: file.attr.ino, stripe, must_exist: false };
+            let object = ObjectRef { ino: file.attr.ino, stripe, ..ObjectRef::default() };
             *file = Arc::new(File::of(&Box::pin(self.call(MetadataCall::Assign(object))).await?)?);
         }
         Ok(())
@@ -259,7 +254,7 @@ impl Client {
         allocated.map(drop)
     }
 
-    /// Returns when all that was written to the file, by anybody, and all metadata are on disk.
+    /// Returns when all that was written to the file, by anybody, and all metadata are on disk, in all current copies.
     ///
     /// # Errors
     /// Nothing is promised then.
@@ -274,12 +269,9 @@ impl Client {
         let current = File::of(&response)?;
         self.announce_size(ino, &response.servers).await;
         // Other nodes may have added objects.
-        let is_new = |stripe| {
-            known.object(stripe).is_none() || known.layout.server(stripe) != current.layout.server(stripe)
-        };
-        self.call_objects(&current, |object| is_new(object.stripe).then_some(ObjectCall::Sync(())))
-            .await
-            .map(drop)
+        let is_new =
+            |object: ObjectRef| known.object(object.stripe).is_none_or(|old| old.assigned != object.assigned);
+        self.call_objects(&current, |object| is_new(object).then_some(ObjectCall::Sync(()))).await.map(drop)
     }
 
     /// Tells the nodes that read a file to look at its size. Their kernels do not, before sendfile(2) or a page fault.
@@ -297,7 +289,7 @@ impl Client {
     /// Nothing is promised then.
     pub async fn sync_metadata(&self) -> Result<(), Error> {
         match self.cache() {
-            Some(cache) => cache.flush(true).await,
+            Some(cache) => cache.flush().await,
             None => self.ask(MetaVerb::Sync(())).await.map(drop),
         }
     }

@@ -1,6 +1,6 @@
 //! One request's view of the store: it reads through its own writes, and all of them are committed together or dropped.
 
-use super::record::{self, COUNTERS, Counters, Inode, Link, Listed};
+use super::record::{self, COUNTERS, Counters, Inode, Link, Listed, Purge};
 use super::store::{Batch, Row, Store};
 use crate::error::Error;
 use crate::layout::Layout;
@@ -36,6 +36,8 @@ pub struct Change<'a, S> {
     pub gid: u32,
     /// Where objects of new files may go.
     pub servers: &'a [NodeId],
+    /// The default number of their copies.
+    pub(crate) copies: u32,
     /// See [`super::Namespace::keep_replaced_files`].
     pub keeps_replaced: bool,
 }
@@ -51,6 +53,7 @@ impl<'a, S: Store> Change<'a, S> {
             uid: caller.0,
             gid: caller.1,
             servers,
+            copies: 1,
             keeps_replaced: false,
         }
     }
@@ -197,10 +200,14 @@ impl<'a, S: Store> Change<'a, S> {
             self.erase(record::inline_key(inode.ino));
         }
         if let Some(layout) = inode.layout.as_ref().filter(|_| !inode.inline().growable) {
-            let mut used = Layout { osts: vec![0; layout.osts.len()], ..*layout };
-            inode.placed_objects().for_each(|(server, object)| used.osts[object.stripe as usize] = server.0);
-            if used.osts.iter().any(|&server| server != 0) {
-                self.write(record::purge_key(inode.ino), used.encode_to_vec());
+            let osts = vec![0; layout.osts.len()];
+            let mut purge = Purge { stripe_size: layout.stripe_size, osts, replicas: Vec::new() };
+            for (object, nodes) in inode.placed_objects() {
+                purge.osts[object.stripe as usize] = nodes[0].0;
+                purge.replicas.extend(nodes[1..].iter().flat_map(|node| [object.stripe, node.0]));
+            }
+            if purge.osts.iter().any(|&server| server != 0) {
+                self.write(record::purge_key(inode.ino), purge.encode_to_vec());
             }
             self.erase(record::refresh_key(inode.ino));
         }

@@ -62,7 +62,7 @@ impl<S: Store> Coordinator<S> {
         let revocations = self.table.take_revocations().into_iter();
         let mut callbacks: Vec<_> =
             revocations.map(|(client, locks)| (client, Callback::Revoke(Revoke { locks }))).collect();
-        callbacks.extend(self.take_resets().into_iter().map(|client| (client, Callback::RevokeAll(()))));
+        callbacks.extend(self.take_resets());
         callbacks
     }
 
@@ -71,7 +71,7 @@ impl<S: Store> Coordinator<S> {
             Callback::Revoke(revoke) => {
                 revoke.locks.iter().for_each(|lock| self.table.revoked(client, lock.ino))
             }
-            _ => self.reset_confirmed(client),
+            _ => self.reset_confirmed(client, callback),
         }
     }
 
@@ -81,7 +81,7 @@ impl<S: Store> Coordinator<S> {
         now: Now,
         work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
-        if self.is_recovering() {
+        if self.has_unknown_caches() {
             return Ok(None);
         }
         let (result, reads, writes) = self.namespace.attempt(now.wall, work);
@@ -100,10 +100,11 @@ impl<S: Store> Coordinator<S> {
         cache: Option<&CacheRequest>,
         call: &MetadataCall,
     ) -> Result<Option<MetadataResponse>, Error> {
-        if self.is_recovering() {
+        let grants = !self.has_unknown_locks();
+        if self.has_unknown_caches() || (!grants && matches!(call, MetadataCall::Acquire(_))) {
             return Ok(None);
         }
-        let requester = cache.map(|request| Requester { client, request });
+        let requester = cache.filter(|_| grants).map(|request| Requester { client, request });
         cache.iter().flat_map(|cache| &cache.released).for_each(|lock| self.table.release(client, *lock));
         let response = match (call, requester) {
             (MetadataCall::Acquire(acquire), Some(requester)) => self.acquire(now, requester, acquire)?,
@@ -122,7 +123,7 @@ impl<S: Store> Coordinator<S> {
     fn complete(&mut self, request: &CacheRequest, response: &mut CacheResponse) -> Result<(), Error> {
         response.inos = request.wants_inos.then(|| self.namespace.take_inos()).transpose()?;
         response.servers = self.namespace.servers().iter().map(|node| node.0).collect();
-        response.version = self.namespace.version();
+        response.copies = self.namespace.index.settings.copies();
         Ok(())
     }
 

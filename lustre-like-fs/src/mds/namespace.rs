@@ -3,16 +3,19 @@
 //! Invariants: each request is one batch, so a crash leaves all of it or nothing; a change that carries an
 //! [`Operation`] happens once, however often it is asked, because its reply is kept in the same batch.
 
+mod copies;
 mod index;
 
+pub(crate) use copies::Copies;
+
 use super::change::{Change, Reads};
-use super::record::{self, DIRECTORY, Inode, NodeRecord, ROOT, Versions};
+use super::record::{self, DIRECTORY, Inode, NodeRecord, Purge, ROOT};
 use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::layout::Layout;
-use crate::rpc::{Extent, FileLock, LockOwner, MetadataCall, MetadataResponse, Reclaim};
+use crate::rpc::{Extent, FileLock, MetadataCall, MetadataResponse};
 use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
-use base::{Incarnation, NodeId};
+use base::NodeId;
 use index::Index;
 use prost::Message;
 use std::collections::{HashMap, VecDeque};
@@ -22,9 +25,6 @@ pub const REPLIES_PER_SOURCE_MAX: usize = 4_096;
 const INOS_RESERVED: u64 = 1 << 16;
 /// A client gets so many at a time.
 const INOS_PER_CLIENT: u64 = 4_096;
-const COMMIT_BITS: u32 = 44;
-/// Starts after which a client's old changes are still accepted.
-const STARTS_KEPT: usize = 8;
 const REPLACED_KEPT_NS: u64 = 3_000_000_000;
 
 /// The namespace of the filesystem.
@@ -34,7 +34,6 @@ pub struct Namespace<S> {
     /// The kept replies of each source, oldest first.
     kept: HashMap<(u32, u64), VecDeque<u64>>,
     pub(super) index: Index,
-    versions: Versions,
     keeps_replaced: bool,
 }
 
@@ -72,13 +71,7 @@ impl<S: Store> Namespace<S> {
                 .iter()
                 .for_each(|(key, value)| index.follow(key, Some(value)));
         }
-        let mut versions: Versions =
-            super::change::decode(record::VERSIONS, &store.read(record::VERSIONS)?.unwrap_or_default())?;
-        versions.recovered.truncate(STARTS_KEPT - 1);
-        versions.recovered.insert(0, versions.current);
-        versions.current = ((versions.current >> COMMIT_BITS) + 1) << COMMIT_BITS;
-        let mut namespace =
-            Namespace { store, servers: Vec::new(), kept, index, versions, keeps_replaced: false };
+        let mut namespace = Namespace { store, servers: Vec::new(), kept, index, keeps_replaced: false };
         namespace.reserve_inos()?;
         Ok(namespace)
     }
@@ -87,8 +80,7 @@ impl<S: Store> Namespace<S> {
         Ok(store.read(&record::inode_key(ROOT))?.is_some())
     }
 
-    /// Moves on to a fresh, durably reserved block of inode numbers. Objects are named by these numbers, and may survive a
-    /// power cut that their inodes do not.
+    /// Moves on to a fresh block of inode numbers. Objects are named by them, so none is used twice.
     fn reserve_inos(&mut self) -> Result<(), Error> {
         self.change(0, |change| {
             let mut counters = change.counters()?;
@@ -98,8 +90,7 @@ impl<S: Store> Namespace<S> {
             counters.reserved = counters.next_ino + INOS_RESERVED;
             change.write(record::COUNTERS.to_vec(), counters.encode_to_vec());
             Ok(())
-        })?;
-        self.store.sync().inspect_err(|_| self.index.inos_left = 0)
+        })
     }
 
     /// Inode numbers for a client's own use.
@@ -129,24 +120,13 @@ impl<S: Store> Namespace<S> {
         expired.map(|&(handle, ino)| Handle { ino, node: 0, incarnation: 0, handle }).collect()
     }
 
-    /// Grows with every commit.
-    pub(super) fn version(&self) -> u64 {
-        self.versions.current
-    }
-
-    /// Whether a power cut may have undone the store's state at `version`.
-    pub(super) fn has_lost(&self, version: u64) -> bool {
-        let mut ends = self.versions.recovered.iter().chain([&self.versions.current]);
-        version != 0 && !ends.any(|&end| end >> COMMIT_BITS == version >> COMMIT_BITS && version <= end)
-    }
-
     pub(crate) fn store(&self) -> &S {
         &self.store
     }
 
-    /// Blocks.
-    pub(super) fn sync(&mut self) -> Result<(), Error> {
-        self.store.sync()
+    /// Not for commits, which the index has to follow.
+    pub(super) fn store_mut(&mut self) -> &mut S {
+        &mut self.store
     }
 
     pub(super) fn servers(&self) -> &[NodeId] {
@@ -197,6 +177,7 @@ impl<S: Store> Namespace<S> {
     ) -> (Result<T, Error>, Reads, Batch) {
         let mut change = Change::new(&self.store, now, (0, 0), &self.servers);
         (change.keeps_replaced, change.reads) = (self.keeps_replaced, Some(Default::default()));
+        change.copies = self.index.settings.copies();
         let result = work(&mut change);
         let reads = change.reads.take().unwrap_or_default().into_inner();
         let writes = if result.is_ok() { change.into_batch() } else { Batch::new() };
@@ -244,14 +225,12 @@ impl<S: Store> Namespace<S> {
         rows.iter().map(|(key, value)| super::change::decode(key, value)).collect()
     }
 
-    pub(super) fn commit(&mut self, mut batch: Batch) -> Result<(), Error> {
+    pub(super) fn commit(&mut self, batch: Batch) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
         let indexed = batch.iter().filter(|(key, _)| Index::PREFIXES.contains(&&key[..1]));
         let indexed: Vec<_> = indexed.map(|(key, value)| (key.clone(), value.clone())).collect();
-        self.versions.current += 1;
-        batch.insert(record::VERSIONS.to_vec(), Some(self.versions.encode_to_vec()));
         self.store.commit(batch)?;
         indexed.iter().for_each(|(key, value)| self.index.follow(key, value.as_deref()));
         Ok(())
@@ -315,26 +294,27 @@ impl<S: Store> Namespace<S> {
 
     /// Drops the file locks and stored replies of incarnations that have ended.
     pub(super) fn forget_ended(&mut self, is_over: impl Fn(NodeId, u64) -> bool) -> Result<(), Error> {
-        let mut batch = Batch::new();
-        self.kept.retain(|&(node, source), sequences| {
-            let over = is_over(NodeId(node), incarnation_of(source));
-            for &sequence in sequences.iter().filter(|_| over) {
-                batch.insert(record::reply_key(&Operation { node, source, sequence }), None);
-            }
-            !over
-        });
-        self.commit(batch)?;
-        for (node, record) in self.index.nodes.clone() {
-            if record.lock_user.is_some_and(|incarnation| is_over(node, incarnation)) {
-                self.put_node(node, NodeRecord { lock_user: None, ..record })?;
-            }
+        let ended = self.kept.extract_if(|&(node, source), _| is_over(NodeId(node), incarnation_of(source)));
+        for ((node, source), sequences) in ended.collect::<Vec<_>>() {
+            let keys = sequences
+                .into_iter()
+                .map(|sequence| record::reply_key(&Operation { node, source, sequence }));
+            self.commit(keys.map(|key| (key, None)).collect())?;
         }
-        self.drop_locks(|lock| is_over(NodeId(lock.owner.node), lock.owner.incarnation))
+        let ends = |lock: &FileLock| is_over(NodeId(lock.owner.node), lock.owner.incarnation);
+        self.index
+            .locked
+            .clone()
+            .into_iter()
+            .try_for_each(|ino| self.change(0, |change| change.drop_locks(ino, ends)))
     }
 
-    fn drop_locks(&mut self, ends: impl Fn(&FileLock) -> bool) -> Result<(), Error> {
+    /// The file locks of a node.
+    pub(super) fn locks_of(&mut self, node: NodeId) -> Result<Vec<FileLock>, Error> {
         let locked = self.index.locked.clone();
-        self.change(0, |change| locked.into_iter().try_for_each(|ino| change.drop_locks(ino, &ends)))
+        let all: Vec<Vec<FileLock>> =
+            self.change(0, |change| locked.into_iter().map(|ino| change.locks(ino)).collect())?;
+        Ok(all.into_iter().flatten().filter(|lock| lock.owner.node == node.0).collect())
     }
 
     pub(super) fn node(&self, node: NodeId) -> NodeRecord {
@@ -347,49 +327,17 @@ impl<S: Store> Namespace<S> {
         self.commit(changed.into_iter().collect())
     }
 
-    /// Records that the owner's node has to reclaim its locks when the `server`'s node restarts. True if that is new.
-    pub(super) fn note_lock_user(&mut self, owner: LockOwner, server: Incarnation) -> Result<bool, Error> {
-        let (node, lock_user) = (NodeId(owner.node), Some(owner.incarnation));
-        let is_new = self.node(node).lock_user < lock_user;
-        if is_new {
-            self.put_node(node, NodeRecord { lock_user, locks_known_in: server.0, ..self.node(node) })?;
-        }
-        Ok(is_new)
-    }
-
-    /// The grace period: a power cut may have lost lock records, and some live node has not sent its own yet.
-    pub(super) fn awaits_reclaims(&self, server: Incarnation) -> bool {
-        self.index.nodes.values().any(|node| node.lock_user.is_some() && node.locks_known_in != server.0)
-    }
-
-    /// Returns the locks that `node` holds.
-    pub(super) fn reclaim(
-        &mut self,
-        node: NodeId,
-        server: Incarnation,
-        reclaim: &Reclaim,
-    ) -> Result<Vec<FileLock>, Error> {
-        let record = self.node(node);
-        if record.lock_user.is_some() && record.locks_known_in != server.0 {
-            if reclaim.known {
-                self.drop_locks(|lock| lock.owner.node == node.0)?;
-                let mut files = reclaim.held.chunk_by(|one, other| one.ino == other.ino);
-                self.change(0, |change| files.try_for_each(|held| change.restore_locks(held[0].ino, held)))?;
-            }
-            self.put_node(node, NodeRecord { locks_known_in: server.0, ..record })?;
-        }
-        let locked = self.index.locked.clone();
-        let all: Vec<Vec<FileLock>> =
-            self.change(0, |change| locked.into_iter().map(|ino| change.locks(ino)).collect())?;
-        Ok(all.into_iter().flatten().filter(|lock| lock.owner.node == node.0).collect())
-    }
-
     /// At most `limit` files whose objects are to be destroyed. They are not returned again before
     /// [`Namespace::retry_background_work`].
     ///
     /// # Errors
     /// The store cannot be read.
     pub fn take_purges(&mut self, limit: usize) -> Result<Vec<(u64, Layout)>, Error> {
+        let layout = |(ino, Purge { stripe_size, osts, .. })| (ino, Layout { stripe_size, osts });
+        Ok(self.take_purged_copies(limit)?.into_iter().map(layout).collect())
+    }
+
+    pub(super) fn take_purged_copies(&mut self, limit: usize) -> Result<Vec<(u64, Purge)>, Error> {
         let inos = self.index.purges.take(limit);
         self.change(0, |change| {
             inos.into_iter()

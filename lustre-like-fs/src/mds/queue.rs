@@ -25,6 +25,11 @@ impl Queue {
         self.due.len()
     }
 
+    /// Taken or not.
+    pub fn all(&self) -> Vec<u64> {
+        self.due.union(&self.taken).copied().collect()
+    }
+
     /// They are not handed out again before [`Queue::retry`] or [`Queue::set`].
     pub fn take(&mut self, limit: usize) -> Vec<u64> {
         let inos: Vec<u64> = std::iter::from_fn(|| self.due.pop_first()).take(limit).collect();

@@ -7,17 +7,19 @@
 //!  'x' ino:8 name                                     -> value          an extended attribute
 //!  'b' ino:8                                          -> data crc32c:4  inline data
 //!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty   an open file; node 0: replaced at time `handle`
-//!  'q' ino:8                                          -> Layout         objects of a file that is gone, to be destroyed; node 0: none
+//!  'q' ino:8                                          -> Purge          objects of a file that is gone, to be destroyed
+//!  's' ino:8 stripe:4 node:4                          -> empty          a stale copy
 //!  'u' ino:8                                          -> "c" or empty   written and not yet seen on disk; c: closed
 //!  'l' ino:8                                          -> Locks
 //!  'n' node:8                                         -> NodeRecord
 //!  'r' node:4 source:8 sequence:8                     -> MetaReply      what a change was answered with
 //!  'm'                                                -> Counters
-//!  'v'                                                -> Versions
+//!  'g'                                                -> Settings
+//!  'a'                                                -> Applied        this member's place in the Raft log
 //! ```
 
 use crate::layout::{Layout, Pattern};
-use crate::rpc::{FileLock, Inline, NamesVersion, ObjectMap, ObjectRef};
+use crate::rpc::{FileLock, Inline, NamesVersion, ObjectId, ObjectMap, ObjectRef};
 use crate::wire::{Attr, Operation, Place};
 use base::NodeId;
 
@@ -101,17 +103,30 @@ pub struct Inode {
     /// Made with O_TMPFILE and not linked yet.
     #[prost(bool, tag = "21")]
     pub awaits_name: bool,
+    /// Of a file's data, or of new files in a directory; 0: as the filesystem's settings say.
+    #[prost(uint32, tag = "22")]
+    pub copies: u32,
 }
 
-/// The version of the store, by which a client learns whether a power cut has undone what it saw.
+/// The copies that a removed file has left. Its first two fields are a [`Layout`], which is all that format 1 has.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Versions {
-    /// The number of the server's start in the upper bits, and of the commit in the lower ones.
+pub(crate) struct Purge {
     #[prost(uint64, tag = "1")]
-    pub current: u64,
-    /// What was found at the latest starts.
-    #[prost(uint64, repeated, tag = "2")]
-    pub recovered: Vec<u64>,
+    pub stripe_size: u64,
+    /// The node of each object's first copy; 0: there is no such object.
+    #[prost(uint32, repeated, tag = "2")]
+    pub osts: Vec<u32>,
+    /// The other copies: stripe and node, in turn.
+    #[prost(uint32, repeated, tag = "3")]
+    pub replicas: Vec<u32>,
+}
+
+impl Purge {
+    /// Stripes and nodes.
+    pub fn copies(&self) -> impl Iterator<Item = (u32, NodeId)> {
+        let replicas = self.replicas.as_chunks().0.iter().map(|&[stripe, node]| (stripe, node));
+        (0..).zip(self.osts.iter().copied()).chain(replicas).map(|(stripe, node)| (stripe, NodeId(node)))
+    }
 }
 
 /// The locks on one file.
@@ -126,18 +141,23 @@ pub(crate) struct Locks {
 pub(crate) struct NodeRecord {
     #[prost(bool, tag = "1")]
     pub accepts_objects: bool,
-    /// Its incarnation, if that has taken a lock.
-    #[prost(uint64, optional, tag = "2")]
-    pub lock_user: Option<u64>,
-    /// The incarnation of the server's node in which the records of those locks are known to be complete.
-    #[prost(uint64, tag = "3")]
-    pub locks_known_in: u64,
     /// Its incarnation, if that may hold cache locks.
     #[prost(uint64, optional, tag = "4")]
     pub cache_user: Option<u64>,
     /// The number of that client's latest flush.
     #[prost(uint64, tag = "5")]
     pub flushed: u64,
+    /// The incarnation in which its object server last registered.
+    #[prost(uint64, tag = "6")]
+    pub registered: u64,
+    /// The identity of its object store; 0 if it never had one.
+    #[prost(fixed64, tag = "7")]
+    pub store: u64,
+    /// That store is out of service.
+    #[prost(bool, tag = "8")]
+    pub has_failed: bool,
+    #[prost(bool, tag = "9")]
+    pub draining: bool,
 }
 
 /// What a name stands for.
@@ -177,7 +197,7 @@ pub struct Counters {
     /// Inodes in use.
     #[prost(uint64, tag = "2")]
     pub inodes: u64,
-    /// Numbers below this may have been given out, even if a power cut has set `next_ino` back.
+    /// Numbers below this may have been given out, even if a forced recovery has set `next_ino` back.
     #[prost(uint64, tag = "3")]
     pub reserved: u64,
 }
@@ -206,11 +226,16 @@ impl Inode {
         self.objects.as_ref().map(|map| map.inline).unwrap_or_default()
     }
 
-    /// Its objects that may exist, with their servers.
-    pub(crate) fn placed_objects(&self) -> impl Iterator<Item = (NodeId, ObjectRef)> {
+    /// Its objects that may exist, with the nodes of their copies, stale ones included.
+    pub(crate) fn placed_objects(&self) -> impl Iterator<Item = (ObjectRef, Vec<NodeId>)> {
         self.objects.iter().zip(&self.layout).flat_map(|(map, layout)| {
-            map.objects.iter().map(|object| (layout.server(object.stat.stripe), object.reference(self.ino)))
+            map.objects.iter().map(|object| (object.reference(self.ino), object.nodes(layout)))
         })
+    }
+
+    pub(crate) fn placed_object(&self, stripe: u32) -> Option<(ObjectRef, Vec<NodeId>)> {
+        let object = self.objects.as_ref()?.get(stripe)?;
+        Some((object.reference(self.ino), object.nodes(self.layout.as_ref()?)))
     }
 
     /// Its attributes, as far as the metadata server knows them.
@@ -257,7 +282,9 @@ pub(crate) const NAMES: &[u8] = b"d";
 pub(crate) const LISTINGS: &[u8] = b"c";
 pub(crate) const XATTRS: &[u8] = b"x";
 pub(crate) const INLINE: &[u8] = b"b";
-pub(crate) const VERSIONS: &[u8] = b"v";
+pub(crate) const APPLIED: &[u8] = b"a";
+pub(crate) const SETTINGS: &[u8] = b"g";
+pub(crate) const STALE: &[u8] = b"s";
 pub(crate) const LOCKS: &[u8] = b"l";
 pub(crate) const NODES: &[u8] = b"n";
 pub(crate) const REFRESHES: &[u8] = b"u";
@@ -293,6 +320,21 @@ pub(crate) fn cookie_of(key: &[u8]) -> u64 {
 
 pub(crate) fn refresh_key(ino: u64) -> Vec<u8> {
     key(REFRESHES[0], ino, &[])
+}
+
+pub(crate) fn stale_prefix(object: ObjectId) -> Vec<u8> {
+    key(STALE[0], object.ino, &object.stripe.to_be_bytes())
+}
+
+pub(crate) fn stale_key(object: ObjectId, node: NodeId) -> Vec<u8> {
+    [&stale_prefix(object)[..], &node.0.to_be_bytes()].concat()
+}
+
+pub(crate) fn stale_of_key(key: &[u8]) -> Option<(ObjectId, NodeId)> {
+    let (ino, rest) = key.strip_prefix(STALE)?.split_first_chunk()?;
+    let (stripe, node) = rest.split_first_chunk()?;
+    let object = ObjectId { ino: u64::from_be_bytes(*ino), stripe: u32::from_be_bytes(*stripe) };
+    Some((object, NodeId(u32::from_be_bytes(node.try_into().ok()?))))
 }
 
 pub(crate) fn locks_key(ino: u64) -> Vec<u8> {
@@ -391,11 +433,13 @@ mod tests {
             prop_assert_eq!(open_of_key(&open_key(&open)), Some(open));
             let operation = Operation { node, source: incarnation, sequence: handle };
             prop_assert_eq!(operation_of_key(&reply_key(&operation)), Some(operation));
+            let object = ObjectId { ino, stripe: handle as u32 };
+            prop_assert_eq!(stale_of_key(&stale_key(object, NodeId(node))), Some((object, NodeId(node))));
         }
 
         #[test]
         fn foreign_keys_are_nobodys(key in prop::collection::vec(any::<u8>(), 0..40)) {
-            let _ = (open_of_key(&key), operation_of_key(&key));
+            let _ = (open_of_key(&key), operation_of_key(&key), stale_of_key(&key));
         }
     }
 }

@@ -1,34 +1,38 @@
-//! The metadata server's RPC handler: it runs one request at a time on the namespace, and makes changes durable.
+//! The leader's RPC handler: it runs one request at a time on the namespace, and replies once the Raft log has committed
+//! all that the request saw. It lasts for one term at most.
 
 use super::change::Change;
 use super::coordinator::{Coordinator, Now};
+use super::copies::Placements;
+use super::departures::{Departures, steady_now};
 use super::namespace::Namespace;
-use super::record::NodeRecord;
-use super::store::{Disk, Persist};
-use super::upgrade;
+use super::overlay::{BatchNumber, Overlay};
+use super::rebuild::Backlog;
+use super::replica::Member;
+use super::replica::group::GroupStatus;
+use super::replica::machine::{ACCEPTED, Entry, Machine};
+use super::store::Disk;
 use super::waiters::Waiters;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::identity::Stage;
 use crate::ost::space;
 use crate::peers::Peers;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, LockAction, LockRequest, MetadataCall,
-    MetadataRequest, MetadataResponse, PROTOCOL,
+    MetadataRequest, MetadataResponse, Row,
 };
-use crate::wire::{MetaReply, MetaVerb};
-use base::{Incarnation, NodeId};
-use fabric::{Message, Peer, Reply, Service};
+use crate::wire::MetaVerb;
+use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rustix::io::Errno;
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, RwLock};
+use tokio::sync::{Notify, watch};
 
 /// After this a waiter asks again.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
@@ -37,28 +41,41 @@ const CLOSING: Duration = Duration::from_millis(200);
 /// The most that a client holds back before it has to flush.
 const CREDIT_MAX: u64 = 1 << 20;
 const CALLBACK_RETRY: Duration = Duration::from_millis(100);
+/// The log's word that this node leads is trusted for so long, and a new leader waits for longer.
+const LEADERSHIP_VALID: Duration = Duration::from_millis(150);
+pub const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
+
+pub type LeaderStore = Overlay<Disk>;
 
 pub struct MetadataServer {
     this: Weak<MetadataServer>,
-    started: Instant,
     /// Cache locks have been given up, or the server is stopping.
     locks_freed: Notify,
     pub(super) view_changed: Notify,
     /// `None` once stopped.
     core: Mutex<Option<Core>>,
-    /// The version of the store that is durable. fjall blocks commits while it syncs, so changes wait here instead.
-    synced: RwLock<u64>,
+    log: replog::Handle<Machine>,
+    term: replog::Term,
+    /// The index of the log at the start.
+    base: u64,
+    commit_due: Notify,
+    /// `None` once stopped.
+    committed: watch::Sender<Option<BatchNumber>>,
+    leads_until: Mutex<Duration>,
     pub(super) peers: Peers,
-    incarnation: Incarnation,
+    departures: Arc<Departures>,
     directory: PathBuf,
-    in_memory: bool,
     pub(super) purges_due: Notify,
     pub(super) files_closed: Notify,
+    /// An object server has registered, or the settings have changed.
+    pub(super) servers_changed: Notify,
+    pub(super) group: Mutex<GroupStatus>,
+    pub(super) placements: Placements,
+    pub(super) backlog: Backlog,
 }
 
 pub(super) struct Core {
-    pub coordinator: Coordinator<Disk>,
-    persist: Persist,
+    pub coordinator: Coordinator<LeaderStore>,
     waiters: Waiters,
     /// When a descriptor of a handle (node, number) that may hold locks was closed.
     closing: HashMap<(u32, u64), Instant>,
@@ -74,99 +91,146 @@ impl Core {
 }
 
 impl MetadataServer {
-    /// Blocks.
-    pub fn open(
-        directory: &Path,
-        stage: Stage,
+    /// Waits until the member has applied all entries of earlier leaders.
+    pub async fn open(
+        member: &Member,
+        term: replog::Term,
         peers: Peers,
-        incarnation: Incarnation,
+        departures: Arc<Departures>,
     ) -> Result<Arc<MetadataServer>, Error> {
-        let mut disk = Disk::open(directory)?;
-        if stage != Stage::Create && !Namespace::exists_in(&disk)? {
-            let why =
-                "this metadata store has no root directory and is not recreated; restore it from a backup";
-            return Err(crate::identity::failed(directory)(std::io::Error::other(why)));
-        }
-        if stage == Stage::Upgrade {
-            tracing::info!(store = %directory.display(), "upgrading the metadata store to format 2");
-            upgrade::from_format_1(&mut disk, now_ns())?;
-        }
-        let persist = disk.persist();
-        let mut namespace = Namespace::open(disk, now_ns())?;
+        let base = member.log.read(Machine::index).await.ok().flatten().ok_or(Error::Stopped)?;
+        let store = Overlay::new(member.disk.clone());
+        let opened = tokio::task::spawn_blocking(move || Namespace::open(store, now_ns()));
+        let mut namespace = opened.await.map_err(|_| Error::Stopped)??;
         namespace.keep_replaced_files();
-        Ok(Arc::new_cyclic(|this| MetadataServer {
+        let core = Core {
+            coordinator: Coordinator::new(namespace),
+            waiters: Waiters::default(),
+            closing: HashMap::new(),
+        };
+        let server = Arc::new_cyclic(|this| MetadataServer {
             this: this.clone(),
-            started: Instant::now(),
             locks_freed: Notify::new(),
             view_changed: Notify::new(),
-            synced: RwLock::new(namespace.version()),
-            core: Mutex::new(Some(Core {
-                coordinator: Coordinator::new(namespace),
-                persist,
-                waiters: Waiters::default(),
-                closing: HashMap::new(),
-            })),
+            core: Mutex::new(Some(core)),
+            log: member.log.clone(),
+            term,
+            base,
+            commit_due: Notify::new(),
+            committed: watch::Sender::new(Some(0)),
+            leads_until: Mutex::default(),
             peers,
-            incarnation,
-            directory: directory.into(),
-            in_memory: space::is_in_memory(directory),
+            departures,
+            directory: member.directory.clone(),
             purges_due: Notify::new(),
             files_closed: Notify::new(),
-        }))
+            servers_changed: Notify::new(),
+            group: Mutex::default(),
+            placements: Placements::default(),
+            backlog: Backlog::default(),
+        });
+        server.apply_view().map(|()| server)
     }
 
-    /// Closes the store. Later requests are told to try again.
-    pub async fn stop(&self) {
-        let _no_sync = self.synced.write().await;
-        let core = self.core.lock().take();
+    /// Running and later requests are told to try again.
+    pub fn stop(&self) {
+        drop(self.core.lock().take());
+        self.committed.send_replace(None);
         self.locks_freed.notify_waiters();
-        let _ = tokio::task::spawn_blocking(move || drop(core)).await;
     }
 
-    /// For work that commits nothing.
-    pub(super) fn read<T>(&self, work: impl FnOnce(&mut Core) -> Result<T, Error>) -> Result<T, Error> {
-        work(self.core.lock().as_mut().ok_or(Error::Stopped)?)
+    /// Proposes the batches, all that have gathered as one entry, until the log refuses one.
+    pub async fn commit(&self) {
+        let mut previous = self.base;
+        loop {
+            let next = self.namespace(|namespace| {
+                Ok(namespace.store_mut().propose().map(|(rows, last)| {
+                    let rows = rows.iter().map(|(key, value)| Row { key: key.clone(), value: value.clone() });
+                    (Entry { previous, rows: rows.collect() }, last)
+                }))
+            });
+            let Ok(Some((entry, last))) = next else {
+                self.commit_due.notified().await;
+                continue;
+            };
+            match self.log.propose(None, entry.encode_to_vec().into()).await {
+                Ok(outcome) if outcome.bytes == ACCEPTED => previous = outcome.index.0,
+                _ => return,
+            }
+            self.core.lock().iter_mut().for_each(|core| core.coordinator.namespace.store_mut().applied());
+            self.committed.send_modify(|committed| *committed = committed.and(Some(last)));
+        }
     }
 
-    pub(super) async fn write<T>(
+    /// Returns when all batches so far are committed, and this node is known to lead still.
+    pub async fn sync(&self) -> Result<(), Error> {
+        let wanted = self.namespace(|namespace| Ok(namespace.store().last()))?;
+        let mut committed = self.committed.subscribe();
+        let reached = committed.wait_for(|committed| committed.is_none_or(|committed| committed >= wanted));
+        reached.await.ok().and_then(|committed| *committed).ok_or(Error::Stopped)?;
+        let now = steady_now();
+        if now >= *self.leads_until.lock() {
+            let leads =
+                self.log.read(|_| ()).await.is_ok() && self.log.leadership().borrow().term == self.term;
+            leads.then_some(()).ok_or(Error::Stopped)?;
+            *self.leads_until.lock() = now + LEADERSHIP_VALID;
+        }
+        Ok(())
+    }
+
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Core) -> Result<T, Error>) -> Result<T, Error> {
+        let mut core = self.core.lock();
+        let core = core.as_mut().ok_or(Error::Stopped)?;
+        let result = work(core);
+        let namespace = &core.coordinator.namespace;
+        if namespace.store().has_unproposed() {
+            self.commit_due.notify_one();
+        }
+        if namespace.index.purges.len() > 0 {
+            self.purges_due.notify_one();
+        }
+        if !namespace.index.closed.is_empty() {
+            self.files_closed.notify_one();
+        }
+        result
+    }
+
+    /// For work that no cache lock concerns.
+    pub(super) fn namespace<T>(
         &self,
-        work: impl FnOnce(&mut Core) -> Result<T, Error>,
+        work: impl FnOnce(&mut Namespace<LeaderStore>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let _no_sync = self.synced.read().await;
-        self.read(|core| {
-            let result = work(core);
-            if core.coordinator.namespace.index.purges.len() > 0 {
-                self.purges_due.notify_one();
-            }
-            if !core.coordinator.namespace.index.closed.is_empty() {
-                self.files_closed.notify_one();
-            }
-            result
-        })
+        self.with(|core| work(&mut core.coordinator.namespace))
     }
 
-    pub(super) fn now(&self) -> Now {
-        Now { wall: now_ns(), steady: self.started.elapsed() }
+    fn now(&self) -> Now {
+        Now { wall: now_ns(), steady: steady_now() }
     }
 
     /// Repeats `work` until no cache lock stands in its way, and sends the revocations that it asks for.
     async fn when_clear<T>(
         &self,
-        mut work: impl FnMut(&mut Coordinator<Disk>, Now) -> Result<Option<T>, Error>,
+        mut work: impl FnMut(&mut Coordinator<LeaderStore>, Now) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         loop {
             let mut freed = pin!(self.locks_freed.notified());
             freed.as_mut().enable();
-            let attempt = self.write(|core| {
+            let attempt = self.with(|core| {
                 let result = work(&mut core.coordinator, self.now());
-                for (client, callback) in core.coordinator.take_callbacks() {
-                    tokio::spawn(self.this.upgrade().ok_or(Error::Stopped)?.call_back(client, callback));
-                }
+                self.send_callbacks(core);
                 result
             });
-            match attempt.await? {
+            match attempt? {
                 Some(result) => return Ok(result),
                 None => freed.await,
+            }
+        }
+    }
+
+    fn send_callbacks(&self, core: &mut Core) {
+        for (client, callback) in core.coordinator.take_callbacks() {
+            if let Some(this) = self.this.upgrade() {
+                tokio::spawn(this.call_back(client, callback));
             }
         }
     }
@@ -174,17 +238,18 @@ impl MetadataServer {
     /// An idempotent change of the server's own.
     pub(super) async fn run<T>(
         &self,
-        work: impl Fn(&mut Change<'_, Disk>) -> Result<T, Error>,
+        work: impl Fn(&mut Change<'_, LeaderStore>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.when_clear(|coordinator, now| coordinator.run(now, &work)).await
     }
 
     /// A client keeps its locks until it has confirmed, however long that takes, or its node is DOWN.
     async fn call_back(self: Arc<Self>, client: ClientId, callback: Callback) {
-        while self.read(|core| Ok(core.coordinator.has_client(client))).unwrap_or(false) {
+        while self.with(|core| Ok(core.coordinator.has_client(client))).unwrap_or(false) {
             if self.peers.callback(client, callback.clone()).await.is_ok() {
-                let _ = self.read(|core| {
+                let _ = self.with(|core| {
                     core.coordinator.confirmed(client, &callback);
+                    self.send_callbacks(core);
                     Ok(())
                 });
                 return self.locks_freed.notify_waiters();
@@ -194,107 +259,81 @@ impl MetadataServer {
     }
 
     /// Removes the caching clients whose nodes have ended. Returns how long it is until the next is due.
-    pub(super) async fn expire_clients(&self) -> Result<Option<Duration>, Error> {
+    pub(super) fn expire_clients(&self) -> Result<Option<Duration>, Error> {
         let (now, view) = (self.now(), self.peers.view());
-        let has_ended = |client: ClientId| rpc::has_ended(&view, client.node, client.incarnation);
-        let next = self.write(|core| core.coordinator.expire(now, has_ended)).await;
+        let ended_at = |client: ClientId| {
+            let has_ended = rpc::has_ended(&view, client.node, client.incarnation);
+            has_ended.then(|| self.departures.time_of(client).unwrap_or(now.steady))
+        };
+        let next = self.with(|core| {
+            self.send_callbacks(core);
+            core.coordinator.expire(now, ended_at)
+        });
         self.locks_freed.notify_waiters();
         Ok(next?.map(|at| at.saturating_sub(now.steady)))
     }
 
-    /// Makes all commits so far durable. Concurrent callers share one sync.
-    pub async fn sync(&self) -> Result<(), Error> {
-        let wanted = self.read(|core| Ok(core.coordinator.namespace.version()))?;
-        let mut synced = self.synced.write().await;
-        if *synced < wanted {
-            let (commits, persist) =
-                self.read(|core| Ok((core.coordinator.namespace.version(), core.persist.clone())))?;
-            match self.in_memory {
-                true => persist.all()?,
-                false => {
-                    tokio::task::spawn_blocking(move || persist.all()).await.map_err(|_| Error::Stopped)??
-                }
-            }
-            *synced = commits;
-        }
-        Ok(())
-    }
-
     /// Applies the membership view: new objects go to live nodes, and ended nodes lose their file locks.
-    pub async fn apply_view(&self) -> Result<(), Error> {
-        self.write(|core| {
+    pub(super) fn apply_view(&self) -> Result<(), Error> {
+        self.with(|Core { coordinator: Coordinator { namespace, .. }, waiters, .. }| {
             let view = self.peers.view();
-            let accepts = |node: &NodeId| core.coordinator.namespace.node(*node).accepts_objects;
+            let accepts =
+                |node: &NodeId| namespace.node(*node).accepts_objects && !namespace.node(*node).draining;
             let mut servers: Vec<NodeId> = view.lives().map(|(node, ..)| node).filter(accepts).collect();
             servers.sort_unstable();
-            core.coordinator.namespace.set_servers(servers);
-            core.coordinator.namespace.retry_background_work();
-            core.waiters = Waiters::default();
+            namespace.set_servers(servers);
+            namespace.retry_background_work();
+            *waiters = Waiters::default();
             self.view_changed.notify_one();
-            core.coordinator
-                .namespace
-                .forget_ended(|node, incarnation| rpc::has_ended(&view, node, incarnation))
+            self.backlog.wake();
+            namespace.forget_ended(|node, incarnation| rpc::has_ended(&view, node, incarnation))
         })
-        .await
     }
 
-    async fn execute(&self, from: NodeId, message: Message) -> Result<MetadataResponse, Error> {
-        let request = MetadataRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
-        self.peers.admit(from, request.sender)?;
+    pub async fn request(&self, from: NodeId, request: MetadataRequest) -> Result<MetadataResponse, Error> {
+        let result = self.execute(from, request).await;
+        self.sync().await.and(result)
+    }
+
+    async fn execute(&self, from: NodeId, request: MetadataRequest) -> Result<MetadataResponse, Error> {
         let MetadataRequest { sender, cache, call } = request;
         let client = ClientId { node: from, incarnation: sender.incarnation };
+        let mut response = MetadataResponse::default();
         match call.ok_or(Errno::NOSYS)? {
-            call if call.verb() == Some(&MetaVerb::Sync(())) => {
-                self.sync().await.map(|()| MetadataResponse::default())
-            }
+            call if call.verb() == Some(&MetaVerb::Sync(())) => {}
             call @ (MetadataCall::Flush(_)
             | MetadataCall::Resume(_)
             | MetadataCall::ReleaseAll(())
             | MetadataCall::Leave(())) => {
-                self.manage_cache(client, sender, cache.ok_or(Errno::PROTO)?, call).await
+                response.cache = Some(self.manage_cache(client, sender, cache.ok_or(Errno::PROTO)?, call)?)
             }
             MetadataCall::FlushClients(()) => {
                 let mut clients: Vec<ClientId> =
-                    self.read(|core| Ok(core.coordinator.clients().collect()))?;
+                    self.with(|core| Ok(core.coordinator.clients().collect()))?;
                 clients.retain(|client| !rpc::has_ended(&self.peers.view(), client.node, client.incarnation));
                 let flushes =
                     clients.into_iter().map(|client| self.peers.callback(client, Callback::Flush(())));
-                join_all(flushes)
-                    .await
-                    .into_iter()
-                    .collect::<Result<(), _>>()
-                    .map(|()| MetadataResponse::default())
+                join_all(flushes).await.into_iter().collect::<Result<(), _>>()?;
             }
-            MetadataCall::Lock(lock) => self.lock(from, sender, lock).await,
-            MetadataCall::Reclaim(reclaim) => {
-                let held = self
-                    .write(|core| core.coordinator.namespace.reclaim(from, self.incarnation, &reclaim))
-                    .await?;
-                Ok(MetadataResponse { held, ..MetadataResponse::default() })
+            MetadataCall::Lock(lock) => return self.lock(from, sender, lock).await,
+            MetadataCall::HeldLocks(()) => {
+                response.held = self.namespace(|namespace| namespace.locks_of(from))?
             }
-            MetadataCall::Register(accepts_objects) => {
-                self.write(|core| {
-                    core.coordinator.namespace.put_node(
-                        from,
-                        NodeRecord { accepts_objects, ..core.coordinator.namespace.node(from) },
-                    )
-                })
-                .await?;
-                self.apply_view().await?;
-                self.sync().await.map(|()| MetadataResponse::default())
+            MetadataCall::Register(registration) => Box::pin(self.register(client, registration)).await?,
+            MetadataCall::Placement(request) => {
+                response.placement = Some(Box::pin(self.placement_for(client, request)).await?)
             }
             MetadataCall::Servers(()) => {
-                let servers = self.read(|core| {
-                    Ok(core.coordinator.namespace.servers().iter().map(|node| node.0).collect())
-                })?;
-                Ok(MetadataResponse { servers, ..MetadataResponse::default() })
+                response.servers =
+                    self.namespace(|namespace| Ok(namespace.servers().iter().map(|node| node.0).collect()))?
             }
-            MetadataCall::FilesOn(node) => self.files_on(NodeId(node)).await,
-            MetadataCall::Path(ino) => self
-                .read(|core| core.coordinator.namespace.change(0, |change| change.path(ino)))
-                .map(Into::into),
-            call => self.serve(client, sender, cache, call).await,
+            MetadataCall::Admin(request) => response.admin = Some(Box::pin(self.administer(request)).await?),
+            MetadataCall::Path(ino) => {
+                response.reply = self.namespace(|namespace| namespace.change(0, |change| change.path(ino)))?
+            }
+            call => return self.serve(client, sender, cache, call).await,
         }
+        Ok(response)
     }
 
     /// An operation of the namespace.
@@ -321,24 +360,22 @@ impl MetadataServer {
         });
         let response = served.await?;
         if let Some(MetaVerb::Release(handle)) = call.verb() {
-            self.read(|core| core.wake_waiters(handle.ino))?;
-        }
-        if call.is_durable() && !response.cache.as_ref().is_some_and(|cache| cache.delegated) {
-            self.sync().await?;
+            self.with(|core| core.wake_waiters(handle.ino))?;
+        } else if let MetadataCall::SetCopies(set) = call {
+            self.backlog.add(set.ino);
         }
         Ok(response)
     }
 
     /// The requests that never wait for a lock.
-    async fn manage_cache(
+    fn manage_cache(
         &self,
         client: ClientId,
         sender: rpc::Sender,
         request: CacheRequest,
         call: MetadataCall,
-    ) -> Result<MetadataResponse, Error> {
-        let durable = matches!(&call, MetadataCall::Flush(flush) if flush.durable);
-        let cache = self.write(|Core { coordinator, .. }| {
+    ) -> Result<CacheResponse, Error> {
+        let response = self.with(|Core { coordinator, .. }| {
             self.peers.admit(client.node, sender)?;
             let mut response = CacheResponse::default();
             match call {
@@ -352,16 +389,12 @@ impl MetadataServer {
             self.add_credit(coordinator, &mut response);
             Ok(response)
         });
-        let cache = Some(cache.await?);
         self.locks_freed.notify_waiters();
-        if durable {
-            self.sync().await?;
-        }
-        Ok(MetadataResponse { cache, ..MetadataResponse::default() })
+        response
     }
 
     /// Flushes are never refused, so all clients together hold back much less than the disk has left.
-    fn add_credit(&self, coordinator: &Coordinator<Disk>, response: &mut CacheResponse) {
+    fn add_credit(&self, coordinator: &Coordinator<LeaderStore>, response: &mut CacheResponse) {
         response.credit =
             self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(CREDIT_MAX);
     }
@@ -373,18 +406,8 @@ impl MetadataServer {
         request: LockRequest,
     ) -> Result<MetadataResponse, Error> {
         let (wanted, action) = (request.lock, request.action());
-        if action == LockAction::Try
-            && self
-                .write(|core| core.coordinator.namespace.note_lock_user(wanted.owner, self.incarnation))
-                .await?
-        {
-            self.sync().await?;
-        }
-        let decided = self.write(|core| {
+        let (response, woken) = self.with(|core| {
             self.peers.admit(from, sender)?;
-            if core.coordinator.namespace.awaits_reclaims(self.incarnation) {
-                return Err(Errno::BUSY.into());
-            }
             let mut response = core.coordinator.namespace.change(now_ns(), |change| change.lock(&request))?;
             core.closing.retain(|_, closed| closed.elapsed() < CLOSING);
             let mut woken = None;
@@ -401,61 +424,16 @@ impl MetadataServer {
             }
             core.wake_waiters(wanted.ino)?;
             Ok((response, woken))
-        });
-        let (response, woken) = decided.await?;
+        })?;
         if let Some(woken) = woken {
             let _ = tokio::time::timeout(LOCK_WAIT, woken).await;
         }
         Ok(response)
     }
 
-    async fn files_on(&self, node: NodeId) -> Result<MetadataResponse, Error> {
-        let (mut next, mut files) = (0, 0);
-        loop {
-            let inodes = self.read(|core| core.coordinator.namespace.inodes_from(next))?;
-            let Some(last) = inodes.last() else {
-                return Ok(MetaReply { inodes: files, ..MetaReply::default() }.into());
-            };
-            next = last.ino + 1;
-            let stored = inodes
-                .iter()
-                .filter(|inode| inode.nlink > 0 && inode.placed_objects().any(|(server, _)| server == node));
-            files += stored.count() as u64;
-            tokio::task::yield_now().await;
-        }
-    }
-
     /// What the store may still grow by. It leaves half of what objects leave free, so they stop first.
     fn spare_bytes(&self) -> u64 {
         let disk = space::of(&self.directory).ok().filter(|disk| disk.total > 0);
         disk.map_or(u64::MAX, |disk| disk.available.saturating_sub(space::reserve(disk.total) / 2))
-    }
-}
-
-impl Service for MetadataServer {
-    fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
-        Reply::later(async move { encode(self.execute(from.node, request).await) })
-    }
-}
-
-/// Stands in for a metadata server whose store was refused: every request fails at once.
-pub struct NoStore;
-
-impl Service for NoStore {
-    fn handle(self: Arc<Self>, _: Peer, _: Message) -> Reply {
-        Reply::Now(encode(Err(Errno::IO.into())))
-    }
-}
-
-fn encode(result: Result<MetadataResponse, Error>) -> Message {
-    let response = result.unwrap_or_else(|error| {
-        if !matches!(error, Error::Errno(_) | Error::Stopped) {
-            tracing::error!(%error, "a metadata request failed");
-        }
-        MetadataResponse { errno: rpc::code(&error), ..MetadataResponse::default() }
-    });
-    Message {
-        head: MetadataResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into(),
-        ..Message::default()
     }
 }

@@ -4,6 +4,7 @@
 //! hands when `commit` returns (it survives SIGKILL of the daemon) and on disk after `persist`.
 
 use crate::error::Error;
+use fjall::Readable;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
@@ -33,14 +34,6 @@ pub trait Store: Send + 'static {
     /// # Errors
     /// The store's files cannot be written; nothing has changed.
     fn commit(&mut self, batch: Batch) -> Result<(), Error>;
-
-    /// Makes all commits durable. Blocks.
-    ///
-    /// # Errors
-    /// The disk refuses.
-    fn sync(&mut self) -> Result<(), Error> {
-        Ok(())
-    }
 }
 
 /// A store that forgets.
@@ -71,6 +64,7 @@ impl Store for Memory {
 }
 
 /// A fjall database in a directory of its own.
+#[derive(Clone)]
 pub struct Disk {
     database: fjall::Database,
     rows: fjall::Keyspace,
@@ -96,6 +90,35 @@ impl Disk {
     /// Makes durable what was committed, from any thread.
     pub fn persist(&self) -> Persist {
         Persist { database: self.database.clone() }
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        Snapshot { view: self.database.snapshot(), rows: self.rows.clone() }
+    }
+}
+
+/// A [`Disk`] as it was at one moment.
+pub(crate) struct Snapshot {
+    view: fjall::Snapshot,
+    rows: fjall::Keyspace,
+}
+
+impl Snapshot {
+    pub fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        Ok(self.view.get(&self.rows, key)?.map(|value| value.to_vec()))
+    }
+
+    /// The rows from this key on, until they have so many bytes.
+    pub fn page(&self, from: &[u8], mut bytes: usize) -> Result<Vec<Row>, Error> {
+        let (mut rows, mut page) = (self.view.range(&self.rows, from.to_vec()..), Vec::new());
+        while bytes > 0
+            && let Some(guard) = rows.next()
+        {
+            let (key, value) = guard.into_inner()?;
+            bytes = bytes.saturating_sub(key.len() + value.len());
+            page.push((key.to_vec(), value.to_vec()));
+        }
+        Ok(page)
     }
 }
 
@@ -143,10 +166,6 @@ impl Store for Disk {
             }
         }
         Ok(write.commit()?)
-    }
-
-    fn sync(&mut self) -> Result<(), Error> {
-        self.persist().all()
     }
 }
 

@@ -27,6 +27,8 @@ pub fn from_format_1<S: Store>(store: &mut S, now: i64) -> Result<(), Error> {
         // Setting a file's time stamped its objects with it.
         objects.iter_mut().for_each(|object| object.stat.mtime = inode.mtime);
         inode.objects = Some(ObjectMap { objects, ..ObjectMap::default() });
+        // More copies could fill the disks, so they wait for `ssi fs migrate`.
+        inode.copies = 1;
         if inode.nlink == 0 {
             return change.destroy(&inode);
         }

@@ -1,16 +1,18 @@
-//! Appends from all nodes, one after the other. The server of a file's object 0 finds the end and writes there, as a client.
+//! Appends from all nodes, one after the other. The primary of a file's object 0 finds the end and writes there, as a client.
 //!
-//! Before it writes, it records the append's offset in an extended attribute of object 0. A resent append gets the same
-//! offset, and a later one never starts before the end of a recorded one, also after a restart of the server.
+//! Before it writes, it records the append's offset in an extended attribute of every copy of object 0. A resent append gets the same
+//! offset, and a later one never starts before the end of a recorded one, also after a restart or failover.
 
 use super::Fault;
+use super::copies::Copies;
 use super::store::{Open, Store};
 use crate::buffers::Payload;
 use crate::client::Client;
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
-use crate::rpc::ObjectRef;
+use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse};
 use crate::wire::Operation;
+use bytes::Bytes;
 use prost::Message;
 use rustix::io::Errno;
 
@@ -59,29 +61,38 @@ impl History {
     }
 
     async fn load(store: &Store, first: &Open) -> Result<History, Fault> {
-        let file = first.data.clone();
-        let load = move || {
-            let mut value = [0; 4_096];
-            match rustix::fs::fgetxattr(file, ATTRIBUTE, &mut value) {
-                Err(Errno::NODATA | Errno::NOTSUP) => Ok(History::default()),
-                length => Ok(History::decode(&value[..length?]).map_err(|_| Errno::IO)?),
-            }
-        };
-        store.disk.run(load).await
+        Ok(History::decode(&load_history(store, first).await?[..]).map_err(|_| Errno::IO)?)
     }
 
-    /// On a filesystem without extended attributes nothing is saved, and a resent append is written twice.
-    async fn save(&self, store: &Store, first: &Open) -> Result<(), Fault> {
-        let (file, value) = (first.data.clone(), self.encode_to_vec());
-        let save = move || {
-            let result = match value.is_empty() {
-                true => rustix::fs::fremovexattr(file, ATTRIBUTE),
-                false => rustix::fs::fsetxattr(file, ATTRIBUTE, &value, rustix::fs::XattrFlags::empty()),
-            };
-            if matches!(result, Err(Errno::NODATA | Errno::NOTSUP)) { Ok(()) } else { Ok(result?) }
-        };
-        store.disk.run(save).await
+    async fn save(&self, copies: &Copies, object: ObjectRef) -> Result<(), Fault> {
+        let request = ObjectRequest::new(object, ObjectCall::RecordAppends(self.encode_to_vec()));
+        copies.change(request, Bytes::new().into()).await.map(drop)
     }
+}
+
+pub async fn load_history(store: &Store, first: &Open) -> Result<Vec<u8>, Fault> {
+    let file = first.data.clone();
+    let load = move || {
+        let mut value = [0; 4_096];
+        match rustix::fs::fgetxattr(file, ATTRIBUTE, &mut value) {
+            Err(Errno::NODATA | Errno::NOTSUP) => Ok(Vec::new()),
+            length => Ok(value[..length?].to_vec()),
+        }
+    };
+    store.disk.run(load).await
+}
+
+/// On a filesystem without extended attributes nothing is saved, and a resent append is written twice.
+pub async fn save_history(store: &Store, first: &Open, value: Vec<u8>) -> Result<(), Fault> {
+    let file = first.data.clone();
+    let save = move || {
+        let result = match value.is_empty() {
+            true => rustix::fs::fremovexattr(file, ATTRIBUTE),
+            false => rustix::fs::fsetxattr(file, ATTRIBUTE, &value, rustix::fs::XattrFlags::empty()),
+        };
+        if matches!(result, Err(Errno::NODATA | Errno::NOTSUP)) { Ok(()) } else { Ok(result?) }
+    };
+    store.disk.run(save).await
 }
 
 pub async fn recorded_offset(
@@ -105,34 +116,41 @@ impl Appends {
     /// Returns how many bytes were written.
     pub async fn append(
         &self,
-        store: &Store,
+        copies: &Copies,
         object: ObjectRef,
         operation: Operation,
         payload: &Payload,
     ) -> Result<u64, Fault> {
         let _turn = self.files.lock(object.ino).await;
-        let first = store.get_or_create(object).await?;
-        let mut history = History::load(store, &first).await?;
+        copies.require_primary(&copies.placements.entry(object.into()), object).await?;
+        let mut history = match copies.store.get(object).await {
+            Ok(Some(first)) => History::load(&copies.store, &first).await?,
+            Ok(None) => History::default(),
+            // Another copy has the history, and takes over.
+            Err(_) if copies.mark_stale(object, &[copies.peers.local()]).await? => {
+                return Err(MISDIRECTED.into());
+            }
+            Err(fault) => return Err(fault),
+        };
         let size = self.client.size_on_servers(object.ino).await.map_err(|error| error.errno())?;
         let offset = history.offset_of(operation).unwrap_or(size.max(history.end()));
         let length = payload.bytes.len() as u64;
         history.record(operation, offset, length);
-        history.save(store, &first).await?;
+        history.save(copies, object).await?;
         let result = self.client.write_open(object.ino, offset, payload).await;
         let written = *result.as_ref().unwrap_or(&0);
         // After a stop the next daemon finds the record and writes all of it.
         if written < length && !matches!(result, Err(Error::Stopped)) {
             history.record(operation, offset, written);
-            history.save(store, &first).await?;
+            history.save(copies, object).await?;
         }
         Ok(result.map_err(|error| error.errno())?)
     }
 
     /// Truncates an object between two appends, and forgets the earlier ones.
-    pub async fn truncate(&self, store: &Store, ino: u64, object: &Open, length: u64) -> Result<(), Fault> {
-        let _turn = self.files.lock(ino).await;
-        History::default().save(store, object).await?;
-        object.truncate(length).await
+    pub async fn truncate(&self, copies: &Copies, request: ObjectRequest) -> Result<ObjectResponse, Fault> {
+        let _turn = self.files.lock(request.object.ino).await;
+        copies.change(request, Bytes::new().into()).await
     }
 }
 

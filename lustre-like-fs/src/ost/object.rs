@@ -130,7 +130,7 @@ impl Object {
     }
 
     /// Writes `bytes`, which are not empty and have these `checksums` (see [`checksum::of_range`]).
-    /// `time` is when the client buffered them, or 0. Returns the space that objects may still use.
+    /// `time` is that of the change, or 0 for now. Returns the space that objects may still use.
     pub async fn write(
         &self,
         offset: u64,
@@ -257,15 +257,7 @@ impl Object {
 
     pub async fn stat(&self, stripe: u32) -> Result<ObjectStat, Fault> {
         let mut state = self.state.write().await;
-        if let Some(at) = state.changed_at.take() {
-            let (data, at) =
-                (self.data.clone(), Timespec { tv_sec: at.div_euclid(NANOS), tv_nsec: at.rem_euclid(NANOS) });
-            self.disk
-                .run(move || {
-                    Ok(rustix::fs::futimens(data, &Timestamps { last_access: at, last_modification: at })?)
-                })
-                .await?;
-        }
+        self.store_time(&mut state).await?;
         let stat = self.data.metadata()?;
         let mtime = stat.mtime().saturating_mul(NANOS).saturating_add(stat.mtime_nsec());
         Ok(ObjectStat {
@@ -275,6 +267,31 @@ impl Object {
             blocks: stat.blocks(),
             mtime,
         })
+    }
+
+    /// Sets the time of the last change, which all copies share. 0 leaves it.
+    pub async fn set_time(&self, time: i64) {
+        if time != 0 {
+            self.state.write().await.changed_at = Some(time);
+        }
+    }
+
+    /// Stores the time of the last change, so that it outlasts this daemon.
+    pub async fn keep_time(&self) -> Result<(), Fault> {
+        self.store_time(&mut *self.state.write().await).await
+    }
+
+    async fn store_time(&self, state: &mut State) -> Result<(), Fault> {
+        if let Some(at) = state.changed_at.take() {
+            let (data, at) =
+                (self.data.clone(), Timespec { tv_sec: at.div_euclid(NANOS), tv_nsec: at.rem_euclid(NANOS) });
+            self.disk
+                .run(move || {
+                    Ok(rustix::fs::futimens(data, &Timestamps { last_access: at, last_modification: at })?)
+                })
+                .await?;
+        }
+        Ok(())
     }
 
     /// Recomputes some of the checksums that a crash left in doubt. Returns how many differed; `None` if none are left.
@@ -381,7 +398,7 @@ impl Object {
     }
 
     /// ENOSPC if filling `range` could use up the disk's reserve. Holes before it need no space. Returns the usable bytes.
-    async fn check_space(&self, range: Range<u64>) -> Result<u64, Fault> {
+    pub async fn check_space(&self, range: Range<u64>) -> Result<u64, Fault> {
         let disk = space::from_statvfs(&rustix::fs::fstatvfs(&self.data)?);
         let usable = disk.available.saturating_sub(space::reserve(disk.total));
         if disk.total == 0 || range.end - range.start <= usable {

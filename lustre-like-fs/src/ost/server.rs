@@ -1,6 +1,7 @@
 //! The object server's RPC handler. It moves large payloads itself, so its buffer pool bounds its memory and its queue.
 
 use super::append::Appends;
+use super::copies::{Copies, range_of};
 use super::object::Data;
 use super::store::Store;
 use super::{Fault, space};
@@ -8,12 +9,11 @@ use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, Payload, Pool};
 use crate::checksum::{self, BLOCK};
 use crate::client::Client;
 use crate::error::Error;
-use crate::layout::FILE_BYTES_MAX;
 use crate::options::Options;
 use crate::peers::Peers;
 use crate::rpc::{
-    AllocateMode, Extent, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse, ObjectStat, ObjectState,
-    PROTOCOL, TRANSFER_BYTES_MAX,
+    ObjectCall, ObjectRef, ObjectRequest, ObjectResponse, ObjectStat, ObjectState, PROTOCOL, Registration,
+    TRANSFER_BYTES_MAX,
 };
 use base::NodeId;
 use bytes::Bytes;
@@ -24,9 +24,10 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
+use tokio::sync::SetOnce;
 
-/// With less space than this, clients wait for their writes, so that `write` itself reports ENOSPC.
-const ROOM_BYTES: u64 = 1 << 30;
+/// Lets the node's missing stores be created anew. False if none is missing.
+pub type ReplaceStores = Box<dyn Fn() -> Result<bool, Error> + Send + Sync>;
 
 /// What an object server has served since its daemon started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,27 +46,53 @@ pub struct Traffic {
 }
 
 pub struct ObjectServer {
-    store: Result<Arc<Store>, Fault>,
+    pub(crate) copies: Result<Copies, Fault>,
     peers: Peers,
-    buffers: Pool,
-    /// Separate, because an append holds its buffer while its writes wait for one on other servers.
+    pub(crate) registration: Registration,
+    /// Until then the metadata server may not know that copies here are stale.
+    pub(crate) registered: SetOnce<()>,
+    replace_stores: ReplaceStores,
+    buffers: Arc<Pool>,
+    /// Separate, because an append holds its buffer while its writes wait for one on their primaries, and those hold
+    /// theirs while they wait for one on the other copies.
     append_buffers: Pool,
+    copy_buffers: Pool,
     appends: Appends,
     traffic: Mutex<Traffic>,
 }
 
 impl ObjectServer {
     /// A server without a store fails every request with the reason.
-    pub fn new(store: Result<Option<Arc<Store>>, &Error>, peers: Peers, options: &Options) -> ObjectServer {
+    pub fn new(
+        store: Result<Option<Arc<Store>>, &Error>,
+        registration: Registration,
+        replace_stores: ReplaceStores,
+        mut peers: Peers,
+        options: &Options,
+    ) -> ObjectServer {
+        peers.lease = options.lease.clone();
         let store = store
-            .map_err(|error| Fault::StoreRefused(error.to_string()))
+            .map_err(|error| Fault::Other(error.to_string()))
             .and_then(|store| store.ok_or(Errno::NODEV.into()));
-        let pool = || Pool::new(peers.endpoint.clone(), options.buffers_per_pool());
-        let disk_io = store.as_ref().map_or("none", |store| store.disk.name());
-        ObjectServer {
+        let pool = |share| Pool::new(peers.endpoint.clone(), options.buffers_per_pool() / share);
+        let (buffers, disk_io) =
+            (Arc::new(pool(1)), store.as_ref().map_or("none", |store| store.disk.name()));
+        let copies = store.map(|store| Copies {
             store,
-            buffers: pool(),
-            append_buffers: pool(),
+            peers: peers.clone(),
+            placements: Default::default(),
+            buffers: buffers.clone(),
+            #[cfg(test)]
+            acknowledges_early: false.into(),
+        });
+        ObjectServer {
+            copies,
+            registration,
+            registered: SetOnce::new(),
+            replace_stores,
+            buffers,
+            append_buffers: pool(2),
+            copy_buffers: pool(2),
             appends: Appends::new(Client::over(peers.clone(), options)),
             traffic: Mutex::new(Traffic { disk_io, ..Traffic::default() }),
             peers,
@@ -77,43 +104,75 @@ impl ObjectServer {
     }
 
     pub async fn sync_open_objects(&self) -> Result<(), Errno> {
-        let Ok(store) = &self.store else { return Ok(()) };
-        store.sync_open().await.map_err(|fault| fault.errno())
+        let Ok(copies) = &self.copies else { return Ok(()) };
+        copies.store.sync_open().await.map_err(|fault| fault.errno())
     }
 
     async fn execute(&self, from: NodeId, message: Message) -> Result<(ObjectResponse, Bytes), Fault> {
-        let mut request = ObjectRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
+        let request = ObjectRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
         self.peers.admit(from, request.sender)?;
         self.traffic.lock().requests += 1;
-        let store = self.store.as_ref().map_err(Fault::clone)?;
-        let mut response = ObjectResponse::default();
-        match request.call.take().ok_or(Errno::NOSYS)? {
-            ObjectCall::Read(extent) => return self.read(store, from, &request, range_of(extent)?).await,
+        let call = request.call.as_ref().ok_or(Errno::NOSYS)?;
+        if let Some(response) = self.about_server(call)? {
+            return Ok((response, Bytes::new()));
+        }
+        self.registered.wait().await;
+        let copies = self.copies.as_ref().map_err(Fault::clone)?;
+        let is_only_copy = match call.is_read_only() && !request.is_direct {
+            true => copies.require_current(request.object).await?.current.len() == 1,
+            false => true,
+        };
+        let resend = || ObjectResponse { transfer_failed: true, ..ObjectResponse::default() };
+        let response = match *call {
+            ObjectCall::Read(extent) => {
+                return self.read(&copies.store, from, &request, range_of(extent)?).await;
+            }
             ObjectCall::Write(offset) => {
-                match self.receive(&self.buffers, from, &request, offset, message.bulk).await? {
-                    None => response.transfer_failed = true,
-                    Some(payload) => {
-                        response.length = payload.bytes.len() as u64;
-                        range_of(Extent { offset, length: response.length })?;
-                        let object = store.get_or_create(request.object).await?;
-                        let usable =
-                            object.write(offset, payload.bytes, request.checksums, request.time).await?;
-                        response.has_room = usable >= ROOM_BYTES;
-                    }
+                let pool = if request.is_direct { &self.copy_buffers } else { &self.buffers };
+                match self.receive(pool, from, &request, offset, message.bulk).await? {
+                    None => resend(),
+                    Some(payload) if request.is_direct => copies.apply(request, payload.bytes).await?,
+                    Some(payload) => copies.change(request, payload).await?,
                 }
             }
             ObjectCall::Append(operation) => {
                 match self.receive(&self.append_buffers, from, &request, 0, message.bulk).await? {
-                    None => response.transfer_failed = true,
+                    None => resend(),
                     Some(payload) => {
-                        response.length =
-                            Box::pin(self.appends.append(store, request.object, operation, &payload)).await?
+                        let length =
+                            Box::pin(self.appends.append(copies, request.object, operation, &payload))
+                                .await?;
+                        ObjectResponse { length, ..ObjectResponse::default() }
                     }
                 }
             }
-            call => response = Box::pin(self.manage(store, request.object, call)).await?,
+            _ => Box::pin(self.manage(copies, request)).await?,
+        };
+        // The client tries another copy.
+        if !is_only_copy && response.stats.iter().any(|stat| stat.state() == ObjectState::Lost) {
+            return Err(Fault::Missing);
         }
         Ok((response, Bytes::new()))
+    }
+
+    /// The calls that are answered before the server has registered.
+    fn about_server(&self, call: &ObjectCall) -> Result<Option<ObjectResponse>, Fault> {
+        let mut response = ObjectResponse::default();
+        match call {
+            ObjectCall::Identify(()) => response.registration = Some(self.registration),
+            ObjectCall::Invalidate(list) => {
+                if let Ok(copies) = &self.copies {
+                    list.objects.iter().for_each(|object| copies.placements.invalidate((*object).into()));
+                }
+            }
+            ObjectCall::Statfs(()) => {
+                response.space =
+                    Some(space::of(&self.copies.as_ref().map_err(Fault::clone)?.store.directory)?)
+            }
+            ObjectCall::ReplaceStores(()) => response.length = (self.replace_stores)()?.into(),
+            _ => return Ok(None),
+        }
+        Ok(Some(response))
     }
 
     async fn read(
@@ -193,23 +252,13 @@ impl ObjectServer {
     }
 
     /// The calls without a payload.
-    async fn manage(
-        &self,
-        store: &Store,
-        object: ObjectRef,
-        call: ObjectCall,
-    ) -> Result<ObjectResponse, Fault> {
-        let mut response = ObjectResponse::default();
+    async fn manage(&self, copies: &Copies, request: ObjectRequest) -> Result<ObjectResponse, Fault> {
+        let (store, object, mut response) = (&*copies.store, request.object, ObjectResponse::default());
         let seek = async |from| match store.get(object).await? {
             Some(open) => open.seek(from).await,
             None => Ok(None),
         };
-        match call {
-            ObjectCall::Truncate(length) => self.truncate(store, object, length).await?,
-            ObjectCall::Allocate(allocate) => {
-                let mode = AllocateMode::try_from(allocate.mode).map_err(|_| Errno::OPNOTSUPP)?;
-                store.get_or_create(object).await?.allocate(mode, range_of(allocate.extent)?).await?;
-            }
+        match request.call.clone().ok_or(Errno::NOSYS)? {
             ObjectCall::SeekData(offset) => response.offset = seek(SeekFrom::Data(offset)).await?,
             ObjectCall::SeekHole(offset) => response.offset = seek(SeekFrom::Hole(offset)).await?,
             ObjectCall::FindAppend(operation) => {
@@ -217,36 +266,23 @@ impl ObjectServer {
                     response.offset = super::append::recorded_offset(store, &first, operation).await?;
                 }
             }
-            ObjectCall::Sync(()) => store.sync(store.get(object).await?.as_slice(), |_| false).await?,
             ObjectCall::Stat(list) => response.stats = stat(store, &list.objects, false).await?,
             ObjectCall::SyncAndStat(list) => response.stats = stat(store, &list.objects, true).await?,
             ObjectCall::Destroy(list) => {
                 for object in list.objects {
+                    copies.placements.invalidate(object.into());
                     store.destroy(object).await?;
+                    response.stats.push(ObjectStat::default());
                 }
             }
-            ObjectCall::Statfs(()) => response.space = Some(space::of(&store.directory)?),
             ObjectCall::SyncStore(()) => store.sync_open().await.and(store.sync_inherited().await)?,
-            ObjectCall::Read(_) | ObjectCall::Write(_) | ObjectCall::Append(_) => {
-                unreachable!("handled by `execute`")
-            }
+            ObjectCall::Rebuild(step) => return copies.rebuild(object, step).await,
+            ObjectCall::Scrub(scrub) => return copies.scrub(object, scrub).await,
+            _ if request.is_direct => return copies.apply(request, Bytes::new()).await,
+            ObjectCall::Truncate(_) => return self.appends.truncate(copies, request).await,
+            _ => return copies.change(request, Bytes::new().into()).await,
         }
         Ok(response)
-    }
-
-    async fn truncate(&self, store: &Store, object: ObjectRef, length: u64) -> Result<(), Fault> {
-        let open = match store.get(object).await {
-            Ok(Some(open)) => open,
-            Ok(None) if length == 0 => return Ok(()),
-            Ok(None) => store.get_or_create(object).await?,
-            // Nothing of a lost object is wanted, so the file can be written again.
-            Err(Fault::Missing | Fault::BadHeader) if length == 0 => {
-                store.destroy(object).await?;
-                store.get_or_create(ObjectRef { must_exist: false, ..object }).await?
-            }
-            Err(fault) => return Err(fault),
-        };
-        self.appends.truncate(store, object.ino, &open, length).await
     }
 }
 
@@ -292,8 +328,4 @@ async fn stat(store: &Store, objects: &[ObjectRef], sync: bool) -> Result<Vec<Ob
         store.sync(&present, |_| true).await?;
     }
     Ok(stats)
-}
-
-fn range_of(Extent { offset, length }: Extent) -> Result<Range<u64>, Errno> {
-    Ok(offset..offset.checked_add(length).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::FBIG)?)
 }

@@ -6,7 +6,7 @@ use super::disk::Disk;
 use super::object::{Object, read_header};
 use crate::error::Error;
 use crate::identity::{Stage, failed};
-use crate::rpc::ObjectRef;
+use crate::rpc::{ObjectId, ObjectRef};
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -24,21 +24,9 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 const SINGLE_SYNCS_MAX: usize = 64;
 const OPEN_MAX: u64 = 16_384;
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Name {
-    ino: u64,
-    stripe: u32,
-}
-
-impl From<ObjectRef> for Name {
-    fn from(ObjectRef { ino, stripe, .. }: ObjectRef) -> Name {
-        Name { ino, stripe }
-    }
-}
-
 /// An object in the table of open ones.
 pub struct Open {
-    name: Name,
+    name: ObjectId,
     object: Object,
     /// Since the last periodic sync.
     used: AtomicBool,
@@ -56,7 +44,7 @@ pub struct Store {
     pub(super) directory: PathBuf,
     top: Arc<File>,
     pub(super) disk: Arc<Disk>,
-    open: Mutex<HashMap<Name, Arc<Open>>>,
+    open: Mutex<HashMap<ObjectId, Arc<Open>>>,
     open_max: usize,
     /// Held while an object is opened or destroyed, by the low bits of its inode number.
     name_locks: [tokio::sync::Mutex<()>; 64],
@@ -93,7 +81,7 @@ impl Store {
     }
 
     /// Of the checksum file and the data file.
-    fn paths(&self, Name { ino, stripe }: Name) -> [PathBuf; 2] {
+    fn paths(&self, ObjectId { ino, stripe }: ObjectId) -> [PathBuf; 2] {
         TREES.map(|tree| self.directory.join(format!("{tree}/{:02x}/{ino:016x}.{stripe}", ino as u8)))
     }
 
@@ -107,7 +95,7 @@ impl Store {
     }
 
     async fn find(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<Open>>, Fault> {
-        let name = Name::from(object);
+        let name = ObjectId::from(object);
         if let Some(open) = self.cached(name)? {
             return Ok(Some(open));
         }
@@ -127,7 +115,7 @@ impl Store {
         Ok(Some(open))
     }
 
-    fn cached(&self, name: Name) -> Result<Option<Arc<Open>>, Fault> {
+    fn cached(&self, name: ObjectId) -> Result<Option<Arc<Open>>, Fault> {
         let Some(open) = self.open.lock().get(&name).cloned() else { return Ok(None) };
         // Writes to a file that was removed behind our back would vanish.
         if open.data.metadata()?.nlink() == 0 {
@@ -137,7 +125,7 @@ impl Store {
         Ok(Some(open))
     }
 
-    async fn lock_name(&self, name: Name) -> tokio::sync::MutexGuard<'_, ()> {
+    async fn lock_name(&self, name: ObjectId) -> tokio::sync::MutexGuard<'_, ()> {
         self.name_locks[name.ino as usize % self.name_locks.len()].lock().await
     }
 
@@ -225,6 +213,8 @@ impl Store {
         let (objects, started) = (self.all_open(), Instant::now());
         for open in &objects {
             recover(open, started + SYNC_INTERVAL / 2).await;
+            // A failing disk shows in the sync.
+            let _ = open.keep_time().await;
         }
         if let Err(fault) = self.sync(&objects, |open| make_room || !open.used.load(Relaxed)).await {
             tracing::error!(%fault, store = %self.directory.display(), "cannot sync objects");
@@ -248,7 +238,7 @@ impl Store {
 
 /// Recomputes the checksums that a crash left in doubt, as far as there is time.
 async fn recover(open: &Open, deadline: Instant) {
-    let Name { ino, stripe } = open.name;
+    let ObjectId { ino, stripe } = open.name;
     while Instant::now() < deadline {
         match open.recover_step().await {
             Ok(None) => return,

@@ -66,9 +66,9 @@ pub struct CacheResponse {
     /// Nothing was executed: the client can do that now.
     #[prost(bool, tag = "2")]
     pub delegated: bool,
-    /// Of the store. Later changes of the client depend on it.
-    #[prost(uint64, tag = "3")]
-    pub version: u64,
+    /// The default number of copies; 0 in a reply that does not list the `servers` either.
+    #[prost(uint32, tag = "3")]
+    pub copies: u32,
     /// Bytes of changes that the client may hold back; 0 if the disk is full.
     #[prost(uint64, tag = "4")]
     pub credit: u64,
@@ -118,12 +118,6 @@ pub struct Row {
 pub struct Flush {
     #[prost(message, repeated, tag = "1")]
     pub rows: Vec<Row>,
-    /// The latest version of the store that they depend on. If a power cut has lost it, they are refused with ESTALE.
-    #[prost(uint64, tag = "2")]
-    pub depends_on: u64,
-    /// Reply when they are on disk.
-    #[prost(bool, tag = "3")]
-    pub durable: bool,
 }
 
 /// A lock for I/O on a regular file.
@@ -192,7 +186,7 @@ pub struct CallbackRequest {
     /// Of the client that is meant.
     #[prost(uint64, tag = "33")]
     pub incarnation: u64,
-    #[prost(oneof = "Callback", tags = "34, 35, 36, 37")]
+    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38")]
     pub call: Option<Callback>,
 }
 
@@ -201,7 +195,7 @@ pub enum Callback {
     /// Give these locks up.
     #[prost(message, tag = "34")]
     Revoke(Revoke),
-    /// Give all locks up: the server has restarted and does not know them.
+    /// Give all locks up: a new leader does not know them.
     #[prost(message, tag = "35")]
     RevokeAll(()),
     /// Send all held-back data and changes to the servers.
@@ -210,6 +204,9 @@ pub enum Callback {
     /// This file, which is open for reading, may have grown.
     #[prost(uint64, tag = "37")]
     Grown(u64),
+    /// Comes before `RevokeAll`: give up the locks that cache records. I/O under the others may need the server to end.
+    #[prost(message, tag = "38")]
+    RevokeCaching(()),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -4,8 +4,10 @@ use super::{
     Acquire, CacheRequest, CacheResponse, Flush, InlineIo, Make, ObjectRef, ObjectStat, Response, Resume,
     Sender,
 };
+use crate::admin;
 use crate::layout::Layout;
-use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation, Setattr};
+use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation, Place, Setattr};
+use base::NodeId;
 
 /// The most that is stored with an inode.
 pub const INLINE_BYTES_MAX: u64 = 32 << 10;
@@ -16,7 +18,7 @@ pub struct MetadataRequest {
     pub sender: Sender,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57"
     )]
     pub call: Option<MetadataCall>,
     /// From a caching client.
@@ -42,17 +44,17 @@ pub enum MetadataCall {
     SyncFile(u64),
     #[prost(message, tag = "38")]
     Lock(LockRequest),
+    /// The file locks of the sender's node.
     #[prost(message, tag = "39")]
-    Reclaim(Reclaim),
-    /// Whether the sender accepts new objects.
-    #[prost(bool, tag = "40")]
-    Register(bool),
+    HeldLocks(()),
+    /// An object server serves only after this.
+    #[prost(message, tag = "40")]
+    Register(Registration),
     /// The live nodes that accept new objects.
     #[prost(message, tag = "41")]
     Servers(()),
-    /// Count the files with objects on a node.
-    #[prost(uint32, tag = "42")]
-    FilesOn(u32),
+    #[prost(message, tag = "42")]
+    Admin(admin::Request),
     /// A path of an inode, for messages.
     #[prost(uint64, tag = "43")]
     Path(u64),
@@ -82,6 +84,13 @@ pub enum MetadataCall {
     /// Have all clients send what they hold back.
     #[prost(message, tag = "54")]
     FlushClients(()),
+    /// It never waits for a cache lock.
+    #[prost(message, tag = "55")]
+    Placement(PlacementRequest),
+    #[prost(message, tag = "56")]
+    SetCopies(SetCopies),
+    #[prost(message, tag = "57")]
+    Substitute(Substitute),
 }
 
 impl MetadataCall {
@@ -169,10 +178,115 @@ impl MetadataCall {
             || matches!(self.verb(), Some(Create(_) | Link(_) | Setxattr(_) | Rename(_)))
     }
 
-    /// Whether it is answered only when all metadata are on disk.
-    pub fn is_durable(&self) -> bool {
-        matches!(self, MetadataCall::Assign(_) | MetadataCall::SyncFile(_))
+    /// Whether a client that has executed it must flush before it goes on. The server has to know which copies are being
+    /// written, because a crash can leave them different.
+    pub fn is_durable(&self, response: &MetadataResponse) -> bool {
+        match self {
+            MetadataCall::Assign(_) | MetadataCall::SyncFile(_) => true,
+            MetadataCall::OpenForWriting(_) => {
+                response.objects.iter().flat_map(|map| &map.objects).any(|object| !object.replicas.is_empty())
+            }
+            _ => false,
+        }
     }
+}
+
+/// An object server and its store.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Registration {
+    /// The identity of the store; 0 without one in service.
+    #[prost(fixed64, tag = "1")]
+    pub store: u64,
+    #[prost(bool, tag = "2")]
+    pub accepts_objects: bool,
+    /// The node should have a store.
+    #[prost(bool, tag = "3")]
+    pub has_failed: bool,
+    /// Of the node.
+    #[prost(uint64, tag = "4")]
+    pub incarnation: u64,
+}
+
+/// Asks for an object's current copies. The server of one of them can have others marked stale first; the last never is.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct PlacementRequest {
+    #[prost(message, required, tag = "1")]
+    pub object: ObjectRef,
+    /// The nodes whose copies have missed a change, or are damaged.
+    #[prost(uint32, repeated, tag = "2")]
+    pub failed: Vec<u32>,
+    /// Also those that are out of service, so that the sender becomes the primary.
+    #[prost(bool, tag = "3")]
+    pub takes_over: bool,
+}
+
+/// Where an object is.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Placement {
+    /// The nodes whose copies have every acknowledged write. The first is the primary. Empty: there is no such object.
+    #[prost(uint32, repeated, tag = "1")]
+    pub current: Vec<u32>,
+    /// A stale copy that gets all changes too.
+    #[prost(message, optional, tag = "2")]
+    pub rebuild: Option<Rebuild>,
+    /// See [`ObjectRecord::assigned`].
+    #[prost(uint64, tag = "3")]
+    pub assigned: u64,
+}
+
+impl Placement {
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.current.iter().copied().map(NodeId)
+    }
+
+    pub fn primary(&self) -> Option<NodeId> {
+        self.nodes().next()
+    }
+
+    pub fn has(&self, node: NodeId) -> bool {
+        self.current.contains(&node.0)
+    }
+
+    pub fn target(&self) -> Option<NodeId> {
+        self.rebuild.map(|rebuild| NodeId(rebuild.target))
+    }
+}
+
+/// One attempt to bring a copy up to date.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Rebuild {
+    #[prost(uint32, tag = "1")]
+    pub target: u32,
+    #[prost(sint64, tag = "2")]
+    pub started: i64,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct SetCopies {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    /// 0: as the filesystem's settings say.
+    #[prost(uint32, tag = "2")]
+    pub copies: u32,
+    #[prost(uint32, tag = "3")]
+    pub uid: u32,
+}
+
+/// Puts an unnamed file in the place of one with the same data, and gives it that one's attributes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Substitute {
+    #[prost(message, required, tag = "1")]
+    pub place: Place,
+    #[prost(uint64, tag = "2")]
+    pub old: u64,
+    /// Of the old file's [`ObjectMap`] before its data was read.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    #[prost(uint64, tag = "4")]
+    pub new: u64,
+    /// The old file's, if its inode does not have it yet.
+    #[prost(sint64, tag = "5")]
+    pub mtime: i64,
 }
 
 /// A setattr that sets mtime, with the objects as they were before: only later writes override that time.
@@ -201,7 +315,7 @@ pub struct MetadataResponse {
     /// Its holder has just closed a descriptor, so its release may be on the way.
     #[prost(bool, tag = "36")]
     pub closing: bool,
-    /// What the sender's node holds now: on this file, or after `Reclaim` on all.
+    /// What the sender's node holds now: on this file, or after `HeldLocks` on all.
     #[prost(message, repeated, tag = "37")]
     pub held: Vec<FileLock>,
     /// After `SyncFile` and `Close`: the other nodes that have the file open for reading.
@@ -218,6 +332,13 @@ pub struct MetadataResponse {
     /// It comes from the client's own cache.
     #[prost(bool, tag = "42")]
     pub is_local: bool,
+    #[prost(message, optional, tag = "43")]
+    pub placement: Option<Placement>,
+    #[prost(message, optional, tag = "44")]
+    pub admin: Option<admin::Response>,
+    /// After `Getattr`: see [`SetCopies::copies`].
+    #[prost(uint32, tag = "45")]
+    pub copies: u32,
 }
 
 /// How many names a directory has gained and lost. Replacing one counts as both.
@@ -288,9 +409,12 @@ pub struct ObjectRecord {
     /// It was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
     #[prost(bool, tag = "2")]
     pub durable: bool,
-    /// Nodes with a copy besides the one in the layout. Reserved: always empty.
+    /// Nodes with a copy besides the one in the layout. The metadata server knows which of them all are stale.
     #[prost(uint32, repeated, tag = "3")]
     pub replicas: Vec<u32>,
+    /// The version of the map that added it. An object that was never written is dropped, and may be assigned again.
+    #[prost(uint64, tag = "4")]
+    pub assigned: u64,
 }
 
 impl ObjectRecord {
@@ -299,7 +423,13 @@ impl ObjectRecord {
     }
 
     pub fn reference(&self, ino: u64) -> ObjectRef {
-        ObjectRef { ino, stripe: self.stat.stripe, must_exist: self.durable }
+        ObjectRef { ino, stripe: self.stat.stripe, must_exist: self.durable, assigned: self.assigned }
+    }
+
+    /// The nodes with a copy, in order.
+    pub fn nodes(&self, layout: &Layout) -> Vec<NodeId> {
+        let replicas = self.replicas.iter().copied().map(NodeId);
+        std::iter::once(layout.server(self.stat.stripe)).chain(replicas).collect()
     }
 }
 
@@ -387,7 +517,6 @@ pub struct LockRequest {
     pub lock: FileLock,
 }
 
-/// All of them fail with EBUSY while nodes are reclaiming their locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum LockAction {
     Test = 0,
@@ -401,14 +530,4 @@ pub enum LockAction {
     CancelWait = 5,
     /// Unlock all that was taken through the handle.
     Release = 6,
-}
-
-/// Sent when a mount starts, and after the metadata server's node has restarted and may have lost recent changes.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Reclaim {
-    /// False from a daemon that has just started: the server's records stand.
-    #[prost(bool, tag = "1")]
-    pub known: bool,
-    #[prost(message, repeated, tag = "2")]
-    pub held: Vec<FileLock>,
 }

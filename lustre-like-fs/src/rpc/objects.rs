@@ -1,8 +1,11 @@
 //! To and from the object servers.
 
-use super::{Response, Sender};
+use super::{Rebuild, Registration, Response, Sender};
 use crate::wire::{Operation, Space};
+use rustix::io::Errno;
 
+/// The answer of a server whose copy is not current, or that is not the primary for a change. Nothing is promised.
+pub const MISDIRECTED: Errno = Errno::REMOTE;
 /// The largest payload of one read or write.
 pub const TRANSFER_BYTES_MAX: usize = 1 << 20;
 
@@ -22,7 +25,13 @@ pub struct ObjectRequest {
     /// When a buffered write happened, in nanoseconds since 1970; 0: now.
     #[prost(sint64, tag = "64")]
     pub time: i64,
-    #[prost(oneof = "ObjectCall", tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49")]
+    /// From the primary or the metadata server: it is about this copy alone, current or not.
+    #[prost(bool, tag = "65")]
+    pub is_direct: bool,
+    #[prost(
+        oneof = "ObjectCall",
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55"
+    )]
     pub call: Option<ObjectCall>,
 }
 
@@ -40,7 +49,7 @@ pub enum ObjectCall {
     /// At this offset.
     #[prost(uint64, tag = "37")]
     Write(u64),
-    /// At the end of the file. Sent to the server of object 0, which orders all appends.
+    /// At the end of the file. Sent to the primary of object 0, which orders all appends.
     #[prost(message, tag = "38")]
     Append(Operation),
     #[prost(uint64, tag = "39")]
@@ -68,6 +77,80 @@ pub enum ObjectCall {
     /// The offset that this append was given, if it is recorded.
     #[prost(message, tag = "49")]
     FindAppend(Operation),
+    /// Replaces the record of the latest appends.
+    #[prost(bytes, tag = "50")]
+    RecordAppends(Vec<u8>),
+    /// Their placements are about to change.
+    #[prost(message, tag = "51")]
+    Invalidate(ObjectList),
+    /// What the server registers.
+    #[prost(message, tag = "52")]
+    Identify(()),
+    /// To the primary: copy some data to the stale copy. Returns the next offset, unless it is complete.
+    #[prost(message, tag = "53")]
+    Rebuild(RebuildStep),
+    /// Compare some data of all copies. Returns the next offset, unless the object has ended.
+    #[prost(message, tag = "54")]
+    Scrub(Scrub),
+    /// Create empty stores in place of the node's missing ones.
+    #[prost(message, tag = "55")]
+    ReplaceStores(()),
+}
+
+impl ObjectCall {
+    /// Whether any current copy can answer it.
+    pub fn is_read_only(&self) -> bool {
+        use ObjectCall::{FindAppend, Read, SeekData, SeekHole, Stat};
+        matches!(self, Read(_) | SeekData(_) | SeekHole(_) | Stat(_) | FindAppend(_))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct RebuildStep {
+    #[prost(message, required, tag = "1")]
+    pub rebuild: Rebuild,
+    /// Absent in the first step.
+    #[prost(uint64, optional, tag = "2")]
+    pub offset: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Scrub {
+    /// Holes do not count towards its length.
+    #[prost(message, required, tag = "1")]
+    pub extent: Extent,
+    #[prost(bool, tag = "2")]
+    pub repairs: bool,
+}
+
+/// What a scrub found in one copy.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Damage {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(string, tag = "2")]
+    pub what: String,
+    #[prost(bool, tag = "3")]
+    pub repaired: bool,
+}
+
+/// Identifies an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ObjectId {
+    pub ino: u64,
+    pub stripe: u32,
+}
+
+impl From<ObjectRef> for ObjectId {
+    fn from(ObjectRef { ino, stripe, .. }: ObjectRef) -> ObjectId {
+        ObjectId { ino, stripe }
+    }
+}
+
+impl From<ObjectId> for ObjectRef {
+    fn from(ObjectId { ino, stripe }: ObjectId) -> ObjectRef {
+        ObjectRef { ino, stripe, ..ObjectRef::default() }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -79,6 +162,9 @@ pub struct ObjectRef {
     /// If it is absent, fail instead of creating it or reading a hole.
     #[prost(bool, tag = "3")]
     pub must_exist: bool,
+    /// See [`super::ObjectRecord::assigned`].
+    #[prost(uint64, tag = "4")]
+    pub assigned: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -151,6 +237,10 @@ pub struct ObjectResponse {
     /// After a write: there is so much space that further writes may be buffered.
     #[prost(bool, tag = "40")]
     pub has_room: bool,
+    #[prost(message, repeated, tag = "41")]
+    pub damage: Vec<Damage>,
+    #[prost(message, optional, tag = "42")]
+    pub registration: Option<Registration>,
 }
 
 impl Response for ObjectResponse {

@@ -2,6 +2,7 @@
 
 use base::{Incarnation, NodeId};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
+use lustre_like_fs::admin::{Call, Overview, Request};
 use lustre_like_fs::wire::{Create, MetaVerb, Place};
 use lustre_like_fs::{Client, Config, Error, Servers};
 use membership::{Node, NodeState, View};
@@ -53,7 +54,9 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(nodes: u32) -> Cluster {
-        let own = tempfile::tempdir().unwrap();
+        // Every change is synced, which is slow on a disk that other tests share. The cluster tests use one.
+        let has_room = rustix::fs::statvfs("/dev/shm").is_ok_and(|shm| shm.f_bavail * shm.f_frsize > 2 << 30);
+        let own = if has_room { tempfile::tempdir_in("/dev/shm") } else { tempfile::tempdir() }.unwrap();
         let mut cluster = Cluster::start_in(nodes, own.path()).await;
         cluster._own = Some(own);
         cluster
@@ -135,6 +138,10 @@ pub async fn create(client: &Client, name: &str, mode: u32) -> Result<u64, Error
     Ok(client.change(client.caller(0, 0), create).await?.attr.unwrap().ino)
 }
 
+pub async fn administer(client: &Client, call: Call) -> Overview {
+    client.administer(Request { call: Some(call) }).await.unwrap().overview
+}
+
 /// Reads through and joins the pieces.
 pub async fn read(client: &Client, ino: u64, offset: u64, size: u32) -> Result<Vec<u8>, Error> {
     Ok(client.read(ino, offset, size).await?.concat())
@@ -147,5 +154,5 @@ pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(Duration::from_secs(90), wait).await.unwrap_or_else(|_| panic!("never: {what}"));
 }

@@ -3,6 +3,7 @@
 use crate::config::StateDir;
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
+use lustre_like_fs::admin as filesystem;
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ const STOP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub call: Option<Call>,
 }
 
@@ -26,11 +27,50 @@ pub enum Call {
     SyncNode(()),
     #[prost(message, tag = "3")]
     Stats(()),
-    #[prost(uint32, tag = "4")]
-    FilesOn(u32),
+    #[prost(message, tag = "4")]
+    Admin(filesystem::Request),
     /// The node is about to stop.
     #[prost(message, tag = "5")]
     Leave(()),
+    /// Of the file at this path below the mount.
+    #[prost(string, tag = "6")]
+    Copies(String),
+    #[prost(message, tag = "7")]
+    SetCopies(SetCopies),
+    #[prost(message, tag = "8")]
+    Migrate(Migrate),
+    #[prost(uint32, tag = "9")]
+    ReplaceStores(u32),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SetCopies {
+    /// Below the mount.
+    #[prost(string, tag = "1")]
+    pub path: String,
+    #[prost(uint32, tag = "2")]
+    pub copies: u32,
+}
+
+/// Changes a file, or what a directory gives to new files.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Migrate {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    /// The directory and name of a regular file.
+    #[prost(message, optional, tag = "2")]
+    pub place: Option<lustre_like_fs::wire::Place>,
+    #[prost(uint32, optional, tag = "3")]
+    pub copies: Option<u32>,
+    #[prost(message, optional, tag = "4")]
+    pub pattern: Option<lustre_like_fs::Pattern>,
+}
+
+/// The nodes with a current copy of one object.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Nodes {
+    #[prost(uint32, repeated, tag = "1")]
+    pub nodes: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -40,8 +80,19 @@ pub struct Response {
     pub error: String,
     #[prost(message, required, tag = "100")]
     pub stats: Stats,
-    #[prost(uint64, tag = "101")]
-    pub files: u64,
+    #[prost(message, required, tag = "101")]
+    pub admin: filesystem::Response,
+    /// How many a file should have.
+    #[prost(uint32, tag = "102")]
+    pub copies: u32,
+    /// By stripe.
+    #[prost(message, repeated, tag = "103")]
+    pub stripes: Vec<Nodes>,
+    #[prost(bool, tag = "104")]
+    pub replaced: bool,
+    /// The number of the `error`, if the filesystem gave one.
+    #[prost(int32, tag = "105")]
+    pub errno: i32,
 }
 
 /// See [`lustre_like_fs::Traffic`] and [`lustre_like_fs::CacheStats`].
@@ -84,8 +135,8 @@ pub struct Stats {
 pub enum CallError {
     #[error("no response from the data daemon at {}: {source}; check that the node is running, and its ssid-data.log", socket.display())]
     Unreachable { socket: PathBuf, source: io::Error },
-    #[error("{0}")]
-    Failed(String),
+    #[error("{message}")]
+    Failed { message: String, errno: i32 },
 }
 
 /// Blocks until the response arrives, or for at most `timeout`.
@@ -101,7 +152,11 @@ pub fn call(socket: &Path, call: Call, timeout: Option<Duration>) -> Result<Resp
         frames.next::<Response>().map_err(io::Error::other)?.ok_or(io::ErrorKind::UnexpectedEof.into())
     };
     let response = exchange().map_err(|source| CallError::Unreachable { socket: socket.into(), source })?;
-    if response.error.is_empty() { Ok(response) } else { Err(CallError::Failed(response.error)) }
+    if response.error.is_empty() {
+        Ok(response)
+    } else {
+        Err(CallError::Failed { message: response.error, errno: response.errno })
+    }
 }
 
 /// Empties the caches of nodes that are about to stop, then syncs their stores. If that fails, the next start recovers as

@@ -22,7 +22,18 @@ const PAGES: &[(&str, &str, &[&str])] = &[
     ("doctor", USUAL, &["ssi doctor", "ssi doctor --json"]),
     ("fabric", USUAL, &["ssi fabric status --interval 5", "ssi fabric dump capture.pcap"]),
     ("fast", REMOTE, &["fast make -j4"]),
-    ("fs", USUAL, &["ssi fs df", "ssi fs setstripe -c 2 -S 1M /ssi/output", "ssi fs getstripe /ssi/output"]),
+    (
+        "fs",
+        USUAL,
+        &[
+            "ssi fs df",
+            "ssi fs setstripe -c 2 -S 1M /ssi/output",
+            "ssi fs getstripe /ssi/output",
+            "ssi fs status",
+            "ssi fs drain node3",
+            "ssi fs check --repair",
+        ],
+    ),
     (
         "loadlevel",
         USUAL,

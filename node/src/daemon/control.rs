@@ -133,6 +133,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         node: config.node_id(),
         began,
         rekeying,
+        state: state.clone(),
     };
     // Not on this thread: whoever takes a connection serves it.
     let serving = tokio::spawn(server::run(listener, Arc::new(desk)));

@@ -20,6 +20,8 @@ use tokio::io::AsyncReadExt;
 /// Worker threads at most. Half of the cores are used, to leave the rest to the programs that do the I/O.
 const WORKERS_MAX: u32 = 16;
 const READ_AHEAD_KIB: &str = "4096";
+/// For the reply to `ssi fs replace`.
+const REPLY_TIME: Duration = Duration::from_millis(300);
 /// The pause between two tries to reach `ssid`.
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -56,11 +58,12 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     options.io_timeout = Duration::ZERO;
     options.store_registry = Some(state.stores_file());
     options.incarnation = Some(incarnation);
+    let (lessor, lease) = membership::Lease::new();
+    tokio::spawn(super::lease::follow(state.admin_socket(), lessor));
+    options.lease = Some(lease.clone());
     let servers =
         lustre_like_fs::Servers::start_with(servers, options.clone(), endpoint.clone(), views.clone());
     let servers = servers.await.map_err(Error::said)?;
-    let (lessor, lease) = membership::Lease::new();
-    tokio::spawn(super::lease::follow(state.admin_socket(), lessor));
     let client = lustre_like_fs::Client::with_options(endpoint, incarnation, views, &options);
     let client = client.under(lease);
     let mut fds = fds.into_iter();
@@ -70,8 +73,17 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
         .transpose()?;
     let listener = server::listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
     let files = Arc::new(Files { node: config.node_id(), started: began, client, servers, mount });
+    tokio::spawn(restart_when_replaced(files.clone()));
     server::run(listener, Arc::new(DataDesk { files, keyholder, began })).await;
     Ok(())
+}
+
+/// Stores are created at the start, so the supervisor has to start this daemon again.
+async fn restart_when_replaced(files: Arc<Files>) {
+    files.servers.replaced().await;
+    tracing::info!("restarting to create empty stores in place of the lost ones");
+    tokio::time::sleep(REPLY_TIME).await;
+    std::process::exit(0)
 }
 
 fn server_config(state: &StateDir, config: &NodeConfig, view: &View) -> lustre_like_fs::Config {

@@ -39,6 +39,8 @@ pub struct ControlDesk {
     pub began: Instant,
     /// Changes of the cluster's key.
     pub rekeying: Arc<Rekeying>,
+    /// This node's state directory.
+    pub state: crate::config::StateDir,
 }
 
 /// False if the peer has given this right up (`ssi cap`).
@@ -144,6 +146,9 @@ impl ControlDesk {
     /// through the keeper, or by itself if that was killed.
     async fn stop(&self) -> Answer {
         self.pm.end_processes().await;
+        // Once the node has left, the servers refuse what it has buffered.
+        let state = self.state.clone();
+        let _ = tokio::task::spawn_blocking(move || crate::admin::files::sync_nodes(&[state])).await;
         if let Err(error) = tokio::time::timeout(LEAVE_WITHIN, self.membership.leave()).await {
             tracing::warn!(%error, "timed out waiting for the cluster to commit this node's departure");
         }

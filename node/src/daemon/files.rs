@@ -1,14 +1,17 @@
 //! The data daemon's end of the service `files` ([`crate::admin::files`]).
 
-use crate::admin::files::{Call, Request, Response, Stats};
+use crate::admin::files::{Call, Migrate, Nodes, Request, Response, Stats};
 use crate::admin::server::{Connection, is_owner, next_frame};
 use base::{NodeId, encode_frame};
+use lustre_like_fs::admin::{self, Depth};
 use lustre_like_fs::mount::Mount;
+use lustre_like_fs::wire::{MetaVerb, SetPattern};
 use lustre_like_fs::{Client, Error, Servers};
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
+use tokio::net::unix::UCred;
 
 /// A client sends its request together with its hello.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,25 +29,52 @@ impl Files {
         let request =
             tokio::time::timeout(REQUEST_TIMEOUT, next_frame::<Request>(&mut stream, &mut reader)).await;
         if let Ok(Ok(Some(request))) = request {
-            let result = self.execute(request, is_owner(peer)).await;
-            let response =
-                result.unwrap_or_else(|error| Response { error: error.to_string(), ..Response::default() });
+            let response = self.execute(request, peer).await.unwrap_or_else(|error| Response {
+                error: error.to_string(),
+                errno: error.errno().raw_os_error(),
+                ..Response::default()
+            });
             let _ = stream.write_all(&encode_frame(&response)).await;
         }
     }
 
-    async fn execute(&self, request: Request, is_owner: bool) -> Result<Response, Error> {
-        let mut response = Response::default();
+    async fn execute(&self, request: Request, peer: UCred) -> Result<Response, Error> {
+        let (mut response, is_owner) = (Response::default(), is_owner(peer));
         match request.call.ok_or(Errno::NOSYS)? {
             Call::SyncCluster(()) => self.client.sync_all().await?,
-            Call::SyncNode(()) => self.servers.sync().await?,
-            Call::FilesOn(node) if is_owner => response.files = self.client.files_on(NodeId(node)).await?,
+            Call::SyncNode(()) => {
+                if is_owner {
+                    self.servers.hand_over();
+                }
+                self.servers.sync().await?
+            }
+            Call::Admin(request) if is_owner => response.admin = self.client.administer(request).await?,
+            Call::Admin(request) if is_public(&request) => {
+                response.admin = self.client.administer(request).await?;
+                // They name other users' files.
+                response.admin.findings.problems.clear();
+            }
+            Call::Copies(path) => {
+                let copies = self.client.copies(&path, peer.uid(), peer.gid()).await?;
+                let nodes = |nodes: &Vec<NodeId>| Nodes { nodes: nodes.iter().map(|node| node.0).collect() };
+                (response.copies, response.stripes) =
+                    (copies.wanted, copies.current.iter().map(nodes).collect());
+            }
+            Call::SetCopies(set) => {
+                self.client.set_copies(&set.path, set.copies, peer.uid(), peer.gid()).await?
+            }
+            Call::Migrate(migrate) if is_owner => self.migrate(migrate).await?,
+            Call::ReplaceStores(node) if is_owner => {
+                response.replaced = self.client.replace_stores(NodeId(node)).await?
+            }
             Call::Leave(()) if is_owner => {
                 if let Some(mount) = &self.mount {
                     mount.leave().await?;
                 }
             }
-            Call::FilesOn(_) | Call::Leave(()) => return Err(Errno::PERM.into()),
+            Call::Admin(_) | Call::Migrate(_) | Call::ReplaceStores(_) | Call::Leave(()) => {
+                return Err(Errno::PERM.into());
+            }
             Call::Stats(()) => {
                 let traffic = self.servers.traffic();
                 let cache = self.mount.as_ref().map(|mount| mount.cache_stats()).unwrap_or_default();
@@ -63,10 +93,33 @@ impl Files {
                     inline_bytes: traffic.inline_bytes,
                     one_sided_bytes: traffic.one_sided_bytes,
                     disk_io: traffic.disk_io.into(),
-                    errors: self.servers.refused().iter().map(Error::to_string).collect(),
+                    errors: self.servers.problems(),
                 };
             }
         }
         Ok(response)
+    }
+
+    async fn migrate(&self, Migrate { ino, place, copies, pattern }: Migrate) -> Result<(), Error> {
+        let client = &self.client;
+        if let Some(copies) = copies {
+            client.set_copies_of(ino, copies, 0).await?;
+        }
+        match (pattern, place) {
+            (None, _) => Ok(()),
+            (Some(pattern), Some(place)) => client.restripe(place, pattern).await,
+            (pattern, None) => client
+                .change(client.caller(0, 0), MetaVerb::SetPattern(SetPattern { ino, pattern }))
+                .await
+                .map(drop),
+        }
+    }
+}
+
+/// Whether any user may send it.
+fn is_public(request: &admin::Request) -> bool {
+    match &request.call {
+        Some(admin::Call::Survey(survey)) => survey.depth() == Depth::Count,
+        call => matches!(call, Some(admin::Call::Overview(()))),
     }
 }

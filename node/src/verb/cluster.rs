@@ -1,5 +1,6 @@
 //! `ssi cluster`: make a cluster, start and end a local one, change its key, see and choose who decides.
 
+mod recover;
 mod rekey;
 mod status;
 mod timeouts;
@@ -47,6 +48,8 @@ pub enum Verb {
     Down,
     /// Change the cluster's key on every node while it runs; also completes a change that was interrupted.
     Rekey(rekey::Rekey),
+    /// Restart a cluster that has lost its majority for good, or whose addresses have all changed.
+    Recover(recover::Recover),
 }
 
 /// How this machine takes part in a cluster.
@@ -242,6 +245,7 @@ impl Cluster {
                 Ok(0)
             }
             Verb::Rekey(rekey) => rekey.run(dir),
+            Verb::Recover(recover) => recover.run(dir),
             Verb::Up(up) => up.run(local_dir(dir)?),
             Verb::Stop => {
                 let dir = local_dir(dir)?;

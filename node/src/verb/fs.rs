@@ -1,9 +1,17 @@
-//! `ssi fs`: layouts and space of the parallel filesystem, as users of lfs(1) know them.
+//! `ssi fs`: layouts, copies and space of the parallel filesystem, as users of lfs(1) know them.
 
+mod check;
+mod config;
+mod migrate;
+mod servers;
 mod stats;
+mod status;
+mod survey;
+
+pub use servers::{has_only_metadata, only_on};
 
 use super::{Outcome, human, print_json, print_table};
-use crate::admin::files::{self, Call};
+use crate::admin::files::{self, Call, CallError, SetCopies};
 use crate::{Error, say};
 use admin::Place;
 use admin::wire::{Ask, SetStripe, Space};
@@ -16,6 +24,8 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+const NOT_OWNER: &str = "only root or the node's owner may do this";
+const WAITING: &str = "waiting for the metadata server";
 
 /// The filesystem.
 #[derive(Debug, Subcommand)]
@@ -40,7 +50,11 @@ pub enum Fs {
         /// Number of the node that holds the first stripe.
         #[arg(long, short = 'i', value_name = "NODE", default_value_t = 0)]
         stripe_index: u32,
-        /// A directory, or a file that does not exist yet.
+        /// Copies of the data, on different nodes; 0: the default of `ssi fs config`. An existing file gains or loses
+        /// copies in the background.
+        #[arg(long, value_name = "N", value_parser = copies())]
+        copies: Option<u32>,
+        /// A directory, or a file that does not exist yet; with --copies alone, any file.
         path: PathBuf,
     },
     /// Show the space of every object server.
@@ -65,6 +79,22 @@ pub enum Fs {
         #[arg(long)]
         json: bool,
     },
+    /// Show the servers, and whether every file has its copies.
+    Status(status::Status),
+    /// Show or change the number of copies and how they are rebuilt.
+    Config(config::Config),
+    /// Move all data and metadata off a node while the filesystem is in use.
+    Drain(servers::Drain),
+    /// Create empty stores in place of a node's lost ones, and rebuild them.
+    Replace(servers::Replace),
+    /// Change the copies or the striping of existing files.
+    Migrate(migrate::Migrate),
+    /// Read all copies of all files, and name the damaged ones.
+    Check(check::Check),
+}
+
+fn copies() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(0..=i64::from(lustre_like_fs::admin::COPIES_MAX))
 }
 
 /// `64K`, `1M`, `4194304`.
@@ -85,20 +115,30 @@ impl Fs {
         let place = Place::find(dir)?;
         match self {
             Fs::Getstripe { paths, json } => getstripe(&place, paths, json),
-            Fs::Setstripe { stripe_size, stripe_count, stripe_index, path } => {
+            Fs::Setstripe { stripe_size, stripe_count, stripe_index, copies, path } => {
                 let count = u32::try_from(stripe_count).unwrap_or(u32::MAX);
-                let path = below_mount(&path)?;
-                place.ask_data(Ask::SetStripe(SetStripe {
-                    path,
-                    size: stripe_size,
-                    count,
-                    first: stripe_index,
-                }))?;
+                let below = below_mount(&path)?;
+                if copies.is_none() || (stripe_size, count, stripe_index) != (0, 0, 0) {
+                    let striping =
+                        SetStripe { path: below.clone(), size: stripe_size, count, first: stripe_index };
+                    place.ask_data(Ask::SetStripe(striping))?;
+                }
+                if let Some(copies) = copies {
+                    let set = Call::SetCopies(SetCopies { path: text(below)?, copies });
+                    try_call(&place, set, WAITING)?
+                        .map_err(|error| Error::Said(format!("{}: {error}", path.display())))?;
+                }
                 Ok(0)
             }
             Fs::Df { json } => df(&place, json),
             Fs::Sync => call(&place, Call::SyncCluster(()), "waiting for the disks").map(|_| 0),
             Fs::Stats { interval, json } => stats::show(&place, interval.map(Duration::from_secs), json),
+            Fs::Status(status) => status.run(&place),
+            Fs::Config(config) => config.run(&place),
+            Fs::Drain(drain) => drain.run(&place),
+            Fs::Replace(replace) => replace.run(&place),
+            Fs::Migrate(migrate) => migrate.run(&place),
+            Fs::Check(check) => check.run(&place),
         }
     }
 }
@@ -114,6 +154,10 @@ fn below_mount(path: &Path) -> Result<Vec<u8>, Error> {
     Ok(below.as_os_str().to_owned().into_vec())
 }
 
+fn text(path: Vec<u8>) -> Result<String, Error> {
+    String::from_utf8(path).map_err(|_| Error::Said("the path is not UTF-8".into()))
+}
+
 /// Whether the filesystem is mounted at `path`, for example by `ssi mount`.
 fn is_mount_root(path: &Path) -> bool {
     let Some(stat) = path.metadata().ok().filter(|stat| stat.ino() == fuse::ROOT_ID) else { return false };
@@ -127,12 +171,22 @@ fn getstripe(place: &Place, paths: Vec<PathBuf>, json: bool) -> Outcome {
     for path in paths {
         let layout = place.ask_data(Ask::Stripe(below_mount(&path)?))?.layout.unwrap_or_default();
         let count = if layout.count == u32::MAX { -1 } else { i64::from(layout.count) };
+        let files::Response { copies, stripes, .. } =
+            call(place, Call::Copies(text(below_mount(&path)?)?), WAITING)?;
+        let current: Vec<Vec<u32>> = stripes.into_iter().map(|stripe| stripe.nodes).collect();
         all.push(serde_json::json!({"path": path, "stripe_size": layout.size, "stripe_count": count,
-            "nodes": layout.nodes, "directory": layout.directory}));
+            "nodes": layout.nodes, "directory": layout.directory, "copies": copies, "current_copies": current}));
         if !json {
             say!("{}\nstripe_count:  {count}\nstripe_size:   {}", path.display(), layout.size)?;
             for (k, node) in layout.nodes.iter().enumerate() {
                 say!("stripe {k}: node {node}")?;
+            }
+            say!("copies:        {copies}")?;
+            for (k, nodes) in current.iter().enumerate().filter(|(_, nodes)| !nodes.is_empty()) {
+                say!(
+                    "copies of object {k}: {}",
+                    nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(" ")
+                )?;
             }
         }
     }
@@ -141,6 +195,14 @@ fn getstripe(place: &Place, paths: Vec<PathBuf>, json: bool) -> Outcome {
 
 /// Calls the data daemon. On a terminal it shows what it is `waiting` for and for how long.
 fn call(place: &Place, call: Call, waiting: &str) -> Result<files::Response, Error> {
+    try_call(place, call, waiting)?.map_err(|error| match error {
+        CallError::Failed { errno: libc::EPERM, .. } => Error::Said(NOT_OWNER.into()),
+        error => Error::said(error),
+    })
+}
+
+/// The same with the daemon's error apart.
+fn try_call(place: &Place, call: Call, waiting: &str) -> Result<Result<files::Response, CallError>, Error> {
     // This waits for a daemon that is restarting.
     admin::Client::connect(&place.data_socket())?;
     let (socket, (done, result), started) = (place.data_socket(), std::sync::mpsc::channel(), Instant::now());
@@ -151,17 +213,9 @@ fn call(place: &Place, call: Call, waiting: &str) -> Result<files::Response, Err
                 crate::note!("ssi: {waiting} ({} s)", started.elapsed().as_secs())
             }
             Err(RecvTimeoutError::Timeout) => {}
-            ended => return ended.map_err(Error::said)?.map_err(Error::said),
+            ended => return ended.map_err(Error::said),
         }
     }
-}
-
-/// How many files have data on `node`, which may be DOWN.
-///
-/// # Errors
-/// The caller is not the node's owner, or the metadata server cannot be reached.
-pub fn stored_on(place: &Place, node: u32) -> Result<u64, Error> {
-    Ok(call(place, Call::FilesOn(node), "counting the node's files")?.files)
 }
 
 fn df(place: &Place, json: bool) -> Outcome {

@@ -25,7 +25,7 @@ pub struct Rmnode {
     /// Stop the node first if it is alive.
     #[arg(long)]
     force: bool,
-    /// Remove it although files have their only copy of some data there. That data is lost.
+    /// Remove it although files have their only copy of some data there. That data is lost; `ssi fs drain` keeps it.
     #[arg(long)]
     discard_data: bool,
 }
@@ -64,18 +64,26 @@ fn property(text: &str) -> Result<Property, String> {
 
 impl Rmnode {
     fn check_data(&self, place: &Place, node: &admin::wire::Node) -> Result<(), Error> {
+        if super::fs::has_only_metadata(place, node.id) {
+            return Err(Error::Said(format!(
+                "node {0} ({1}) is the only voter for the filesystem's metadata; run `ssi fs drain {0}` first",
+                node.id, node.name
+            )));
+        }
         if self.discard_data {
             return Ok(());
         }
-        let why = match super::fs::stored_on(place, node.id) {
+        let why = match super::fs::only_on(place, node.id) {
             Ok(0) => return Ok(()),
             Ok(files) => {
-                format!("holds the only copy of data of {files} file(s); move them off the filesystem")
+                format!(
+                    "holds the only copy of data of {files} file(s); run `ssi fs drain {}` while it is UP",
+                    node.id
+                )
             }
-            Err(error) => format!(
-                "may hold the only copy of file data, and the check failed: {error}. It needs the metadata server, and \
-                 only root or the node's owner may run it; try again"
-            ),
+            Err(error) => {
+                format!("may hold the only copy of file data, and the check failed: {error}. Try again")
+            }
         };
         Err(Error::Said(format!(
             "node {} ({}) {why}, or pass --discard-data to lose that data",
@@ -119,9 +127,6 @@ impl Rmnode {
 /// Refuses a removal that the cluster would refuse, or could not agree on, once the node is stopped.
 fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> {
     let refuse = |why: &str| Err(Error::Said(format!("node {} ({}) {why}", node.id, node.name)));
-    if node.id == table.mds {
-        return refuse("holds the filesystem's metadata and cannot be removed");
-    }
     let voters = table.nodes.iter().filter(|row| row.voter);
     let remaining = voters.clone().filter(|row| {
         row.id != node.id && row.state() < NodeState::Down && !table.unconfirmed.contains(&row.id)

@@ -20,7 +20,7 @@ const LEASE_MS_MAX: u64 = 86_400_000;
     after_help = "STATE: UP; STALLED (a daemon is unavailable, processes keep running); UNKNOWN (silent, and no quorum); DOWN; FENCED (DOWN and cut off \
         from shared resources); drained (gets no new work). FENCING: the last attempt, with its agent, time \
         and exit code. PIDS: the node's pid range and its spare blocks of 1,024. ROLE: master (Raft leader), \
-        voter, mds (metadata server); * marks the queried node."
+        voter, mds (created the filesystem; `ssi fs status` shows who serves it); * marks the queried node."
 )]
 pub struct Nodes {
     /// Print JSON.

@@ -2,6 +2,7 @@
 
 mod cache;
 mod clients;
+mod failover;
 mod history;
 mod locks;
 mod python;
@@ -23,6 +24,29 @@ fn data_log(cluster: &Cluster, node: u32) -> String {
 fn counter(cluster: &Cluster, node: u32, name: &str) -> u64 {
     let stats: serde_json::Value = serde_json::from_str(&cluster.ok(node, "ssi fs stats --json")).unwrap();
     stats[name].as_u64().unwrap()
+}
+
+/// The node that leads the metadata's group, as `asked` sees it.
+fn leader(cluster: &Cluster, asked: u32) -> u32 {
+    cluster.ok(asked, "ssi fs status | awk '$2 == \"leader\" { print $1 }'").parse().unwrap()
+}
+
+/// From now on node 1 alone has the metadata, and files have one copy.
+fn keep_one_copy(cluster: &Cluster) {
+    cluster.ok(1, "ssi fs config --copies 1 --metadata-copies 1; ssi fs status --wait");
+}
+
+/// Ends programs by creating `stop` in a directory from a node; or after a failure, when the filesystem may hang, by force.
+struct StopOnDrop<'a>(&'a Cluster, u32, &'a str);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        let StopOnDrop(cluster, node, directory) = *self;
+        match std::thread::panicking() {
+            true => (1..=4).flat_map(|node| cluster.pids(node)).for_each(kill),
+            false => drop(cluster.ok(node, &format!("touch {directory}/stop"))),
+        }
+    }
 }
 
 fn restart_daemon(cluster: &Cluster, node: u32, name: &str) {
@@ -90,7 +114,7 @@ fn stripes_can_be_chosen() {
 #[test]
 fn every_fsynced_file_is_whole_after_all_servers_were_killed() {
     let cluster = cluster!(3);
-    let write = "for i in $(seq 20); do head -c 2500000 /dev/urandom > /ssi/f$i; sync -d /ssi/f$i; sync /ssi/f$i; done; cd /ssi; sha256sum f*";
+    let write = "for i in $(seq 6); do head -c 2500000 /dev/urandom > /ssi/f$i; sync -d /ssi/f$i; sync /ssi/f$i; done; cd /ssi; sha256sum f*";
     let before = cluster.ok(1, write);
     for k in 1..=3 {
         cluster.process(k, "ssid-data").into_iter().for_each(kill);

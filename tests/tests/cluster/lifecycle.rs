@@ -51,7 +51,7 @@ fn stop_and_start_keep_the_files_and_down_reports_their_size() {
     assert!(ok(&cluster, "cluster timeouts").contains("failure timeout 20s"));
     let down = ok(&cluster, "cluster down");
     let mib: f64 = down.split_once("removed ").unwrap().1.split_once('M').unwrap().0.parse().unwrap();
-    assert!((9.0..18.0).contains(&mib) && !cluster.dir.exists(), "{down}");
+    assert!((18.0..27.0).contains(&mib) && !cluster.dir.exists(), "{down}");
     assert_refused(ssi(&cluster, "cluster start"), "ssi cluster up");
 }
 
@@ -65,8 +65,9 @@ fn a_cluster_with_stores_in_memory_is_not_stopped() {
 #[test]
 fn a_refused_rmnode_stops_nothing() {
     let cluster = cluster!(3, "--lease", "2s", "--failure-timeout", "5s");
+    cluster.ok(1, "ssi fs config --metadata-copies 1; ssi fs status --wait");
     assert_refused(cluster.sh(2, "ssi rmnode --force 1"), "metadata");
-    cluster.ok(1, "ssi fs setstripe -c 1 -i 3 /ssi/precious; echo data >> /ssi/precious");
+    cluster.ok(1, "ssi fs setstripe -c 1 -i 3 --copies 1 /ssi/precious; echo data >> /ssi/precious");
     assert_refused(ssi(&cluster, "rmnode --force 3"), "only copy of data of 1 file");
     assert_eq!(cluster.ok(3, "cat /ssi/precious"), "data");
     ok(&cluster, &format!("node stop --dir {}", cluster.node_dir(3).display()));

@@ -2,6 +2,7 @@
 
 use super::State;
 use crate::cache::log::Record;
+use crate::cache::records::Entry;
 use crate::mds::record;
 use crate::rpc::{Access, LockRef, RequestNumber};
 use dlm::Mode;
@@ -70,16 +71,15 @@ impl State {
         self.records.entries.entry(lock.ino).and_modify(|entry| entry.is_being_revoked = true);
     }
 
-    /// Returns all locks.
-    pub fn begin_revoking_all(&mut self) -> Vec<u64> {
+    /// Returns all locks, or `only_caching` those that cache records.
+    pub fn begin_revoking_all(&mut self, only_caching: bool) -> Vec<u64> {
         self.requests.values_mut().for_each(|voided| voided.all = true);
-        self.records.entries.values_mut().for_each(|entry| entry.is_being_revoked = true);
-        self.records.entries.keys().copied().collect()
-    }
-
-    /// Nothing is cached any more, so nothing depends on the store's earlier versions.
-    pub fn end_revoking_all(&mut self) {
-        self.depends_on = 0;
+        let entries = self.records.entries.iter_mut().filter(|(_, entry)| !only_caching || entry.caches());
+        let begin = |(ino, entry): (&u64, &mut Entry)| {
+            entry.is_being_revoked = true;
+            *ino
+        };
+        entries.map(begin).collect()
     }
 
     /// The idle locks to be given up so that the cache has at most `bytes`, least recently used first.

@@ -1,7 +1,8 @@
 //! The caching clients: their start and end, their flushes, and their recovery after a restart of either side.
 //!
-//! The store records who caches, but not what. So a server that has restarted asks every client to give everything up, and
-//! serves only their flushes until all have done so.
+//! The store records who caches, but not what. So a new leader has every client give everything up, in two steps. Until no
+//! client caches records it serves only flushes. Until no client has any lock it grants none; but it executes requests,
+//! because the I/O under those locks may need them.
 
 use super::{Coordinator, Now};
 use crate::error::Error;
@@ -9,17 +10,18 @@ use crate::mds::namespace::Namespace;
 use crate::mds::record::{self, NodeRecord};
 use crate::mds::store::Store;
 use crate::rpc::{
-    self, CacheRequest, CacheResponse, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, LockRef, RequestNumber,
-    Resume,
+    self, CacheRequest, CacheResponse, Callback, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, LockRef,
+    RequestNumber, Resume,
 };
 use dlm::Mode;
-use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[derive(Default)]
 pub struct Session {
     recovery: Recovery,
+    /// The callback for this step has been sent.
+    is_requested: bool,
     /// When the kernel of a dead node has forgotten what it cached.
     ends_at: Option<Duration>,
 }
@@ -28,33 +30,43 @@ pub struct Session {
 enum Recovery {
     #[default]
     Done,
-    Due,
-    Requested,
+    MayCache,
+    MayHoldLocks,
 }
 
 pub fn recorded_in<S: Store>(namespace: &Namespace<S>) -> BTreeMap<ClientId, Session> {
     let clients = namespace.index.nodes.iter();
     let clients =
         clients.filter_map(|(&node, record)| Some(ClientId { node, incarnation: record.cache_user? }));
-    clients.map(|client| (client, Session { recovery: Recovery::Due, ends_at: None })).collect()
+    clients.map(|client| (client, Session { recovery: Recovery::MayCache, ..Session::default() })).collect()
 }
 
 impl<S: Store> Coordinator<S> {
-    pub(super) fn is_recovering(&self) -> bool {
+    pub(super) fn has_unknown_caches(&self) -> bool {
+        self.sessions.values().any(|session| session.recovery == Recovery::MayCache)
+    }
+
+    pub(super) fn has_unknown_locks(&self) -> bool {
         self.sessions.values().any(|session| session.recovery != Recovery::Done)
     }
 
-    pub(super) fn take_resets(&mut self) -> Vec<ClientId> {
-        let due = self.sessions.iter_mut().filter(|(_, session)| session.recovery == Recovery::Due);
-        due.map(|(client, session)| {
-            session.recovery = Recovery::Requested;
-            *client
-        })
-        .collect()
+    pub(super) fn take_resets(&mut self) -> Vec<(ClientId, Callback)> {
+        let reset = |(client, session): (&ClientId, &mut Session)| {
+            let callback = match session.recovery {
+                Recovery::Done => return None,
+                Recovery::MayCache => Callback::RevokeCaching(()),
+                Recovery::MayHoldLocks => Callback::RevokeAll(()),
+            };
+            (!std::mem::replace(&mut session.is_requested, true)).then_some((*client, callback))
+        };
+        self.sessions.iter_mut().filter_map(reset).collect()
     }
 
-    pub(super) fn reset_confirmed(&mut self, client: ClientId) {
-        self.sessions.entry(client).and_modify(|session| session.recovery = Recovery::Done);
+    pub(super) fn reset_confirmed(&mut self, client: ClientId, callback: &Callback) {
+        let next = if *callback == Callback::RevokeAll(()) { Recovery::Done } else { Recovery::MayHoldLocks };
+        self.sessions
+            .entry(client)
+            .and_modify(|session| (session.recovery, session.is_requested) = (next, false));
     }
 
     pub fn has_client(&self, client: ClientId) -> bool {
@@ -65,7 +77,7 @@ impl<S: Store> Coordinator<S> {
         self.sessions.keys().copied()
     }
 
-    /// Records a client durably, before its first lock.
+    /// Records a client before its first lock.
     pub fn admit(&mut self, client: ClientId) -> Result<(), Error> {
         if !self.has_client(client) {
             let record = self.namespace.node(client.node);
@@ -74,7 +86,6 @@ impl<S: Store> Coordinator<S> {
                 client.node,
                 NodeRecord { cache_user: Some(client.incarnation), flushed, ..record },
             )?;
-            self.namespace.sync()?;
             self.sessions.insert(client, Session::default());
         }
         Ok(())
@@ -85,14 +96,15 @@ impl<S: Store> Coordinator<S> {
         self.table.release_all(client, number);
     }
 
-    /// Removes the clients that `have_ended`, once their kernels' caches have expired. Returns when the next is due.
+    /// Removes the clients that have ended, at the time that `ended_at` gives, once their kernels' caches have expired. Returns when the next is due.
     pub fn expire(
         &mut self,
         now: Now,
-        have_ended: impl Fn(ClientId) -> bool,
+        ended_at: impl Fn(ClientId) -> Option<Duration>,
     ) -> Result<Option<Duration>, Error> {
-        for (_, session) in self.sessions.iter_mut().filter(|(client, _)| have_ended(**client)) {
-            session.ends_at.get_or_insert(now.steady + KERNEL_VALID + KERNEL_DELAY);
+        for (client, session) in &mut self.sessions {
+            session.ends_at =
+                session.ends_at.or_else(|| Some(ended_at(*client)? + KERNEL_VALID + KERNEL_DELAY));
         }
         let expired =
             self.sessions.iter().filter(|(_, session)| session.ends_at.is_some_and(|at| at <= now.steady));
@@ -120,9 +132,6 @@ impl<S: Store> Coordinator<S> {
         request: &CacheRequest,
         flush: Flush,
     ) -> Result<CacheResponse, Error> {
-        if self.namespace.has_lost(flush.depends_on) {
-            return Err(Errno::STALE.into());
-        }
         let record = self.namespace.node(client.node);
         if record.flushed < request.number && !flush.rows.is_empty() {
             let rows = flush.rows.into_iter().map(|row| (row.key, row.value)).collect();

@@ -1,7 +1,9 @@
 //! What the namespace keeps in memory about its store. It is rebuilt at the start and follows every committed batch.
 
+use crate::admin::Settings;
 use crate::mds::queue::Queue;
 use crate::mds::record::{self, Counters, NodeRecord};
+use crate::rpc::ObjectId;
 use crate::wire::Handle;
 use base::NodeId;
 use prost::Message;
@@ -24,11 +26,21 @@ pub struct Index {
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// Inode numbers left in the durable reservation.
     pub inos_left: u64,
+    pub stale: BTreeSet<(ObjectId, NodeId)>,
+    pub settings: Settings,
 }
 
 impl Index {
-    pub const PREFIXES: [&[u8]; 6] =
-        [record::PURGES, record::REFRESHES, record::LOCKS, record::OPENS, record::NODES, record::COUNTERS];
+    pub const PREFIXES: [&[u8]; 8] = [
+        record::PURGES,
+        record::REFRESHES,
+        record::LOCKS,
+        record::OPENS,
+        record::NODES,
+        record::COUNTERS,
+        record::STALE,
+        record::SETTINGS,
+    ];
 
     /// The handles of a file, and whether they may write, including the one that keeps a replaced file.
     pub fn all_handles_of(&self, ino: u64) -> impl Iterator<Item = (Handle, bool)> {
@@ -71,6 +83,12 @@ impl Index {
             record::COUNTERS => {
                 let counters = Counters::decode(value.unwrap_or_default()).unwrap_or_default();
                 self.inos_left = counters.reserved.saturating_sub(counters.next_ino);
+            }
+            record::STALE => record::stale_of_key(key)
+                .into_iter()
+                .for_each(|copy| set(&mut self.stale, copy, value.is_some())),
+            record::SETTINGS => {
+                self.settings = Settings::decode(value.unwrap_or_default()).unwrap_or_default()
             }
             _ => {}
         }

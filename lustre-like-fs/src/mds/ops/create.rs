@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::mds::change::{Change, named};
 use crate::mds::record::{self, DIRECTORY, Inode, KIND_MASK, REGULAR, SETGID, SYMLINK};
 use crate::mds::store::Store;
-use crate::rpc::{Make, ObjectMap, ObjectRecord};
+use crate::rpc::{Make, ObjectMap};
 use crate::wire::{self, Create, MetaReply, MetaVerb};
 use rustix::io::Errno;
 
@@ -51,9 +51,11 @@ impl<S: Store> Change<'_, S> {
             // A chosen pattern places all of the data.
             map.inline.growable = make.is_some() && create.pattern.is_none() && directory.pattern.is_none();
             if let Some(handle) = &create.handle {
-                // Saves the first write an RPC.
-                map.objects.extend((!map.inline.growable).then(|| ObjectRecord::new(0)));
                 let handle = wire::Handle { ino: inode.ino, ..*handle };
+                // Saves the first write an RPC. A mount would have to flush it first.
+                if make.is_none() {
+                    self.add_object(&mut inode, 0)?;
+                }
                 self.add_handle(&mut inode, &handle, true);
             }
         }
@@ -86,6 +88,7 @@ impl<S: Store> Change<'_, S> {
             target: create.target.clone(),
             last_name: create.place.clone(),
             never_had_xattrs: true,
+            copies: directory.copies,
             ..Inode::default()
         };
         let pattern = create.pattern.as_ref().or(directory.pattern.as_ref());

@@ -23,10 +23,12 @@ impl<S: Store> Change<'_, S> {
             MetadataCall::Close(handle) => self.close(handle),
             MetadataCall::Assign(object) => self.assign(object.ino, object.stripe),
             MetadataCall::SetTimes(times) => self.set_times(times),
-            MetadataCall::SyncFile(ino) => self.sync_file(*ino),
+            MetadataCall::SyncFile(ino) => self.getattr(*ino),
             MetadataCall::ReadInline(read) => return self.read_inline(read),
             MetadataCall::WriteInline(write) => return self.write_inline(write),
             MetadataCall::ResizeInline(resize) => return self.resize_inline(resize),
+            MetadataCall::SetCopies(set) => self.set_copies(set),
+            MetadataCall::Substitute(substitute) => self.substitute(substitute),
             _ => Err(Errno::NOSYS.into()),
         };
         self.respond(reply?)
@@ -66,6 +68,7 @@ impl<S: Store> Change<'_, S> {
         MetadataResponse {
             reply: Self::reply(&inode),
             names: inode.names_version(),
+            copies: inode.copies,
             objects: inode.objects,
             ..MetadataResponse::default()
         }

@@ -91,13 +91,4 @@ impl<S: Store> Change<'_, S> {
         }
         Ok(())
     }
-
-    /// Records locks that a node is known to hold on one file. Records that conflict with them were released before a power cut.
-    pub(crate) fn restore_locks(&mut self, ino: u64, held: &[FileLock]) -> Result<(), Error> {
-        let mut granted = self.locks(ino)?;
-        granted.retain(|old| !held.iter().any(|lock| conflict(lock, old)));
-        granted.extend(held);
-        self.put_locks(ino, granted);
-        Ok(())
-    }
 }

@@ -1,10 +1,11 @@
 //! What the metadata server knows of a file's objects: which may exist, and their lengths and times while nobody writes.
 
 use crate::error::Error;
+use crate::layout::Layout;
 use crate::mds::change::Change;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::Store;
-use crate::rpc::{ObjectRecord, ObjectStat, ObjectState, SetTimes};
+use crate::rpc::{ObjectId, ObjectRecord, ObjectStat, ObjectState, SetTimes};
 use crate::wire::MetaReply;
 use rustix::io::Errno;
 
@@ -23,29 +24,39 @@ impl<S: Store> Change<'_, S> {
         );
     }
 
-    /// Lets object `stripe` exist. If its server has gone since the layout was chosen, it gets another.
+    /// Lets object `stripe` exist, and the next ones.
     pub(crate) fn assign(&mut self, ino: u64, stripe: u32) -> Result<MetaReply, Error> {
         let mut inode = self.inode(ino)?;
-        let file = inode.layout.as_mut().zip(inode.objects.as_mut());
-        let (layout, map) = file.filter(|(layout, _)| stripe < layout.count()).ok_or(Errno::INVAL)?;
-        if map.get(stripe).is_some() {
-            return Ok(Self::reply(&inode));
+        let count =
+            inode.layout.as_ref().map(Layout::count).filter(|count| stripe < *count).ok_or(Errno::INVAL)?;
+        if inode.placed_object(stripe).is_none() {
+            (stripe..(stripe * GROWTH).clamp(1, count))
+                .try_for_each(|stripe| self.add_object(&mut inode, stripe))?;
+            self.mark_stale(&mut inode);
+            self.put(&inode);
         }
-        map.inline.growable = false;
-        for stripe in stripe..(stripe * GROWTH).clamp(1, layout.count()) {
-            if map.get(stripe).is_some() {
-                continue;
-            }
-            if !self.servers.contains(&layout.server(stripe)) {
-                let load = |server: u32| layout.osts.iter().filter(|&&used| used == server).count();
-                let least = self.servers.iter().map(|server| server.0).min_by_key(|&server| load(server));
-                layout.osts[stripe as usize] = least.ok_or(Errno::NOTCONN)?;
-            }
-            map.objects.push(ObjectRecord::new(stripe));
-        }
-        self.mark_stale(&mut inode);
-        self.put(&inode);
         Ok(Self::reply(&inode))
+    }
+
+    /// If its server has gone since the layout was chosen, it gets another. Further copies go to the servers that follow.
+    pub(crate) fn add_object(&self, inode: &mut Inode, stripe: u32) -> Result<(), Error> {
+        let copies = if inode.copies == 0 { self.copies } else { inode.copies } as usize;
+        let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::INVAL)?;
+        if map.get(stripe).is_some() {
+            return Ok(());
+        }
+        if !self.servers.contains(&layout.server(stripe)) {
+            let load = |server: u32| layout.osts.iter().filter(|&&used| used == server).count();
+            let least = self.servers.iter().map(|server| server.0).min_by_key(|&server| load(server));
+            layout.osts[stripe as usize] = least.ok_or(Errno::NOTCONN)?;
+        }
+        let following = self.servers.iter().cycle().skip_while(|server| **server != layout.server(stripe));
+        let replicas =
+            following.take(copies.min(self.servers.len())).skip(1).map(|server| server.0).collect();
+        map.inline.growable = false;
+        map.advance(self.now);
+        map.objects.push(ObjectRecord { replicas, assigned: map.version, ..ObjectRecord::new(stripe) });
+        Ok(())
     }
 
     pub(crate) fn set_times(&mut self, times: &SetTimes) -> Result<MetaReply, Error> {
@@ -56,16 +67,6 @@ impl<S: Store> Change<'_, S> {
             self.put(&inode);
         }
         self.setattr(&times.set)
-    }
-
-    /// The metadata's part of fsync. The caller may be a writer whose handle a power cut has lost.
-    pub(crate) fn sync_file(&mut self, ino: u64) -> Result<MetaReply, Error> {
-        let mut inode = self.inode(ino)?;
-        if inode.objects.as_ref().is_some_and(|map| !map.stale && !map.inline.growable) {
-            self.mark_stale(&mut inode);
-            self.put(&inode);
-        }
-        Ok(Self::reply(&inode))
     }
 
     /// Records the `stats` of all objects that the file had at `version`. `synced`: they were made durable first.
@@ -85,8 +86,12 @@ impl<S: Store> Change<'_, S> {
             match stat.state() {
                 ObjectState::Present => object.durable |= synced,
                 ObjectState::Lost => object.durable = true,
-                ObjectState::Absent if is_final && !object.durable => {
-                    map.objects.retain(|object| object.stat.stripe != stat.stripe)
+                ObjectState::Absent if is_final && synced && !object.durable => {
+                    // A stale copy may have data, which must not appear when the object is assigned again.
+                    let stale = record::stale_prefix(ObjectId { ino, stripe: stat.stripe });
+                    if self.scan(&stale, &stale, 1)?.is_empty() {
+                        map.objects.retain(|object| object.stat.stripe != stat.stripe)
+                    }
                 }
                 ObjectState::Absent => {}
             }

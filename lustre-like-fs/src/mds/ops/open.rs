@@ -50,8 +50,7 @@ impl<S: Store> Change<'_, S> {
         }
         if inode.nlink == 0 && !self.is_open(inode.ino)? {
             self.destroy(&inode)?;
-        } else if recorded.is_none_or(|kind| kind == record::WRITER) {
-            // An unknown handle may be a writer's whose record a power cut has lost.
+        } else if recorded.is_some_and(|kind| kind == record::WRITER) {
             self.mark_stale(&mut inode);
             self.put(&inode);
         }

@@ -1,7 +1,9 @@
-//! Random concurrent operations on the mounts of three nodes while their daemons are killed, checked against a model.
+//! Random concurrent operations on the mounts of three nodes, checked against a model. Meanwhile their daemons are killed, and a
+//! fourth node, which has copies and at first leads the metadata, dies or is cut off.
 
-use super::{PATIENCE, restart_daemon};
-use ssi_tests::{Cluster, cluster, wait_until};
+use super::stores::halt;
+use super::{PATIENCE, StopOnDrop, restart_daemon};
+use ssi_tests::{cluster, scaled, wait_until};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -9,19 +11,19 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 const PROGRAM: &str = include_str!("history.py");
 const NODES: u32 = 3;
-/// Of all nodes together, between two kills.
-const OPERATIONS: usize = 400;
+/// Of all nodes together, between two faults.
+const OPERATIONS: usize = 300;
 
 #[test]
-fn no_node_sees_a_stale_result_while_daemons_are_killed() {
-    let cluster = cluster!(NODES, "--failure-timeout", "15s");
+fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
+    let cluster = cluster!(NODES + 1, "--no-shm", "--lease=2s", "--failure-timeout=4s");
     let seed: u64 = std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
-    let kills = if std::env::var_os("SSI_TEST_LONG").is_some() { 30 } else { 3 };
-    cluster.ok(1, "mkdir /ssi/history");
+    let faults = scaled(2, 30);
+    cluster.ok(2, "ssi fs status --wait; mkdir /ssi/history");
     let count = AtomicUsize::new(0);
     let lines: Vec<String> = std::thread::scope(|scope| {
         let run = |node: u32| {
-            let numbers = [u64::from(node - 1), NODES.into(), seed].map(|number| number.to_string());
+            let numbers = [u64::from(node - 2), NODES.into(), seed].map(|number| number.to_string());
             let mut command = cluster.command(node, &["python3", "-c", PROGRAM, "/ssi/history"]);
             let mut child = command.args(numbers).stdout(Stdio::piped()).spawn().unwrap();
             let lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -30,14 +32,32 @@ fn no_node_sees_a_stale_result_while_daemons_are_killed() {
             assert!(child.wait().unwrap().success(), "the program failed on node {node} with seed {seed}");
             lines
         };
-        let programs: Vec<_> = (1..=NODES).map(|node| scope.spawn(move || run(node))).collect();
-        let stop = StopOnDrop(&cluster);
-        for round in 0..=kills {
+        let programs: Vec<_> = (2..=NODES + 1).map(|node| scope.spawn(move || run(node))).collect();
+        let stop = StopOnDrop(&cluster, 2, "/ssi/history");
+        let progress = || {
             let goal = count.load(Relaxed) + OPERATIONS;
             wait_until("the programs make progress", 2 * PATIENCE, || count.load(Relaxed) >= goal);
-            if round < kills {
-                restart_daemon(&cluster, (seed + round) as u32 % NODES + 1, "ssid-data");
+        };
+        let await_state = |state| cluster.wait_state(2, 1, state, PATIENCE);
+        progress();
+        for fault in 0..faults {
+            match fault % 3 {
+                0 => {
+                    let networks = halt(&cluster, &[1]);
+                    await_state("DOWN");
+                    progress();
+                    cluster.start_node(&networks[0]);
+                }
+                1 => restart_daemon(&cluster, (seed + fault / 3) as u32 % NODES + 2, "ssid-data"),
+                _ => {
+                    cluster.set_link(1, false);
+                    await_state("DOWN");
+                    progress();
+                    cluster.set_link(1, true);
+                }
             }
+            await_state("UP");
+            progress();
         }
         drop(stop);
         programs.into_iter().flat_map(|program| program.join().unwrap()).collect()
@@ -52,16 +72,4 @@ fn no_node_sees_a_stale_result_while_daemons_are_killed() {
         "seed {seed}: {}",
         String::from_utf8_lossy(&checked.stderr)
     );
-}
-
-/// Ends the programs, also after a failure, when the filesystem may hang.
-struct StopOnDrop<'a>(&'a Cluster);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        match std::thread::panicking() {
-            true => (1..=NODES).for_each(|node| self.0.kill_node(node)),
-            false => drop(self.0.ok(1, "touch /ssi/history/stop")),
-        }
-    }
 }

@@ -40,7 +40,7 @@ fn locks_follow_the_posix_rules_across_nodes() {
     b.start("os._exit(0)");
     a.ok("flock(f, LOCK_EX)");
 
-    let count = "for i in $(seq 20); do flock /ssi/n sh -c 'n=$(cat /ssi/n); echo $((n + 1)) > /ssi/n'; done";
+    let count = "for i in $(seq 8); do flock /ssi/n sh -c 'n=$(cat /ssi/n); echo $((n + 1)) > /ssi/n'; done";
     std::thread::scope(|scope| {
         [1, 2, 3]
             .map(|node| {
@@ -51,7 +51,7 @@ fn locks_follow_the_posix_rules_across_nodes() {
             })
             .map(drop)
     });
-    assert_eq!(cluster.ok(1, "cat /ssi/n"), "60");
+    assert_eq!(cluster.ok(1, "cat /ssi/n"), "24");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What happens to stores: they go missing, get damaged, lose power, or come from format 1.
 
 use super::python::Python;
-use super::{PATIENCE, data_log, is_root};
+use super::{PATIENCE, data_log, is_root, keep_one_copy};
 use ssi_tests::faults::Network;
 use ssi_tests::{Cluster, cluster, kill, wait_until};
 use std::path::Path;
@@ -14,7 +14,7 @@ fn reboot(cluster: &Cluster, nodes: &[u32], script: &str) {
     await_up(cluster);
 }
 
-fn halt(cluster: &Cluster, nodes: &[u32]) -> Vec<Network> {
+pub fn halt(cluster: &Cluster, nodes: &[u32]) -> Vec<Network> {
     let networks = nodes.iter().map(|&node| cluster.network(node)).collect();
     wait_until("the nodes have ended", PATIENCE, || {
         nodes.iter().flat_map(|&node| cluster.pids(node)).inspect(|&pid| kill(pid)).count() == 0
@@ -22,12 +22,12 @@ fn halt(cluster: &Cluster, nodes: &[u32]) -> Vec<Network> {
     networks
 }
 
-fn await_up(cluster: &Cluster) {
+pub fn await_up(cluster: &Cluster) {
     let all_up = "test $(ssi nodes | grep -cw UP) = 3 && ssi fs stats && ! ssi fs df | grep -w down";
     wait_until("all nodes are up", 2 * PATIENCE, || (1..=3).all(|node| cluster.sh(node, all_up).code == 0));
 }
 
-fn on_host(cluster: &Cluster, script: &str) -> String {
+pub fn on_host(cluster: &Cluster, script: &str) -> String {
     cluster.inside_ok(None, &format!("set -e; cd {}; {script}", cluster.dir.display()))
 }
 
@@ -38,8 +38,9 @@ fn assert_eio(cluster: &Cluster, script: &str) {
 }
 
 #[test]
-fn lost_stores_and_damaged_objects_are_errors() {
+fn with_one_copy_lost_stores_and_damaged_objects_are_errors() {
     let cluster = cluster!(3);
+    keep_one_copy(&cluster);
     let fill = "cd /ssi; mkdir d; ssi fs setstripe -c 1 -i 3 d; for f in whole flipped cut gone; do seq 50000 > d/$f; done; ssi fs sync";
     cluster.ok(2, fill);
     assert_eq!(on_host(&cluster, "stat -c %a node1/mdt node3/ost"), "700\n700\n");
@@ -68,9 +69,9 @@ fn lost_stores_and_damaged_objects_are_errors() {
     }
 
     reboot(&cluster, &[1], "mv node1/mdt saved; mkdir node1/mdt");
-    assert_eio(&cluster, "echo new > /ssi/new");
+    assert_eq!(cluster.sh(2, "timeout -s KILL 1 touch /ssi/new").code, 137, "requests wait for the metadata");
     assert!(data_log(&cluster, 1).contains("mdt: this node's store is missing or empty"));
-    reboot(&cluster, &[1], "rmdir node1/mdt; mv saved node1/mdt");
+    on_host(&cluster, "mv -T saved node1/mdt");
     cluster.ok(2, "seq 50000 | cmp - /ssi/d/whole");
 }
 
@@ -92,6 +93,7 @@ fn a_power_cut_keeps_synced_data_locks_and_inode_numbers() {
         return println!("skipped: needs root and loop devices");
     }
     let cluster = cluster!(3);
+    cluster.ok(1, "ssi fs status --wait");
     let disks = "for k in 1 2 3; do truncate -s 256M disk$k; mkfs.ext4 -q disk$k; mkdir m$k; mount -o loop disk$k m$k; \
         for s in node$k/[om][sd]t; do mv $s m$k; ln -s ../m$k/${s#*/} $s; done; sync -f m$k; done";
     reboot(&cluster, &[1, 2, 3], disks);
@@ -103,7 +105,9 @@ fn a_power_cut_keeps_synced_data_locks_and_inode_numbers() {
     let [mut holder, mut tester] = [2, 3].map(|node| Python::on(&cluster, node, "lock"));
     holder.ok("lock(f, F_SETLK, F_WRLCK, 0, 1) or os.fsync(f)");
     cluster.ok(2, "cd /ssi; mv new old; rm removed");
-    wait_until("the purge has run", PATIENCE, || on_host(&cluster, "grep -rl removed m2 || true").is_empty());
+    wait_until("the purge has run", PATIENCE, || {
+        on_host(&cluster, "grep -rl removed m2/ost || true").is_empty()
+    });
     holder.ok("lock(f, F_SETLK, F_WRLCK, 1, 1) or lock(f, F_SETLK, F_UNLCK, 0, 1)");
     let unsynced: u64 = holder.eval("os.fstat(opened('unsynced')).st_ino").parse().unwrap();
     cut_power(&cluster, &[1]);
@@ -149,4 +153,11 @@ fn state_of_format_1_opens_whole_also_if_the_upgrade_is_killed() {
     assert_eq!(cluster.ok(3, &format!("cd /ssi; {list}")), cluster.ok(3, &format!("cd {expected}; {list}")));
     let grow = "echo 4 >> dir/log; cat large >> small; cat large >> empty; echo x 1<> sparse";
     cluster.ok(2, &format!("set -e; diff -r /ssi {expected}; for d in /ssi {expected}; do cd $d; {grow}; done; diff -r /ssi {expected}"));
+
+    let copies = "ssi fs getstripe /ssi/large | awk '/^copies of/ { print NF - 4 }' | sort -u";
+    assert_eq!(cluster.ok(2, copies), "1");
+    assert_eq!(
+        cluster.ok(2, &format!("ssi fs migrate --copies 2 /ssi >&2; ssi fs check >&2; {copies}")),
+        "2"
+    );
 }

@@ -1,0 +1,102 @@
+//! What an administrator does. The caller checks who may.
+
+use super::{Client, ReleaseOnDrop, once};
+use crate::admin::{Request, Response};
+use crate::error::Error;
+use crate::layout::Pattern;
+use crate::mds::record::REGULAR;
+use crate::rpc::{Make, MetadataCall, ObjectCall, SetCopies, Substitute, TRANSFER_BYTES_MAX};
+use crate::wire::{Create, MetaVerb, Place};
+use base::NodeId;
+use bytes::Bytes;
+use rustix::io::Errno;
+
+impl Client {
+    /// Sends a request to the metadata server.
+    ///
+    /// # Errors
+    /// EINVAL for a setting that is out of range, ENOENT for an unknown node; the server cannot be reached.
+    pub async fn administer(&self, request: Request) -> Result<Response, Error> {
+        Ok(self.call(MetadataCall::Admin(request)).await?.admin.unwrap_or_default())
+    }
+
+    /// Sets the number of copies of a file, or of new files in a directory; 0: the filesystem's default. Copies are added
+    /// and removed in the background.
+    ///
+    /// # Errors
+    /// EPERM unless `uid` is root or the owner, EINVAL for more than [`crate::admin::COPIES_MAX`].
+    pub async fn set_copies_of(&self, ino: u64, copies: u32, uid: u32) -> Result<(), Error> {
+        self.call(MetadataCall::SetCopies(SetCopies { ino, copies, uid })).await.map(drop)
+    }
+
+    /// Lets `node` create empty stores in place of those that are missing. False if none is.
+    ///
+    /// # Errors
+    /// The node cannot be reached, or cannot write its registry.
+    pub async fn replace_stores(&self, node: NodeId) -> Result<bool, Error> {
+        Ok(self.peers.store(node, ObjectCall::ReplaceStores(())).await?.length > 0)
+    }
+
+    /// Gives the regular file with this name another layout, by copying its data to a new inode that takes its name and attributes.
+    /// If that fails the file stays as it is.
+    ///
+    /// # Errors
+    /// EBUSY if it is open or changes meanwhile, EMLINK if it has several names, EINVAL if it is no regular file; ENOSPC.
+    pub async fn restripe(&self, place: Place, pattern: Pattern) -> Result<(), Error> {
+        let found = self.call(super::idempotent(MetaVerb::Lookup(place.clone()))).await?;
+        let old = self.current(super::File::of(&found)?.attr.ino).await?;
+        if old.attr.nlink > 1 {
+            return Err(Errno::MLINK.into());
+        }
+        let caller = self.caller(0, 0);
+        let handle = Some(self.handle(0, self.handle_number(caller)));
+        let create = Create {
+            place: Some(place.clone()),
+            mode: REGULAR,
+            pattern: Some(pattern),
+            handle,
+            ..Create::default()
+        };
+        let MetadataCall::Namespace(request) = once(caller, MetaVerb::Create(create)) else {
+            return Err(Errno::IO.into());
+        };
+        let made = self.call(MetadataCall::Make(Make { request, umask: 0, unnamed: true })).await?;
+        let new = made.reply.attr.ok_or(Errno::IO)?.ino;
+        let _open =
+            ReleaseOnDrop { client: self, handle: Some(self.handle(new, self.handle_number(caller))) };
+        self.set_copies_of(new, found.copies, 0).await?;
+        self.copy_data(old.attr.ino, new, old.attr.size).await?;
+        self.sync(new).await?;
+        // The attributes are the old file's, so the copying must not count as a write.
+        let stats = self.current(new).await?.map.objects.iter().map(|object| object.stat).collect();
+        let set = crate::wire::Setattr { ino: new, ..Default::default() };
+        self.call(MetadataCall::SetTimes(crate::rpc::SetTimes { set, stats })).await?;
+        let (version, mtime) = (old.map.version, old.attr.mtime);
+        self.call(MetadataCall::Substitute(Substitute { place, old: old.attr.ino, version, mtime, new }))
+            .await
+            .map(drop)
+    }
+
+    /// Holes stay holes.
+    async fn copy_data(&self, from: u64, to: u64, size: u64) -> Result<(), Error> {
+        let mut offset = 0;
+        loop {
+            offset = match self.seek(from, offset, false).await {
+                Err(Error::Errno(Errno::NXIO)) => return self.truncate(self.fetch(to).await?, size).await,
+                data => data?,
+            };
+            let hole = self.seek(from, offset, true).await?;
+            while offset < hole {
+                let length = (hole - offset).min(TRANSFER_BYTES_MAX as u64);
+                let bytes = Bytes::from(self.read_pooled(from, offset, length as u32).await?.concat());
+                if bytes.len() as u64 != length {
+                    return Err(Errno::BUSY.into());
+                }
+                if self.write_open(to, offset, &bytes.into()).await? != length {
+                    return Err(Errno::NOSPC.into());
+                }
+                offset += length;
+            }
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! When this node saw other nodes end. A new leader then waits for a dead node's kernel cache no longer than the old one would.
+
+use crate::rpc::ClientId;
+use membership::View;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const KEPT: Duration = Duration::from_secs(60);
+
+/// The time on a clock that never jumps, and goes on while the machine is suspended.
+pub fn steady_now() -> Duration {
+    Duration::from_nanos(membership::now().0)
+}
+
+#[derive(Default)]
+pub struct Departures(Mutex<HashMap<ClientId, Duration>>);
+
+impl Departures {
+    /// `None` if it was not seen.
+    pub fn time_of(&self, client: ClientId) -> Option<Duration> {
+        self.0.lock().get(&client).copied()
+    }
+
+    /// Runs until it is dropped.
+    pub async fn follow(self: Arc<Self>, mut views: watch::Receiver<Arc<View>>) {
+        let mut before = views.borrow_and_update().clone();
+        while views.changed().await.is_ok() {
+            let (view, now) = (views.borrow_and_update().clone(), steady_now());
+            let lived = before.nodes.iter().filter(|row| row.is_alive());
+            let lived = lived.map(|row| ClientId { node: row.node_id(), incarnation: row.incarnation });
+            let ended = lived.filter(|client| crate::rpc::has_ended(&view, client.node, client.incarnation));
+            let mut times = self.0.lock();
+            times.retain(|_, time| now < *time + KEPT);
+            times.extend(ended.map(|client| (client, now)));
+            drop(times);
+            before = view;
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Changing where a file's data is: the number of copies, the nodes that have them, and the whole layout.
+
+use crate::admin::COPIES_MAX;
+use crate::error::Error;
+use crate::mds::change::Change;
+use crate::mds::record::{self, Inode};
+use crate::mds::store::Store;
+use crate::rpc::{ObjectId, SetCopies, Substitute};
+use crate::wire::MetaReply;
+use base::NodeId;
+use rustix::io::Errno;
+
+impl<S: Store> Change<'_, S> {
+    pub(crate) fn set_copies(&mut self, set: &SetCopies) -> Result<MetaReply, Error> {
+        let mut inode = self.inode(set.ino)?;
+        if set.uid != 0 && set.uid != inode.uid {
+            return Err(Errno::PERM.into());
+        }
+        if set.copies > COPIES_MAX || !(inode.is_regular() || inode.is_directory()) {
+            return Err(Errno::INVAL.into());
+        }
+        inode.copies = set.copies;
+        self.put(&inode);
+        Ok(Self::reply(&inode))
+    }
+
+    /// Takes the stale copy on `node` out of the list. If it `stays` it goes to the end, so the primary never changes when a
+    /// copy becomes current.
+    pub(crate) fn move_stale_copy(
+        &mut self,
+        object: ObjectId,
+        node: NodeId,
+        stays: bool,
+    ) -> Result<(), Error> {
+        let before = self.inode(object.ino)?;
+        let mut inode = before.clone();
+        let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::NOENT)?;
+        let record = map.get_mut(object.stripe).ok_or(Errno::NOENT)?;
+        let others = record.nodes(layout).into_iter().filter(|other| *other != node);
+        let mut nodes = others.chain(stays.then_some(node)).map(|node| node.0);
+        layout.osts[object.stripe as usize] = nodes.next().ok_or(Errno::INVAL)?;
+        record.replicas = nodes.collect();
+        if inode != before {
+            self.put(&inode);
+        }
+        Ok(())
+    }
+
+    /// EBUSY if the old file is open or has changed, EMLINK if it has several names. Idempotent.
+    pub(crate) fn substitute(&mut self, substitute: &Substitute) -> Result<MetaReply, Error> {
+        let Substitute { place, version, .. } = substitute;
+        let link = self.link_at(place.parent, &place.name)?.ok_or(Errno::NOENT)?;
+        if link.ino == substitute.new {
+            return Ok(MetaReply::default());
+        }
+        let (old, new) = (self.inode(link.ino)?, self.inode(substitute.new)?);
+        let is_unchanged =
+            old.ino == substitute.old && old.objects.as_ref().is_some_and(|map| map.version == *version);
+        if !is_unchanged || !new.awaits_name || self.is_open(old.ino)? {
+            return Err(Errno::BUSY.into());
+        }
+        if old.nlink > 1 {
+            return Err(Errno::MLINK.into());
+        }
+        self.xattrs(&new)?.into_iter().for_each(|(key, _)| self.erase(key));
+        let prefix = record::xattr_key(old.ino, &[]).len();
+        for (key, value) in self.xattrs(&old)? {
+            self.write(record::xattr_key(new.ino, &key[prefix..]), value);
+        }
+        let mut directory = self.directory(place.parent)?;
+        let (mtime, ctime) = (directory.mtime, directory.ctime);
+        self.turn_name(&mut directory, &place.name, &link, new.ino, link.kind);
+        self.put(&Inode { mtime, ctime, ..directory });
+        self.destroy(&old)?;
+        let Inode { ino, layout, objects, writers, .. } = new;
+        let mtime =
+            if old.objects.as_ref().is_some_and(|map| map.stale) { substitute.mtime } else { old.mtime };
+        let last_name = Some(place.clone());
+        self.put(&Inode { ino, layout, objects, writers, mtime, ctime: self.now, last_name, ..old });
+        Ok(MetaReply::default())
+    }
+}

@@ -1,0 +1,313 @@
+//! This node's part in the metadata's Raft group. Any node can be asked to join; the leader runs the [`MetadataServer`].
+//!
+//! A member whose disk fails or is full ends, and is opened again until that succeeds.
+
+pub mod group;
+pub mod machine;
+mod storage;
+mod transfer;
+
+pub use storage::recover_metadata;
+
+use super::departures::Departures;
+use super::server::{self, MetadataServer};
+use super::store::Disk;
+use crate::error::Error;
+use crate::identity::{Kind, Registry};
+use crate::peers::Peers;
+use crate::rpc::{self, GroupCall, GroupRequest, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
+use base::NodeId;
+use fabric::{Message, Peer, Reply, Service};
+use machine::{Applied, Machine};
+use parking_lot::Mutex;
+use prost::Message as _;
+use replog::{Exchange, Handle};
+use rustix::io::Errno;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use transfer::{Exports, Fetcher};
+
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A new leader waits 2.5 s for the old one's kernel cache anyway, so a quicker election would gain nothing.
+fn tune(config: &mut replog::Config) {
+    config.heartbeat = Duration::from_millis(250);
+    config.lease = Duration::from_millis(1_300);
+    config.election_min = Duration::from_millis(1_500);
+    config.election_spread = Duration::from_millis(500);
+    config.proposal_bytes_max = super::overlay::BATCH_BYTES_MAX + 1_024;
+}
+
+pub struct Replica {
+    peers: Peers,
+    directory: PathBuf,
+    registry: Arc<Mutex<Registry>>,
+    exchange: Arc<Exchange>,
+    departures: Arc<Departures>,
+    /// The latest generation of the group that this node was asked to join.
+    invited: watch::Sender<u64>,
+    /// The error is why the store is out of service.
+    member: watch::Sender<Result<Option<Arc<Member>>, String>>,
+    server: Mutex<Option<Arc<MetadataServer>>>,
+    is_stopping: watch::Sender<bool>,
+}
+
+/// An open store, and its running log.
+pub struct Member {
+    pub log: Handle<Machine>,
+    pub disk: Disk,
+    pub directory: PathBuf,
+    generation: u64,
+    exports: Exports,
+    /// Sending ends a fetch.
+    closing: watch::Sender<()>,
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.log.stop();
+    }
+}
+
+impl Replica {
+    /// Opens the store if this node has one, and serves the metadata's RPCs. Returns why the store is out of service, too.
+    pub async fn start(
+        peers: Peers,
+        directory: PathBuf,
+        registry: Arc<Mutex<Registry>>,
+    ) -> (Arc<Replica>, Result<(), Error>) {
+        let replica = Arc::new(Replica {
+            exchange: Exchange::new(peers.endpoint.clone()),
+            peers,
+            directory,
+            registry,
+            departures: Arc::default(),
+            invited: watch::Sender::new(0),
+            member: watch::Sender::new(Ok(None)),
+            server: Mutex::default(),
+            is_stopping: watch::Sender::new(false),
+        });
+        let opened = replica.open().await;
+        replica.peers.endpoint.serve(fabric::service::METADATA, replica.clone());
+        replica.peers.endpoint.serve(rpc::GROUP, Arc::new(GroupService(replica.clone())));
+        (replica, opened)
+    }
+
+    /// Why the store is out of service.
+    pub fn problem(&self) -> Option<String> {
+        self.member.borrow().clone().err()
+    }
+
+    /// Asks another member to lead, if this one does.
+    pub fn hand_over(&self) {
+        self.member.borrow().iter().flatten().for_each(|member| member.log.transfer(None));
+    }
+
+    /// Makes [`Replica::run`] close the store and return.
+    pub fn stop(&self) {
+        self.is_stopping.send_replace(true);
+    }
+
+    pub async fn run(self: Arc<Self>) {
+        let (mut stopping, mut invited) = (self.is_stopping.subscribe(), self.invited.subscribe());
+        let departures = tokio::spawn(self.departures.clone().follow(self.peers.watch()));
+        loop {
+            let member = self.member.borrow().clone();
+            let generation = member.iter().flatten().map(|member| member.generation).max().unwrap_or(0);
+            let failure = tokio::select! {
+                _ = stopping.wait_for(|stopping| *stopping) => None,
+                _ = invited.wait_for(|invited| *invited > generation), if member.is_ok() => None,
+                () = sleep(REOPEN_PAUSE), if member.is_err() => None,
+                why = self.take_part(member.iter().flatten().next()) => Some(why),
+            };
+            if let Ok(Some(member)) = member {
+                self.close(member).await;
+            }
+            match failure {
+                _ if *stopping.borrow() => return departures.abort(),
+                Some(why) => self.fail(format!("{}: {why}", self.directory.display())),
+                None => drop(self.open().await),
+            }
+        }
+    }
+
+    fn fail(&self, why: String) {
+        if self.problem().as_ref() != Some(&why) {
+            tracing::error!("the metadata store is out of service: {why}");
+        }
+        let _ = self.member.send_replace(Err(why));
+    }
+
+    async fn open(self: &Arc<Self>) -> Result<(), Error> {
+        let (this, runtime) = (self.clone(), tokio::runtime::Handle::current());
+        let opened = spawn_blocking(move || this.open_member(runtime)).await.unwrap_or(Err(Error::Stopped));
+        let member = opened.inspect_err(|error| self.fail(error.to_string()))?;
+        let _ = self.member.send_replace(Ok(member.map(Arc::new)));
+        Ok(())
+    }
+
+    /// Blocks.
+    fn open_member(&self, runtime: tokio::runtime::Handle) -> Result<Option<Member>, Error> {
+        let (directory, node, invited) = (self.directory.clone(), self.peers.local(), *self.invited.borrow());
+        let mut registry = self.registry.lock();
+        if invited > 0 {
+            registry.add_replica()?;
+        }
+        let opened = registry
+            .open(Kind::Metadata, &directory, |stage| storage::open(&directory, stage, node, invited))?;
+        let Some((disk, Some(generation))) = opened else { return Ok(None) };
+        let (voters, (closing, open)) = (Arc::new(OnceLock::new()), watch::channel(()));
+        let fetcher =
+            Fetcher { generation, peers: self.peers.clone(), runtime, voters: voters.clone(), open };
+        let dir = storage::log_dir(&directory, generation);
+        let start = replog::Start { log: generation, node, dir: dir.clone(), tune, on_thread_start: || () };
+        let log = replog::start(start, self.exchange.clone(), Machine::new(disk.clone(), fetcher)?);
+        let log = log.map_err(Error::log(&dir))?;
+        let _ = voters.set(log.voters());
+        Ok(Some(Member { log, disk, directory, generation, exports: Exports::default(), closing }))
+    }
+
+    /// The database is closed when this returns.
+    async fn close(&self, member: Arc<Member>) {
+        self.stop_server();
+        let _ = self.member.send_replace(Ok(None));
+        member.closing.send_replace(());
+        member.log.stop();
+        let _ = member.log.ended().wait_for(Option::is_some).await;
+        // A snapshot may still be read.
+        while Arc::strong_count(&member) > 1 {
+            sleep(Duration::from_millis(5)).await;
+        }
+        let _ = spawn_blocking(|| drop(member)).await;
+    }
+
+    fn stop_server(&self) {
+        self.server.lock().take().inspect(|server| server.stop());
+    }
+
+    /// Leads whenever the member is elected. Returns why its log has ended.
+    async fn take_part(&self, member: Option<&Arc<Member>>) -> String {
+        let Some(member) = member else { return std::future::pending().await };
+        let (mut leadership, mut ended) = (member.log.leadership(), member.log.ended());
+        let lead = async {
+            let me = Some(member.log.member());
+            while let Ok(term) = leadership.wait_for(|now| now.leader == me).await.map(|now| now.term) {
+                tokio::select! {
+                    _ = leadership.wait_for(|now| (now.leader, now.term) != (me, term)) => {}
+                    error = self.lead(member, term) => if !matches!(error, Error::Stopped) {
+                        return error.to_string();
+                    },
+                }
+                self.stop_server();
+                sleep(Duration::from_millis(10)).await;
+            }
+            std::future::pending().await
+        };
+        let sweep = async {
+            loop {
+                sleep(SWEEP_INTERVAL).await;
+                member.exports.drop_idle();
+            }
+        };
+        tokio::select! {
+            why = lead => why,
+            why = sweep => why,
+            why = ended.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// Returns why it could not go on.
+    async fn lead(&self, member: &Arc<Member>, term: replog::Term) -> Error {
+        if term.0 > 1 {
+            sleep(server::TAKEOVER_DELAY).await;
+        }
+        let server =
+            match MetadataServer::open(member, term, self.peers.clone(), self.departures.clone()).await {
+                Ok(server) => server,
+                Err(error) => return error,
+            };
+        tracing::info!(%term, "this node leads the metadata's group");
+        *self.server.lock() = Some(server.clone());
+        tokio::select! {
+            () = server.commit() => {}
+            () = group::maintain(&server, member) => {}
+            () = super::background::run(&server) => {}
+        }
+        Error::Stopped
+    }
+
+    async fn forward(&self, from: NodeId, message: Message) -> Result<MetadataResponse, Error> {
+        let request = MetadataRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
+        self.peers.admit(from, request.sender)?;
+        let server = self.server.lock().clone().ok_or(Error::Stopped)?;
+        server.request(from, request).await
+    }
+
+    async fn execute(&self, from: NodeId, message: Message) -> Result<GroupResponse, Error> {
+        let request = GroupRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
+        self.peers.admit(from, request.sender)?;
+        let current = || self.member.borrow().clone().ok().flatten();
+        match request.call.ok_or(Errno::NOSYS)? {
+            GroupCall::Locate(()) => {
+                let members =
+                    current().map(|member| member.log.voters().borrow().members()).unwrap_or_default();
+                let members = members.iter().map(|member| member.node.0).collect();
+                Ok(GroupResponse { is_leader: self.server.lock().is_some(), members, ..Default::default() })
+            }
+            GroupCall::Join(generation) => self.join(generation).await,
+            GroupCall::ReadSnapshot(cursor) => {
+                let member = current().ok_or(Errno::STALE)?;
+                let page = spawn_blocking(move || member.exports.page(&member.disk, from, &cursor));
+                page.await.map_err(|_| Error::Stopped)?
+            }
+        }
+    }
+
+    async fn join(&self, generation: u64) -> Result<GroupResponse, Error> {
+        self.invited
+            .send_if_modified(|invited| std::mem::replace(invited, generation.max(*invited)) < generation);
+        let is_decided = |member: &Result<Option<Arc<Member>>, String>| {
+            member.as_ref().map_or(true, |member| member.iter().any(|member| member.generation >= generation))
+        };
+        let member = self.member.subscribe().wait_for(is_decided).await.map_err(|_| Error::Stopped)?.clone();
+        let member =
+            member.ok().flatten().filter(|member| member.generation == generation).ok_or(Errno::IO)?;
+        let applied = Applied::of(&member.disk)?.filter(|applied| applied.generation == generation);
+        let (disk, index) =
+            (member.log.member().disk.0.to_le_bytes().into(), applied.map(|applied| applied.index));
+        Ok(GroupResponse { disk, index, ..GroupResponse::default() })
+    }
+}
+
+impl Service for Replica {
+    fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
+        Reply::later(async move {
+            let response = self.forward(from.node, request).await.unwrap_or_else(|error| {
+                if !matches!(error, Error::Errno(_) | Error::Stopped) {
+                    tracing::error!(%error, "a metadata request failed");
+                }
+                MetadataResponse { errno: rpc::code(&error), ..MetadataResponse::default() }
+            });
+            let head = MetadataResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into();
+            Message { head, ..Message::default() }
+        })
+    }
+}
+
+struct GroupService(Arc<Replica>);
+
+impl Service for GroupService {
+    fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
+        Reply::later(async move {
+            let failed = |error| GroupResponse { errno: rpc::code(&error), ..GroupResponse::default() };
+            let response = self.0.execute(from.node, request).await.unwrap_or_else(failed);
+            let head = GroupResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into();
+            Message { head, ..Message::default() }
+        })
+    }
+}

@@ -1,0 +1,155 @@
+//! The leader keeps the group at its size. It prefers the cluster's voters, so that both have a quorum or lack it together.
+
+use super::Member;
+use super::machine::Applied;
+use crate::admin::MetadataRole;
+use crate::error::Error;
+use crate::mds::server::MetadataServer;
+use crate::rpc::GroupCall;
+use base::NodeId;
+use replog::{DiskId, Voters};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two looks at the group doubles from the first to the second, until something changes.
+const PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(5)];
+
+/// The group as the leader last saw it.
+#[derive(Clone, Default)]
+pub struct GroupStatus {
+    pub roles: BTreeMap<NodeId, MetadataRole>,
+    pub is_complete: bool,
+    /// Of the membership view.
+    pub epoch: u64,
+}
+
+/// A node that should be a member.
+#[derive(Clone, Copy, Debug)]
+struct Chosen {
+    member: replog::Member,
+    /// `None`: it did not answer.
+    has_copy: Option<bool>,
+}
+
+/// Runs until it is dropped.
+pub async fn maintain(server: &MetadataServer, member: &Member) {
+    let applied = || Applied::of(&member.disk).ok().flatten().map(|applied| applied.index);
+    let (mut views, mut pause, mut index) = (server.peers.watch(), PAUSE[0], applied());
+    loop {
+        views.mark_unchanged();
+        match adjust(server, member, std::mem::replace(&mut index, applied())).await {
+            Ok(true) => pause = PAUSE[0],
+            Ok(false) => pause = (pause * 2).min(PAUSE[1]),
+            Err(error) => tracing::debug!(%error, "the metadata's group stays as it is for now"),
+        }
+        tokio::select! {
+            Ok(()) = views.changed() => pause = PAUSE[0],
+            () = server.servers_changed.notified() => pause = PAUSE[0],
+            () = tokio::time::sleep(pause) => {}
+        }
+    }
+}
+
+/// True if it changed the group. A copy counts if it has reached `index`, where the leader was at its last look: an older one
+/// may be about to be fetched again.
+async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) -> Result<bool, Error> {
+    let (view, present) = (server.peers.view(), member.log.voters().borrow().clone());
+    let (size, mut nodes) = server.with(|core| {
+        let namespace = &core.coordinator.namespace;
+        let nodes = view.nodes.iter().filter(|row| !namespace.node(row.node_id()).draining);
+        Ok((namespace.index.settings.metadata_copies() as usize, nodes.collect::<Vec<_>>()))
+    })?;
+    let known = |node| present.members().into_iter().find(|member| member.node == node);
+    nodes.sort_by_key(|row| {
+        (Reverse((view.voters.contains(&row.id), known(row.node_id()).is_some())), row.id)
+    });
+    let mut chosen = Vec::new();
+    for node in nodes.iter().filter(|row| row.is_alive()).map(|row| row.node_id()) {
+        if chosen.len() == size {
+            break;
+        }
+        match server.peers.group(node, GroupCall::Join(member.generation), JOIN_TIMEOUT).await {
+            Ok(reply) => chosen.extend(reply.disk.try_into().ok().map(|disk| Chosen {
+                member: replog::Member { node, disk: DiskId(u128::from_le_bytes(disk)) },
+                has_copy: Some(reply.index.is_some() && reply.index >= index),
+            })),
+            // Its store is out of service.
+            Err(Error::Errno(_)) => {}
+            Err(_) => chosen.extend(known(node).map(|member| Chosen { member, has_copy: None })),
+        }
+    }
+    // A voter is replaced by another node, never by none.
+    for &member in present.voters.iter().filter(|member| nodes.iter().any(|row| row.id == member.node.0)) {
+        if chosen.len() < size && chosen.iter().all(|other| other.member.node != member.node) {
+            chosen.push(Chosen { member, has_copy: None });
+        }
+    }
+    let wanted = next_voters(&present, &chosen);
+    let copies = chosen.iter().filter(|chosen| chosen.has_copy == Some(true)).count();
+    let is_complete = wanted == present && copies == size.min(nodes.len());
+    *server.group.lock() =
+        GroupStatus { roles: roles(&present, &chosen, server.peers.local()), is_complete, epoch: view.epoch };
+    if wanted == present {
+        return Ok(false);
+    }
+    tracing::info!(voters = ?wanted.voters, learners = ?wanted.learners, "changing the metadata's group");
+    member.log.change_voters(wanted.voters, wanted.learners).await.map_err(|_| Error::Stopped)?;
+    Ok(true)
+}
+
+/// An odd number of the `chosen` vote, the first ones. A new voter is a learner until it has its copy.
+fn next_voters(present: &Voters, chosen: &[Chosen]) -> Voters {
+    let voting = &chosen[..chosen.len() - usize::from(!chosen.is_empty() && chosen.len().is_multiple_of(2))];
+    let is_ready = |chosen: &Chosen| chosen.has_copy == Some(true) || present.is_voter(chosen.member);
+    let copies = voting.iter().filter(|chosen| chosen.has_copy == Some(true)).count();
+    let voters: BTreeSet<_> = match voting.iter().all(is_ready) && 2 * copies > voting.len() {
+        true => voting.iter().map(|chosen| chosen.member).collect(),
+        false => present.voters.clone(),
+    };
+    let learners =
+        chosen.iter().map(|chosen| chosen.member).filter(|member| !voters.contains(member)).collect();
+    Voters { voters, learners, ..Voters::default() }
+}
+
+fn roles(present: &Voters, chosen: &[Chosen], leader: NodeId) -> BTreeMap<NodeId, MetadataRole> {
+    let mut roles: BTreeMap<_, _> =
+        present.members().into_iter().map(|member| (member.node, MetadataRole::Unreachable)).collect();
+    for Chosen { member, has_copy } in chosen {
+        let role = match has_copy {
+            None => MetadataRole::Unreachable,
+            Some(false) => MetadataRole::Copying,
+            Some(true) if present.is_voter(*member) => MetadataRole::Follower,
+            Some(true) => MetadataRole::Learner,
+        };
+        roles.insert(member.node, role);
+    }
+    roles.insert(leader, MetadataRole::Leader);
+    roles
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_votes_only_with_a_copy_and_in_an_odd_group_that_has_a_quorum() {
+        let member = |node| replog::Member { node: NodeId(node), disk: DiskId(1) };
+        let next = |present: &[u32], chosen: &[(u32, Option<bool>)]| {
+            let chosen: Vec<_> =
+                chosen.iter().map(|&(node, has_copy)| Chosen { member: member(node), has_copy }).collect();
+            let next = next_voters(&Voters::of(present.iter().copied().map(member)), &chosen);
+            [next.voters, next.learners].map(|set| set.iter().map(|member| member.node.0).collect::<Vec<_>>())
+        };
+        let (ready, copying) = (Some(true), Some(false));
+        assert_eq!(next(&[1], &[(1, ready), (2, ready)]), [vec![1], vec![2]]);
+        assert_eq!(next(&[1], &[(1, ready), (2, ready), (3, copying)]), [vec![1], vec![2, 3]]);
+        assert_eq!(next(&[1], &[(1, ready), (2, ready), (3, ready)]), [vec![1, 2, 3], vec![]]);
+        assert_eq!(next(&[1, 2, 3], &[(2, ready), (3, ready), (1, None)]), [vec![1, 2, 3], vec![]]);
+        assert_eq!(next(&[1, 2, 3], &[(2, ready), (3, ready), (4, ready)]), [vec![2, 3, 4], vec![]]);
+        assert_eq!(next(&[1, 2, 3], &[(2, None), (3, ready)]), [vec![1, 2, 3], vec![]]);
+        assert_eq!(next(&[1, 2, 3], &[(3, copying)]), [vec![1, 2, 3], vec![]]);
+        assert_eq!(next(&[1], &[]), [vec![1], vec![]]);
+    }
+}

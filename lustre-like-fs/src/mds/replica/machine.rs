@@ -1,0 +1,133 @@
+//! The Raft state machine: it writes the leader's batches to this member's database.
+//!
+//! The database records the index of its last entry and is not synced for each: the log replays the rest. A Raft
+//! snapshot is only such an index. A member whose database is behind it streams the records from another.
+
+use super::transfer::Fetcher;
+use crate::error::Error;
+use crate::mds::change::decode;
+use crate::mds::record::APPLIED;
+use crate::mds::store::{Batch, Disk, Store};
+use crate::rpc::Row;
+use bytes::Bytes;
+use prost::Message;
+use replog::{Index, StateMachine};
+
+/// The outcome of an entry that was applied.
+pub const ACCEPTED: &[u8] = b"y";
+
+/// A log entry.
+#[derive(Clone, PartialEq, Message)]
+pub struct Entry {
+    /// The index of the entry that the rows were computed on. If another came between, they are dropped.
+    #[prost(uint64, tag = "1")]
+    pub previous: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub rows: Vec<Row>,
+}
+
+/// How far a complete database has come.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Applied {
+    /// Of the group. Forced recovery starts a new one, with a new log.
+    #[prost(uint64, tag = "1")]
+    pub generation: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+
+impl Applied {
+    pub fn of(store: &impl Store) -> Result<Option<Applied>, Error> {
+        store.read(APPLIED)?.map(|value| decode(APPLIED, &value)).transpose()
+    }
+
+    /// Commits it together with `rows`.
+    pub fn commit(self, store: &mut impl Store, mut rows: Batch) -> Result<(), Error> {
+        rows.insert(APPLIED.to_vec(), Some(self.encode_to_vec()));
+        store.commit(rows)
+    }
+
+    /// Applies the entry at `index`, unless the store has it. True if its rows were written.
+    pub fn advance(&mut self, store: &mut impl Store, index: Index, entry: &[u8]) -> Result<bool, Error> {
+        if index.0 <= self.index {
+            return Ok(false);
+        }
+        let entry: Entry = decode(APPLIED, entry)?;
+        let fits = entry.previous == self.index;
+        let rows = entry.rows.into_iter().filter(|_| fits).map(|row| (row.key, row.value));
+        self.index = index.0;
+        self.commit(store, rows.collect()).map(|()| fits)
+    }
+}
+
+pub struct Machine {
+    disk: Disk,
+    /// `None` while the database is incomplete, or of another generation.
+    applied: Option<Applied>,
+    fetcher: Fetcher,
+}
+
+impl Machine {
+    pub fn new(disk: Disk, fetcher: Fetcher) -> Result<Machine, Error> {
+        let applied = Applied::of(&disk)?.filter(|applied| applied.generation == fetcher.generation);
+        Ok(Machine { disk, applied, fetcher })
+    }
+
+    pub fn index(&self) -> Option<u64> {
+        self.applied.map(|applied| applied.index)
+    }
+
+    fn fetch(&mut self, least: u64) -> Result<(), String> {
+        self.applied = Some(self.fetcher.fetch(&mut self.disk, least).map_err(|error| error.to_string())?);
+        Ok(())
+    }
+}
+
+impl StateMachine for Machine {
+    fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
+        self.try_apply(index, command).unwrap_or_default()
+    }
+
+    fn snapshot(&mut self) -> Bytes {
+        self.index().unwrap_or(0).encode_to_vec().into()
+    }
+
+    fn try_apply(&mut self, index: Index, command: &[u8]) -> Result<Bytes, String> {
+        let Some(applied) = &mut self.applied else { return self.fetch(index.0).map(|()| Bytes::new()) };
+        let fits = applied.advance(&mut self.disk, index, command).map_err(|error| error.to_string())?;
+        Ok(if fits { ACCEPTED.into() } else { Bytes::new() })
+    }
+
+    fn try_snapshot(&mut self) -> Result<Bytes, String> {
+        self.disk.persist().all().map(|()| self.snapshot()).map_err(|error| error.to_string())
+    }
+
+    fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
+        let least = u64::decode(snapshot).map_err(|error| error.to_string())?;
+        if self.index() < Some(least) { self.fetch(least) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mds::store::Memory;
+
+    #[test]
+    fn replayed_entries_and_those_of_a_deposed_leader_change_nothing() {
+        let entry = |previous, value: u8| {
+            Entry { previous, rows: vec![Row { key: b"k".into(), value: Some(vec![value]) }] }.encode_to_vec()
+        };
+        let (mut store, mut applied) = (Memory::default(), Applied::default());
+        for (index, previous, fits, value) in
+            [(2, 0, true, 2), (3, 2, true, 3), (2, 0, false, 3), (5, 2, false, 3)]
+        {
+            assert_eq!(
+                applied.advance(&mut store, Index(index), &entry(previous, index as u8)).unwrap(),
+                fits
+            );
+            assert_eq!(store.read(b"k").unwrap(), Some(vec![value]));
+        }
+        assert_eq!(Applied::of(&store).unwrap().unwrap().index, 5);
+    }
+}

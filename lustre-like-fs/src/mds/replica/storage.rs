@@ -1,0 +1,112 @@
+//! A member's directory: the database, and the Raft log in `raft-GENERATION`. All functions block.
+
+use super::machine::{Applied, Entry};
+use crate::clock::now_ns;
+use crate::error::Error;
+use crate::identity::{Stage, failed};
+use crate::mds::change::decode;
+use crate::mds::record::{COUNTERS, Counters};
+use crate::mds::store::{Batch, Disk, Store};
+use crate::mds::{Namespace, upgrade};
+use base::NodeId;
+use prost::Message;
+use replog::{Payload, Voters};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+/// Forced recovery skips so many inode numbers. The lost members may have given some out, and objects bear them.
+const INOS_SKIPPED: u64 = 1 << 32;
+
+pub fn log_dir(directory: &Path, generation: u64) -> PathBuf {
+    directory.join(format!("raft-{generation}"))
+}
+
+/// Those that have a log, in order.
+fn generations(directory: &Path) -> Result<Vec<u64>, Error> {
+    let entries = fs::read_dir(directory).map_err(failed(directory))?.flatten();
+    let mut all: Vec<u64> =
+        entries.filter_map(|entry| entry.file_name().to_str()?.strip_prefix("raft-")?.parse().ok()).collect();
+    all.retain(|&generation| log_dir(directory, generation).join("identity").exists());
+    all.sort_unstable();
+    Ok(all)
+}
+
+/// Opens the database, and returns it with the generation of the log if there is one. It founds the group if `stage`
+/// says so, and otherwise replaces a log that is older than the `wanted` generation by an empty one.
+pub fn open(directory: &Path, stage: Stage, node: NodeId, wanted: u64) -> Result<(Disk, Option<u64>), Error> {
+    let (mut disk, generation) = (Disk::open(directory)?, generations(directory)?.pop());
+    if generation.is_none() && matches!(stage, Stage::Create | Stage::Upgrade) {
+        if stage == Stage::Upgrade {
+            if !Namespace::exists_in(&disk)? {
+                return Err(refused(
+                    directory,
+                    "this metadata store has no root directory; restore it from a backup",
+                ));
+            }
+            tracing::info!(store = %directory.display(), "upgrading the metadata store to format 2");
+            upgrade::from_format_1(&mut disk, now_ns())?;
+        }
+        found(directory, &mut disk, node, 1, Batch::new())?;
+        return Ok((disk, Some(1)));
+    }
+    if wanted > generation.unwrap_or(0) {
+        create_log(directory, wanted, node, false)?;
+        return Ok((disk, Some(wanted)));
+    }
+    Ok((disk, generation))
+}
+
+fn found(directory: &Path, disk: &mut Disk, node: NodeId, generation: u64, rows: Batch) -> Result<(), Error> {
+    Applied { generation, index: 0 }.commit(disk, rows)?;
+    disk.persist().all()?;
+    create_log(directory, generation, node, true)
+}
+
+fn create_log(directory: &Path, generation: u64, node: NodeId, is_founder: bool) -> Result<(), Error> {
+    let (older, log) = (generations(directory)?, log_dir(directory, generation));
+    fs::create_dir_all(&log).map_err(failed(&log))?;
+    replog::create(&log, node, |me| is_founder.then(|| Voters::of([me]))).map_err(Error::log(&log))?;
+    File::open(directory).and_then(|top| top.sync_all()).map_err(failed(directory))?;
+    older
+        .into_iter()
+        .try_for_each(|old| fs::remove_dir_all(log_dir(directory, old)).map_err(failed(directory)))
+}
+
+/// Makes the metadata store in `directory` the only member of a new Raft group, for when most of the old one is lost for
+/// good. Changes that had not reached it are lost. All nodes must be stopped. Blocks.
+///
+/// # Errors
+/// The store has no complete copy of the metadata, is in use, or cannot be written.
+pub fn recover_metadata(directory: &Path, node: NodeId) -> Result<(), Error> {
+    let no_copy = || refused(directory, "no complete copy of the metadata is here; recover on another node");
+    let generation = generations(directory).unwrap_or_default().pop().ok_or_else(no_copy)?;
+    let (mut disk, log) = (Disk::open(directory)?, log_dir(directory, generation));
+    let mut applied =
+        Applied::of(&disk)?.filter(|applied| applied.generation >= generation).ok_or_else(no_copy)?;
+    // Otherwise an earlier attempt has applied the log.
+    if applied.generation == generation {
+        let files = replog::Directory::at(&log).map_err(failed(&log))?;
+        let (_, recovered) = replog::Store::open(files).map_err(Error::log(&log))?;
+        let first = recovered.entries.iter().find_map(|entry| match &entry.payload {
+            Payload::Command { bytes, .. } => Entry::decode(&bytes[..]).ok(),
+            _ => None,
+        });
+        if first.is_some_and(|first| first.previous > applied.index) {
+            return Err(no_copy());
+        }
+        // Entries that are not known to be committed may have been acknowledged.
+        for entry in recovered.entries {
+            if let Payload::Command { bytes, .. } = entry.payload {
+                applied.advance(&mut disk, entry.stamp.index, &bytes)?;
+            }
+        }
+    }
+    let mut counters: Counters = decode(COUNTERS, &disk.read(COUNTERS)?.ok_or_else(no_copy)?)?;
+    counters.reserved += INOS_SKIPPED;
+    let rows = Batch::from([(COUNTERS.to_vec(), Some(counters.encode_to_vec()))]);
+    found(directory, &mut disk, node, generation + 1, rows)
+}
+
+fn refused(directory: &Path, why: &str) -> Error {
+    failed(directory)(std::io::Error::other(why))
+}

@@ -1,0 +1,207 @@
+//! The server's side of [`crate::admin`].
+
+use super::namespace::Copies;
+use super::rebuild::plan::Stores;
+use super::record::{self, Inode, NodeRecord};
+use super::server::MetadataServer;
+use super::store::Batch;
+use crate::admin::{
+    Call, Cursor, Depth, Findings, MetadataRole, NodeStatus, Overview, Problem, Request, Response, Settings,
+    Survey,
+};
+use crate::error::Error;
+use crate::rpc::{Extent, InlineIo, ObjectCall, Scrub};
+use base::NodeId;
+use prost::Message;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// A step of a survey ends after this time, or with so many problems.
+const STEP_TIME: Duration = Duration::from_secs(1);
+const STEP_PROBLEMS: usize = 256;
+const SCRUB_BYTES: u64 = 16 << 20;
+
+impl MetadataServer {
+    pub(super) async fn administer(&self, request: Request) -> Result<Response, Error> {
+        match request.call.ok_or(Errno::NOSYS)? {
+            Call::Overview(()) => {}
+            Call::Configure(changes) => self.configure(&changes)?,
+            Call::Drain(node) => self.set_draining(NodeId(node), true)?,
+            Call::Undrain(node) => self.set_draining(NodeId(node), false)?,
+            Call::Survey(survey) => {
+                return Ok(Response { findings: self.survey(survey).await?, ..Response::default() });
+            }
+        }
+        Ok(Response { overview: self.overview()?, ..Response::default() })
+    }
+
+    fn configure(&self, changes: &Settings) -> Result<(), Error> {
+        self.namespace(|namespace| {
+            let settings = namespace.index.settings.with(changes).ok_or(Errno::INVAL)?;
+            namespace.commit(Batch::from([(record::SETTINGS.to_vec(), Some(settings.encode_to_vec()))]))
+        })?;
+        self.reconsider()
+    }
+
+    fn set_draining(&self, node: NodeId, draining: bool) -> Result<(), Error> {
+        self.peers.view().node(node).ok_or(Errno::NOENT)?;
+        self.namespace(|namespace| {
+            namespace.put_node(node, NodeRecord { draining, ..namespace.node(node) })
+        })?;
+        self.reconsider()
+    }
+
+    fn reconsider(&self) -> Result<(), Error> {
+        self.group.lock().is_complete = false;
+        self.servers_changed.notify_one();
+        self.backlog.add_all();
+        self.apply_view()
+    }
+
+    fn overview(&self) -> Result<Overview, Error> {
+        let (group, view) = (self.group.lock().clone(), self.peers.view());
+        let mut stale: HashMap<NodeId, u64> = HashMap::new();
+        let (settings, inodes) = self.namespace(|namespace| {
+            namespace.index.stale.iter().for_each(|(_, node)| *stale.entry(*node).or_default() += 1);
+            let settings = namespace.index.settings.with(&Settings::default()).unwrap_or_default();
+            Ok((settings, namespace.change(0, |change| change.counters())?.inodes))
+        })?;
+        let status = |node: NodeId| {
+            let role = match group.roles.get(&node) {
+                _ if node == self.peers.local() => MetadataRole::Leader,
+                None => MetadataRole::None,
+                Some(_) if !self.peers.is_alive(node) => MetadataRole::Unreachable,
+                Some(role) => *role,
+            };
+            Ok(NodeStatus {
+                node: node.0,
+                metadata: role.into(),
+                store: self.store_state(node).into(),
+                draining: self.namespace(|namespace| Ok(namespace.node(node).draining))?,
+                stale_copies: stale.get(&node).copied().unwrap_or(0),
+            })
+        };
+        let nodes = view.nodes.iter().map(|row| status(row.node_id())).collect::<Result<Vec<_>, Error>>()?;
+        let has_metadata_copies = group.is_complete
+            && group.epoch == view.epoch
+            && nodes.iter().all(|node| node.metadata() != MetadataRole::Unreachable);
+        Ok(Overview { settings, nodes, inodes, has_metadata_copies })
+    }
+
+    async fn survey(&self, survey: Survey) -> Result<Findings, Error> {
+        let (started, stores, mut findings, mut at) =
+            (Instant::now(), self.stores()?, Findings::default(), survey.from);
+        loop {
+            let inodes = self.namespace(|namespace| match survey.single {
+                true => namespace.inodes(&[survey.from.ino]),
+                false => namespace.inodes_from(at.ino),
+            })?;
+            for inode in &inodes {
+                if inode.ino != at.ino {
+                    at = Cursor { ino: inode.ino, ..Cursor::default() };
+                }
+                while at.ino == inode.ino {
+                    if started.elapsed() >= STEP_TIME || findings.problems.len() >= STEP_PROBLEMS {
+                        return Ok(Findings { next: Some(at), ..findings });
+                    }
+                    at = self.survey_file(inode, at, &survey, &stores, &mut findings).await?;
+                }
+            }
+            if inodes.is_empty() || survey.single {
+                return Ok(findings);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Returns where to go on.
+    async fn survey_file(
+        &self,
+        inode: &Inode,
+        at: Cursor,
+        survey: &Survey,
+        stores: &Stores,
+        findings: &mut Findings,
+    ) -> Result<Cursor, Error> {
+        let (objects, wanted): (Vec<Copies>, _) = self.namespace(|namespace| {
+            Ok((namespace.copies_in(inode).collect(), namespace.wanted_copies(inode)))
+        })?;
+        let serving = |copies: &Copies| copies.current.iter().filter(|node| stores.serves(**node)).count();
+        if (at.stripe, at.offset) == (0, 0) {
+            let node = NodeId(survey.node);
+            let is_only = |copies: &Copies| {
+                let mut members = copies.current.iter().filter(|other| stores.health.contains_key(other));
+                copies.current.contains(&node) && members.all(|other| *other == node)
+            };
+            findings.inodes += 1;
+            findings.files += u64::from(inode.is_regular());
+            findings.on_node += u64::from(objects.iter().any(|copies| copies.listed.contains(&node)));
+            findings.only_on_node += u64::from(inode.nlink > 0 && objects.iter().any(is_only));
+            if let Some(copies) = objects.iter().find(|copies| serving(copies) == 0) {
+                findings.unavailable += 1;
+                let nodes: Vec<String> = copies.current.iter().map(|node| format!("node {node}")).collect();
+                self.note(
+                    findings,
+                    inode.ino,
+                    format!("no copy is in service; it needs {}", nodes.join(" or ")),
+                    false,
+                );
+            } else if objects.iter().any(|copies| serving(copies) < stores.possible(wanted)) {
+                findings.degraded += 1;
+            }
+            if survey.depth() != Depth::Count && inode.inline().length > 0 {
+                let read = InlineIo { ino: inode.ino, ..InlineIo::default() };
+                let result =
+                    self.namespace(|namespace| namespace.change(0, |change| change.read_inline(&read)));
+                if let Err(Error::Record { what, .. }) = result {
+                    self.note(findings, inode.ino, what, false);
+                }
+                findings.bytes += inode.inline().length;
+            }
+        }
+        let remaining =
+            objects.iter().filter(|copies| copies.object.stripe >= at.stripe && serving(copies) > 0);
+        let next =
+            remaining.min_by_key(|copies| copies.object.stripe).filter(|_| survey.depth() != Depth::Count);
+        let Some(Copies { object, current, .. }) = next else {
+            return Ok(Cursor { ino: at.ino + 1, ..Cursor::default() });
+        };
+        let offset = if object.stripe == at.stripe { at.offset } else { 0 };
+        let scrub = Scrub {
+            extent: Extent { offset, length: SCRUB_BYTES },
+            repairs: survey.depth() == Depth::Repair,
+        };
+        let source = current.iter().copied().find(|node| stores.serves(*node)).ok_or(Errno::IO)?;
+        let mut next = Cursor { ino: at.ino, stripe: object.stripe + 1, offset: 0 };
+        match self.peers.copy(source, *object, ObjectCall::Scrub(scrub)).await {
+            Ok(response) => {
+                findings.bytes += response.length;
+                for damage in response.damage {
+                    let what = format!("stripe {} on node {}: {}", object.stripe, damage.node, damage.what);
+                    self.note(findings, inode.ino, what, damage.repaired);
+                }
+                next =
+                    response.offset.map_or(next, |offset| Cursor { stripe: object.stripe, offset, ..next });
+            }
+            // It has been removed or moved since.
+            Err(Error::Errno(crate::rpc::MISDIRECTED)) => {}
+            Err(error) => self.note(
+                findings,
+                inode.ino,
+                format!("stripe {} was not checked: {error}", object.stripe),
+                false,
+            ),
+        }
+        Ok(next)
+    }
+
+    /// A file that is gone has no problem.
+    fn note(&self, findings: &mut Findings, ino: u64, what: String, repaired: bool) {
+        let path = self.namespace(|namespace| {
+            let exists = namespace.inode(ino)?.is_some();
+            Ok(exists.then(|| namespace.change(0, |change| change.path(ino)).unwrap_or_default().data))
+        });
+        findings.problems.extend(path.ok().flatten().map(|path| Problem { path, ino, what, repaired }));
+    }
+}

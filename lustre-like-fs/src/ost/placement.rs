@@ -1,0 +1,147 @@
+//! What this server knows of its objects' placements, and the range locks by which a primary orders changes.
+//!
+//! A placement is valid until the metadata server invalidates it.
+
+use super::Fault;
+use crate::clock::now_ns;
+use crate::peers::Peers;
+use crate::rpc::{ObjectId, ObjectRef, Placement, PlacementRequest};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+const ENTRIES_MAX: usize = 1 << 16;
+
+#[derive(Default)]
+pub struct Placements(Mutex<HashMap<ObjectId, Arc<Entry>>>);
+
+impl Placements {
+    pub fn entry(&self, object: ObjectId) -> Arc<Entry> {
+        let mut entries = self.0.lock();
+        if entries.len() >= ENTRIES_MAX {
+            entries.retain(|_, entry| Arc::strong_count(entry) > 1);
+        }
+        entries.entry(object).or_default().clone()
+    }
+
+    pub fn invalidate(&self, object: ObjectId) {
+        let mut entries = self.0.lock();
+        if let Some(entry) = entries.remove(&object).filter(|entry| Arc::strong_count(entry) > 1) {
+            let mut state = entry.state.lock();
+            (state.placement, state.invalidations) = (None, state.invalidations + 1);
+            drop(state);
+            entries.insert(object, entry);
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Entry {
+    state: Mutex<State>,
+    loading: tokio::sync::Mutex<()>,
+    unlocked: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    placement: Option<Arc<Placement>>,
+    invalidations: u64,
+    /// In the order of arrival, granted or waiting.
+    locks: Vec<(u64, Range<u64>)>,
+    last_lock: u64,
+    last_time: i64,
+}
+
+/// A placement, and how often the entry had been invalidated before it.
+pub struct Known {
+    pub placement: Arc<Placement>,
+    invalidations: u64,
+}
+
+impl Entry {
+    /// The placement, from the metadata server unless a cached one `will_do`.
+    pub async fn placement(
+        &self,
+        peers: &Peers,
+        object: ObjectRef,
+        takes_over: bool,
+        will_do: impl Fn(&Placement) -> bool,
+    ) -> Result<Known, Fault> {
+        let cached = || {
+            let state = self.state.lock();
+            let placement =
+                state.placement.clone().filter(|known| known.assigned >= object.assigned && will_do(known));
+            placement
+                .map(|placement| Known { placement, invalidations: state.invalidations })
+                .ok_or(state.invalidations)
+        };
+        if let Ok(known) = cached() {
+            return Ok(known);
+        }
+        let _alone = self.loading.lock().await;
+        loop {
+            let invalidations = match cached() {
+                Ok(known) => return Ok(known),
+                Err(invalidations) => invalidations,
+            };
+            let request = PlacementRequest { object, failed: Vec::new(), takes_over };
+            let placement = Arc::new(peers.placement(request).await?);
+            let mut state = self.state.lock();
+            if state.invalidations == invalidations {
+                // Only the servers of current copies are told of a change.
+                state.placement = placement.has(peers.local()).then(|| placement.clone());
+                return Ok(Known { placement, invalidations });
+            }
+        }
+    }
+
+    pub fn is_valid(&self, known: &Known) -> bool {
+        self.state.lock().invalidations == known.invalidations
+    }
+
+    /// The time of a change, for all copies. `wanted` is that of a buffered write, or 0.
+    pub fn next_time(&self, wanted: i64) -> i64 {
+        let mut state = self.state.lock();
+        state.last_time = match wanted {
+            0 => now_ns().max(state.last_time.saturating_add(1)),
+            _ => wanted.max(state.last_time),
+        };
+        state.last_time
+    }
+
+    /// Waits for the earlier locks that overlap `range`.
+    pub async fn lock(&self, range: Range<u64>) -> RangeLock<'_> {
+        let lock = {
+            let state = &mut *self.state.lock();
+            state.last_lock += 1;
+            state.locks.push((state.last_lock, range.clone()));
+            RangeLock { entry: self, number: state.last_lock }
+        };
+        let blocks = |(number, other): &(u64, Range<u64>)| {
+            *number < lock.number && other.start.max(range.start) < other.end.min(range.end)
+        };
+        loop {
+            let mut unlocked = pin!(self.unlocked.notified());
+            unlocked.as_mut().enable();
+            if !self.state.lock().locks.iter().any(blocks) {
+                return lock;
+            }
+            unlocked.await;
+        }
+    }
+}
+
+pub struct RangeLock<'a> {
+    entry: &'a Entry,
+    number: u64,
+}
+
+impl Drop for RangeLock<'_> {
+    fn drop(&mut self) {
+        self.entry.state.lock().locks.retain(|(number, _)| *number != self.number);
+        self.entry.unlocked.notify_waiters();
+    }
+}
