@@ -1,6 +1,8 @@
-//! The filesystem through its mount, beside MooseFS on the same nodes, network and tmpfs, with one copy of the data.
+//! The filesystem through its mount, beside MooseFS on the same nodes, network and tmpfs, with one copy of data and metadata
+//! unless a row says otherwise.
 
 mod client;
+mod copies;
 mod moosefs;
 mod passthrough;
 mod scaling;
@@ -78,7 +80,8 @@ const ROWS: [Row; 6] = [
     },
 ];
 /// `encrypted` repeats the chosen rows above on an encrypted cluster, and `passthrough` on a bare FUSE mount.
-const OTHER_ROWS: [&str; 5] = ["encrypted", "passthrough", "scaling", "memory", "million"];
+const OTHER_ROWS: [&str; 7] =
+    ["encrypted", "passthrough", "copies", "failover", "scaling", "memory", "million"];
 
 /// Measures and prints the named rows, or all.
 pub fn run(names: &[&str]) -> Result<(), Error> {
@@ -88,13 +91,21 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     }
     let chosen = |name| names.is_empty() || names.contains(&name);
     tempfile::env::override_temp_dir(Path::new("/dev/shm")).map_err(|_| "cannot put the stores on tmpfs")?;
-    println!("# TCP, stores on tmpfs, one copy; ours is authenticated unless a line says encrypted");
+    println!(
+        "# TCP, stores on tmpfs, one copy except in fs.copies and fs.failover; ours is authenticated unless a line says encrypted"
+    );
     let rows: Vec<&Row> = ROWS
         .iter()
         .filter(|row| chosen(row.name) || names == ["encrypted"] || names == ["passthrough"])
         .collect();
     if !rows.is_empty() {
         compare(&rows, chosen("encrypted"), chosen("passthrough"))?;
+    }
+    if chosen("copies") {
+        copies::run()?;
+    }
+    if chosen("failover") {
+        copies::failover()?;
     }
     if chosen("scaling") {
         scaling::run()?;
@@ -106,7 +117,9 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
 }
 
 fn tcp_cluster(nodes: u32, security: &str) -> Result<Cluster, Error> {
-    cluster(nodes, &["--no-shm", "--security", security, "--failure-timeout", "15s"])
+    let cluster = cluster(nodes, &["--no-shm", "--security", security, "--failure-timeout", "15s"])?;
+    cluster.ok(1, "ssi fs config --copies 1 --metadata-copies 1; ssi fs status --wait");
+    Ok(cluster)
 }
 
 fn clients(cluster: &Cluster) -> [Client<'static>; 2] {
@@ -115,10 +128,20 @@ fn clients(cluster: &Cluster) -> [Client<'static>; 2] {
 
 fn compare(rows: &[&Row], with_encryption: bool, with_passthrough: bool) -> Result<(), Error> {
     let plain = tcp_cluster(3, "authenticated")?;
-    let (ours, peer) = (clients(&plain), moosefs::start(&plain)?);
+    let (ours, peer) = (clients(&plain), moosefs::start(&plain, 1)?);
     let bare = with_passthrough.then(|| passthrough::start(&plain)).transpose()?;
+    compare_on(rows, &ours, &peer, with_encryption, bare.as_ref())
+}
+
+fn compare_on(
+    rows: &[&Row],
+    ours: &[Client; 2],
+    peer: &[Client; 2],
+    with_encryption: bool,
+    bare: Option<&[Client; 2]>,
+) -> Result<(), Error> {
     for row in rows {
-        let runs = alternate(BLOCKS_MIN, || (row.workload)(&ours), || (row.workload)(&peer))?;
+        let runs = alternate(BLOCKS_MIN, || (row.workload)(ours), || (row.workload)(peer))?;
         let mut encrypted = Vec::new();
         if with_encryption {
             let cluster = tcp_cluster(3, "encrypted")?;

@@ -1,4 +1,4 @@
-//! MooseFS with its defaults, but for one copy and no trash. It runs in a local cluster's namespaces and ends with them.
+//! MooseFS with its defaults, but for the number of copies and no trash. It runs in a local cluster's namespaces and ends with them.
 
 use super::CLIENT_NODES;
 use super::client::Client;
@@ -9,7 +9,7 @@ use std::fs;
 const MASTER: &str = "10.77.0.1";
 
 /// Starts a master on node 1 and a chunk server on nodes 1 to 3, and mounts it on the client nodes.
-pub fn start(cluster: &Cluster) -> Result<[Client<'_>; 2], Error> {
+pub fn start(cluster: &Cluster, copies: u32) -> Result<[Client<'_>; 2], Error> {
     let home = |node, name: &str| cluster.node_dir(node).join(name);
     let daemon = |node, program: &str, settings: &str, files: &[(&str, &str)]| -> Result<(), Error> {
         let dir = home(node, program);
@@ -32,14 +32,14 @@ pub fn start(cluster: &Cluster) -> Result<[Client<'_>; 2], Error> {
         Client { enter: Box::new(move || cluster.inside(Some(&network))), mount }
     });
     // The chunk servers take a moment to register; a file with three copies shows that all have.
-    clients[0].shell(
+    clients[0].shell(&format!(
         "mfssettrashtime 0 .; mfssetgoal 3 .
          for try in $(seq 100); do
              echo data > probe$try
-             if mfsfileinfo probe$try | grep -q 'copy 3'; then exec mfssetgoal 1 .; fi
+             if mfsfileinfo probe$try | grep -q 'copy 3'; then exec mfssetgoal {copies} .; fi
              sleep 0.2
          done
          echo 'the chunk servers did not register' >&2; exit 1",
-    )?;
+    ))?;
     Ok(clients)
 }

@@ -4,6 +4,7 @@ use super::client::{Client, per_second, run_workers};
 use super::{peak_rss_kib, tcp_cluster};
 use crate::Error;
 use ssi_benches::{Figure, Target, Unit};
+use ssi_tests::Cluster;
 
 /// As in IO500's mdtest-hard.
 const SMALL_BYTES: u64 = 3_901;
@@ -74,5 +75,29 @@ pub fn million() -> Result<(), Error> {
     let peak = Figure::alone("fs.million.daemon_peak_rss", &[peak_rss_kib(&cluster)?], Unit::Kib)
         .ok_or("no result")?;
     println!("{}", peak.with_target(Target::Limit(1024.0 * 1024.0)));
+    snapshot(&cluster, client)
+}
+
+/// Two other nodes stream the metadata from the server while it serves a client.
+fn snapshot(cluster: &Cluster, client: &Client) -> Result<(), Error> {
+    let server_peak =
+        || cluster.process(1, "ssid-data").into_iter().find_map(super::peak_kib).ok_or("no ssid-data");
+    let before = server_peak()?;
+    client.shell("mkdir stall")?;
+    let copy = "shell sleep 1; ssi fs config --metadata-copies 3 >/dev/null; \
+        until [ $(ssi fs status | grep -c follower) = 2 ]; do sleep 1; done";
+    let results = run_workers(&[(client, "stall stall 1 40".into()), (client, copy.into())])?;
+    let figure = |name, value, unit| Figure::alone(name, &[value], unit).ok_or("no result");
+    println!(
+        "{}",
+        figure("fs.million.snapshot.time", (results[1][1] - results[1][0] - 1.0) * 1e6, Unit::Micros)?
+    );
+    println!(
+        "{}",
+        figure("fs.million.snapshot.stall", results[0][0] * 1e6, Unit::Micros)?
+            .with_target(Target::Limit(2e5))
+    );
+    let peaks = ssi_benches::Blocks { ours: vec![server_peak()? as f64], peer: vec![before as f64] };
+    crate::areas::print("fs.million.snapshot.peak_rss", &peaks, "before", Unit::Kib, Target::AtMost(2.0));
     Ok(())
 }

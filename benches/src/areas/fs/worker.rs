@@ -6,6 +6,8 @@
 //! | `read FILE SIZE COUNT RANK RANKS` | reads those records and checks their labels | the same |
 //! | `create`, `verify`, `stat` or `unlink PREFIX COUNT SIZE` | that, on numbered files | the same |
 //! | `shell WORD..` | runs the script | the same |
+//! | `commit FILE COUNT` | 4 KiB overwrites, each with fsync | the same |
+//! | `stall DIRECTORY ID SECONDS` | rounds of synced writes to a private and a shared file, and a create | the longest round, seconds |
 //! | `random FILE COUNT` | 4 KiB reads with O_DIRECT | median latency, microseconds |
 
 use crate::Error;
@@ -57,6 +59,13 @@ pub fn run(words: &[&str]) -> Result<(), Error> {
                 return Err(format!("{script} failed").into());
             }
         }
+        ("commit", &[count]) => {
+            let file = File::options().write(true).open(path)?;
+            for block in 0..count {
+                file.write_all_at(&[1; 4096], (block + 16) * 4096).and_then(|()| file.sync_all())?;
+            }
+        }
+        ("stall", &[id, seconds]) => return stall(path, id, seconds).map(|longest| println!("{longest}")),
         ("random", &[count]) => return random(path, count).map(|median| println!("{median}")),
         _ => return Err(format!("no workload {words:?}").into()),
     }
@@ -94,6 +103,23 @@ fn read(path: &str, record: &mut [u8], offsets: impl Iterator<Item = u64>) -> Re
         }
     }
     Ok(())
+}
+
+fn stall(directory: &str, id: u64, seconds: u64) -> Result<f64, Error> {
+    let open = |name: String| {
+        File::options().write(true).create(true).truncate(false).open(format!("{directory}/{name}"))
+    };
+    let (files, end, mut longest) =
+        ([open(format!("own{id}"))?, open("shared".into())?], now() + seconds as f64, 0f64);
+    for round in (0..).take_while(|_| now() < end) {
+        let start = now();
+        for file in &files {
+            file.write_all_at(&[1; 65_536], (round % 8) << 20 | id << 16).and_then(|()| file.sync_all())?;
+        }
+        open(format!("new{id}-{round}"))?;
+        longest = longest.max(now() - start);
+    }
+    Ok(longest)
 }
 
 fn random(path: &str, count: u64) -> Result<f64, Error> {
