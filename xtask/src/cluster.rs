@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::leftovers::{self, Trace};
 use crate::run::{Background, Output, Run};
+use crate::sys::{self, Signal, Whom};
 
 const UP_LIMIT: Duration = Duration::from_secs(60);
 const DOWN_LIMIT: Duration = Duration::from_secs(30);
@@ -94,6 +95,17 @@ impl Cluster {
         match node_rows(&text) {
             Some(rows) => Ok((text, rows)),
             None => Err(Error::check("`ssi nodes` must print a table with ID, NAME, STATE and CPUS", text)),
+        }
+    }
+
+    /// Kills all processes of a node.
+    pub fn kill_node(&self, node: u32) -> Result<(), Error> {
+        let pids = leftovers::of_node(&self.ssi, &self.dir, node);
+        pids.iter().for_each(|pid| sys::send(Whom::Process(*pid), Signal::Kill));
+        if pids.is_empty() {
+            Err(Error::check(format!("node {node} must be running"), String::new()))
+        } else {
+            Ok(())
         }
     }
 

@@ -1,9 +1,10 @@
-//! The demo: the main job on a local cluster, told in seven steps on one screen.
+//! The demo: the main job on a local cluster, told in eight steps on one screen.
 //!
 //! Invariant: every line that is printed was checked; however the demo ends, the cluster ends with it (unless `--keep`
 //! was given and everything went well).
 
 mod checkpoint;
+mod failover;
 mod job;
 mod levelling;
 mod rows;
@@ -80,7 +81,7 @@ fn tell(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
     show(1, &title, table.0.lines());
     let trace = cluster.trace();
 
-    let told = job_and_files(&cluster, &table.1, out);
+    let told = job_and_files(&cluster, &table.1, out, keep);
     if let Err(error) = told {
         drop(cluster);
         let left = trace.settled();
@@ -95,13 +96,13 @@ fn tell(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
         return Ok(());
     }
     let namespaces = trace.namespaces();
-    step(7, "all is gone", || gone(cluster, &trace))?;
-    show(7, &format!("all is gone: processes, mounts, {namespaces} namespaces, files"), [] as [&str; 0]);
+    step(8, "all is gone", || gone(cluster, &trace))?;
+    show(8, &format!("all is gone: processes, mounts, {namespaces} namespaces, files"), [] as [&str; 0]);
     Ok(())
 }
 
-/// Steps 2 to 6.
-fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path) -> Result<(), Error> {
+/// Steps 2 to 7. A cluster that is to be kept loses no node.
+fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -> Result<(), Error> {
     let ranks = (cluster.nodes() * RANKS_A_NODE) as usize;
     let last = cluster.nodes();
     step(2, "the job", || compile(cluster, out))?;
@@ -127,11 +128,15 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path) -> Result<(),
         format!("kill -KILL from node {last}: the job ended in {:.2} s, exit code 137", took.as_secs_f32());
     show(4, &killed, [message]);
     show(5, "the files on every node", step(5, "the files", || shown::files(cluster, &printed, out))?);
-    let restarted = step(5, "the checkpoint", || checkpoint::write_and_restart(cluster))?;
+    let (restarted, checksum) = step(5, "the checkpoint", || checkpoint::write_and_restart(cluster))?;
     show(5, "MPI-IO to one shared file, and a restart from it with another rank count", restarted);
     show(6, "the least loaded node", step(6, "the least loaded node", || shown::loads(cluster, nodes))?);
     let spread = step(6, "load levelling", || levelling::spread(cluster, nodes))?;
     show(6, "load levelling: running programs move, and keep their pids", spread);
+    if !keep {
+        let lost = step(7, "the loss of a node", || failover::kill_leader_and_restart(cluster, &checksum))?;
+        show(7, "a node dies and no file is lost", lost);
+    }
     Ok(())
 }
 

@@ -84,6 +84,15 @@ pub fn end(program: &Path, dir: &Path) {
     }
 }
 
+/// The processes of one node of that cluster, its supervisor first.
+pub fn of_node(program: &Path, dir: &Path, node: u32) -> Vec<u32> {
+    let is_supervisor = |pid: &u32| {
+        let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        read("comm").trim_end() == "ssi-keeper" && read("cmdline").contains(&format!("--index\0{node}\0"))
+    };
+    with_descendants(members(program, dir).into_iter().filter(is_supervisor).collect())
+}
+
 /// Processes that run `program` and name `dir`.
 fn members(program: &Path, dir: &Path) -> Vec<u32> {
     let ours = own_line();

@@ -10,8 +10,8 @@ use crate::error::Error;
 /// Its checkpoint has 128 MiB.
 const PLATE: &str = "4096x4096";
 
-/// Runs both jobs and compares their checksums; returns the lines to show.
-pub fn write_and_restart(cluster: &Cluster) -> Result<Vec<String>, Error> {
+/// Runs both jobs and compares their checksums; returns the lines to show, and the checksum.
+pub fn write_and_restart(cluster: &Cluster) -> Result<(Vec<String>, String), Error> {
     let shell = |script: &str| cluster.says(1, &["sh", "-ec", &format!("cd {FOLDER}; {script}")]);
     shell(&format!(
         "mkdir large; ssi fs setstripe -c -1 large; ssirun -n 1 ./heat -g {PLATE} large/plate.pgm"
@@ -29,7 +29,7 @@ pub fn write_and_restart(cluster: &Cluster) -> Result<Vec<String>, Error> {
         return Err(Error::check("the restarted job must reach the same checksum", printed));
     }
     lines.push(format!("both runs reach checksum {}; transport: {}", checksums[0], transport(cluster)?));
-    Ok(lines)
+    Ok((lines, checksums[0].to_owned()))
 }
 
 /// The providers that carry bulk data from node 2 to the other data daemons.

@@ -1,0 +1,37 @@
+//! The demo's failure: the node that leads the metadata is killed, and the job restarts from its checkpoint on the others.
+
+use std::time::Instant;
+
+use super::job::FOLDER;
+use crate::cluster::Cluster;
+use crate::error::Error;
+
+/// `checksum` is what the job reached with all nodes. Returns the lines to show.
+pub fn kill_leader_and_restart(cluster: &Cluster, checksum: &str) -> Result<Vec<String>, Error> {
+    let leader = |status: &str| {
+        let row = status.lines().find(|line| line.split_whitespace().nth(1) == Some("leader"));
+        let node = row.and_then(|row| row.split_whitespace().next()?.parse::<u32>().ok());
+        node.ok_or_else(|| Error::check("`ssi fs status` must show a leader", status.to_owned()))
+    };
+    let victim = leader(&cluster.says(1, &["ssi", "fs", "status", "--wait"])?)?;
+    let others: Vec<u32> = (1..=cluster.nodes()).filter(|node| *node != victim).collect();
+    let killed = Instant::now();
+    cluster.kill_node(victim)?;
+    let hosts = others.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+    let shell =
+        |script: &str| cluster.says(others[0], &["sh", "-c", &format!("cd {FOLDER}/large && {script}")]);
+    shell("touch after")?;
+    let pause = killed.elapsed().as_secs_f32();
+    let printed = shell(&format!("ssirun -H {hosts} ../heat -s 10 -r checkpoint plate.pgm"))?;
+    if !printed.contains(&format!("checksum {checksum} ")) {
+        return Err(Error::check(format!("the restarted job must reach checksum {checksum}"), printed));
+    }
+    let status = shell("{ ssi fs status; true; }")?;
+    Ok(vec![
+        format!("node {victim} is killed; after {pause:.1} s node {} leads the metadata", leader(&status)?),
+        format!(
+            "the job restarts from its checkpoint on nodes {hosts}, and reaches checksum {checksum} again"
+        ),
+        format!("ssi fs status: {}", status.lines().last().unwrap_or_default()),
+    ])
+}
