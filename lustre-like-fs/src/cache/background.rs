@@ -40,7 +40,7 @@ impl Cache {
         tokio::join!(release, self.flush_periodically(&client), self.evict(&client));
     }
 
-    async fn resume(self: &Arc<Self>, client: &Client, writes: Vec<RetainedWrite>) -> Result<(), Error> {
+    async fn resume(self: &Arc<Self>, client: &Client, mut writes: Vec<RetainedWrite>) -> Result<(), Error> {
         let mut modes = self.state().log.contents.page_locks.clone();
         modes.extend(writes.iter().map(|write| (write.ino(), Mode::EX as u32)));
         let locks = modes.iter().map(|(&ino, &mode)| Grant { ino, mode, ..Grant::default() }).collect();
@@ -60,6 +60,8 @@ impl Cache {
                 break result?;
             }
         }
+        // The last one gives the file its mtime.
+        writes.sort_by_key(RetainedWrite::time);
         for mut write in writes {
             let last = write.last_unique();
             if self.is_repeated(last) && !self.was_executed(last) {
