@@ -46,6 +46,9 @@ fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
                     let networks = halt(&cluster, &[1]);
                     await_state("DOWN");
                     progress();
+                    wait_until("node 4 has taken its copy of the metadata", PATIENCE, || {
+                        cluster.sh(2, "ssi fs status | grep -c follower").out == "2\n"
+                    });
                     cluster.start_node(&networks[0]);
                 }
                 1 => restart_daemon(&cluster, (seed + fault / 3) as u32 % NODES + 2, "ssid-data"),
