@@ -16,7 +16,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 #[command(after_help = "Steps:
   1. Stop every node. Make sure that the lost ones cannot come back by themselves.
   2. Put each machine's present address into its node.toml.
-  3. On one former voter: ssi cluster recover [--metadata], then ssi node start.
+  3. On one node, best a former voter: ssi cluster recover [--metadata], then ssi node start.
   4. On each other node: ssi cluster recover --from ADDRESS:PORT, then ssi node start.
   5. Remove the lost nodes with ssi rmnode, and run ssi fs check.")]
 pub struct Recover {
