@@ -42,7 +42,7 @@ async fn maintain_group(replica: &Replica, log: &Handle<Queue>) {
 
 fn fail_if_lost(job: &Job, view: &View) -> Option<Request> {
     let first = job.slots.first()?.node;
-    // Our view may be older than that of whoever started the job.
+    // Our view may be older than that of the node that started the job.
     let is_lost = view.node(NodeId(first)).is_none_or(|node| {
         node.incarnation > job.incarnation || node.incarnation == job.incarnation && !node.is_alive()
     });

@@ -171,7 +171,7 @@ impl<S: Store> Coordinator<S> {
         Ok(Some(response))
     }
 
-    /// Starts to revoke what stands in the way of an attempt, whoever holds it. True if nothing does.
+    /// Starts to revoke what stands in the way of an attempt, from any holder. True if nothing does.
     fn clear_for_commit(&mut self, now: Now, reads: &Reads, writes: &Batch) -> bool {
         let mut is_clear = true;
         for &ino in &reads.inos {

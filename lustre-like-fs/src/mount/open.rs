@@ -8,7 +8,7 @@ use fuse::{Operation, open_flags};
 use rustix::io::Errno;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Set in the number of a handle whose reads and writes go through the page cache, whoever else uses the file.
+/// Set in the number of a handle whose reads and writes go through the page cache, also while other nodes use the file.
 pub(super) const BUFFERED: u64 = 1 << 62;
 
 impl Shared {
@@ -62,7 +62,7 @@ impl Task {
             | if writes { WRITING_HANDLE } else { 0 }
     }
 
-    /// A file that is large or that somebody writes is open for direct I/O, so that every read and write reaches the daemon.
+    /// A file that is large or is being written is open for direct I/O, so that every read and write reaches the daemon.
     pub(super) fn open_flags(&self, ino: u64, handle: u64) -> u32 {
         let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
         let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
