@@ -92,6 +92,9 @@ pub struct Overview {
     /// As many nodes as the settings and the cluster allow have a current copy of the metadata.
     #[prost(bool, tag = "4")]
     pub has_metadata_copies: bool,
+    /// The metadata's group has adapted to the membership view of this epoch. 0 while it is changing.
+    #[prost(uint64, tag = "5")]
+    pub settled_epoch: u64,
 }
 
 /// What a node does for the filesystem.

@@ -86,7 +86,8 @@ impl MetadataServer {
         let has_metadata_copies = group.is_complete
             && group.epoch == view.epoch
             && nodes.iter().all(|node| node.metadata() != MetadataRole::Unreachable);
-        Ok(Overview { settings, nodes, inodes, has_metadata_copies })
+        let settled_epoch = if group.is_settled { group.epoch } else { 0 };
+        Ok(Overview { settings, nodes, inodes, has_metadata_copies, settled_epoch })
     }
 
     async fn survey(&self, survey: Survey) -> Result<Findings, Error> {

@@ -8,7 +8,7 @@ mod stats;
 mod status;
 mod survey;
 
-pub use servers::{has_only_metadata, only_on};
+pub use servers::{await_metadata, has_only_metadata, only_on};
 
 use super::{Outcome, human, print_json, print_table};
 use crate::admin::files::{self, Call, CallError, SetCopies};

@@ -300,6 +300,9 @@ fn a_node_is_removed_and_the_voters_are_chosen() {
         ok(&cluster, 1, &format!("cluster voters --replace {old} {new}"));
         let voters = json(&cluster, 1, "cluster status --json")["voters"].to_string();
         assert!(voters.contains(new.trim_start_matches("node")) && voters.len() < 40, "{voters}");
+        let servers = json(&cluster, 1, "fs status --json");
+        let leader = servers["nodes"].as_array().unwrap().iter().find(|node| node["metadata"] == "leader");
+        assert_eq!(leader.unwrap()["node"].to_string(), new.trim_start_matches("node"));
     }
     // With one voter, the other may go without a trace of its will.
     cluster.kill_node(2);

@@ -21,6 +21,8 @@ const PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(5)]
 pub struct GroupStatus {
     pub roles: BTreeMap<NodeId, MetadataRole>,
     pub is_complete: bool,
+    /// No change is due, although members may be unreachable.
+    pub is_settled: bool,
     /// Of the membership view.
     pub epoch: u64,
 }
@@ -88,9 +90,12 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
     }
     let wanted = next_voters(&present, &chosen);
     let copies = chosen.iter().filter(|chosen| chosen.has_copy == Some(true)).count();
-    let is_complete = wanted == present && copies == size.min(nodes.len());
-    *server.group.lock() =
-        GroupStatus { roles: roles(&present, &chosen, server.peers.local()), is_complete, epoch: view.epoch };
+    *server.group.lock() = GroupStatus {
+        roles: roles(&present, &chosen, server.peers.local()),
+        is_complete: wanted == present && copies == size.min(nodes.len()),
+        is_settled: wanted == present && chosen.iter().all(|chosen| chosen.has_copy != Some(false)),
+        epoch: view.epoch,
+    };
     if wanted == present {
         return Ok(false);
     }

@@ -1,8 +1,8 @@
 //! `ssi cluster status`, `ssi cluster voters` and `ssi cluster watching`: who decides, who watches, and whether anything can be decided.
 
 use crate::verb::nodes::leave_to_serve;
-use crate::verb::{Outcome, change, find_node, print_json, view};
-use crate::{Error, say};
+use crate::verb::{Outcome, change, find_node, fs, print_json, view};
+use crate::{Error, note, say};
 use admin::Place;
 use admin::wire::{Ask, NodeState, ReplaceWanted, View, Wish};
 use clap::Args;
@@ -22,7 +22,8 @@ pub struct Status {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Voters replicate the cluster table with Raft; every change needs a majority of them. The cluster \
-        chooses and replaces them automatically. COUNT sets their number; --replace OLD NEW swaps one."
+        chooses and replaces them automatically. COUNT sets their number; --replace OLD NEW swaps one. \
+        The filesystem's metadata follows the voters, and the command waits up to 15 s for that."
 )]
 pub struct Voters {
     /// Number of voters: 1, 3, 5 or 7.
@@ -141,6 +142,17 @@ impl Voters {
             replaced = Some(old);
         } else if let Some(count) = self.count {
             change(&place, Wish::Voters(count))?;
+        }
+        let have_changed = |table: &View| match (replaced, self.count) {
+            (Some(old), _) => !voters(table).contains(&old),
+            // More voters come only as nodes are UP.
+            (None, count) => count.is_none_or(|count| voters(table).len() <= count as usize),
+        };
+        if (replaced.is_some() || self.count.is_some()) && !fs::await_metadata(&place, have_changed) {
+            note!(
+                "ssi: the filesystem's metadata has not followed the voters yet; run `ssi fs status --wait` before you \
+                 switch a node off"
+            );
         }
         let (table, _) = view(&place)?;
         let voters = voters(&table);

@@ -1,4 +1,4 @@
-//! `ssi fs drain` and `ssi fs replace`, and what `ssi rmnode` has to know.
+//! `ssi fs drain` and `ssi fs replace`, and what the commands that change the membership have to know.
 
 use super::call;
 use super::status::Report;
@@ -7,9 +7,10 @@ use crate::admin::files;
 use crate::verb::{Outcome, find_node, print_json, view};
 use crate::{Error, say};
 use admin::Place;
+use admin::wire::View;
 use clap::Args;
 use lustre_like_fs::admin::{Call, Depth, MetadataRole, NodeStatus, Overview, Request, StoreState};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// For an election, and for a leader's first look at the group.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -54,6 +55,20 @@ fn overview_soon(place: &Place) -> Result<Overview, Error> {
     let request = files::Call::Admin(Request { call: Some(Call::Overview(())) });
     let response = files::call(&place.data_socket(), request, Some(LEADER_TIMEOUT));
     Ok(response.map_err(|_| Error::Said("the metadata server does not answer".into()))?.admin.overview)
+}
+
+/// Waits until the voters `have_changed` and the metadata has followed them, so that a former voter may be switched off.
+/// False if that takes long.
+pub fn await_metadata(place: &Place, have_changed: impl Fn(&View) -> bool) -> bool {
+    let started = Instant::now();
+    let followed = wait(|| {
+        let (table, _) = view(place)?;
+        Ok(match have_changed(&table) && overview_soon(place)?.settled_epoch >= table.epoch {
+            false if started.elapsed() < LEADER_TIMEOUT => Err("moving the metadata".into()),
+            has_followed => Ok(has_followed),
+        })
+    });
+    followed.unwrap_or(false)
 }
 
 /// Whether the metadata is known to depend on `node` alone.
