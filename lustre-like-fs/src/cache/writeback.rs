@@ -38,6 +38,14 @@ struct Buffer {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
+impl Buffer {
+    /// Frees the journal slot, and only then the lock and the permit. It takes the whole buffer, because an async block
+    /// that named only `write` would leave the other fields behind, to be dropped before the data is stored.
+    fn finish(self) {
+        self.write.finish();
+    }
+}
+
 #[derive(Default)]
 struct FileBuffers {
     gathering: Vec<Buffer>,
@@ -221,7 +229,7 @@ impl Cache {
                     cache.state().set_failure(ino, Some(errno));
                 }
             }
-            buffer.write.finish();
+            buffer.finish();
             let mut files = cache.writeback.files.lock();
             if let Some(file) = files.by_ino.get_mut(&ino) {
                 file.sending.retain(|(other, _)| *other != number);

@@ -78,7 +78,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     Ok(())
 }
 
-/// Stores are created at the start, so the supervisor has to start this daemon again.
+/// Stores are created at the start, so the supervisor has to start this daemon again. Buffered changes stay in the journal.
 async fn restart_when_replaced(files: Arc<Files>) {
     files.servers.replaced().await;
     tracing::info!("restarting to create empty stores in place of the lost ones");

@@ -41,6 +41,7 @@ pub type Sequences = HashMap<Walker, Position>;
 /// Who has a file open.
 #[derive(Default)]
 struct Users {
+    own: bool,
     own_writer: bool,
     others: bool,
     other_writer: bool,
@@ -58,6 +59,7 @@ impl<S: Store> Coordinator<S> {
         let mut users = Users::default();
         for (handle, writes) in self.namespace.index.handles_of(ino) {
             let own = is_own(client, &handle);
+            users.own |= own;
             users.own_writer |= own && writes;
             users.others |= !own;
             users.other_writer |= !own && writes;
@@ -74,8 +76,8 @@ impl<S: Store> Coordinator<S> {
             Some(held) if held.mode.covers(if writes { Mode::EX } else { Mode::PR }) => {
                 return Some(held.mode);
             }
-            // Its writes are under way, and they need the server.
-            Some(held) if held.mode == Mode::CW && users.own_writer => return None,
+            // CW is not converted but revoked, and that waits for the client's I/O, which may be what sent this request.
+            Some(held) if held.mode == Mode::CW && users.own => return None,
             _ => {}
         }
         // The last close of a file without a name destroys it.
@@ -185,10 +187,10 @@ impl<S: Store> Coordinator<S> {
         for (&ino, &mode) in &plan {
             let mut keys: Vec<_> =
                 reads.keys.iter().filter(|key| record::lock_of(key) == Some(ino)).cloned().collect();
-            keys.extend(
-                matches!(call.verb(), Some(MetaVerb::Lookup(_) | MetaVerb::Open(_)))
-                    .then(|| record::inline_key(ino)),
-            );
+            // A read that began under CR must not have to ask for the inline data while the new lock is being revoked.
+            let with_data = matches!(call.verb(), Some(MetaVerb::Lookup(_) | MetaVerb::Open(_)))
+                || self.table.holder(ino, client).is_some_and(|held| held.mode == Mode::CR);
+            keys.extend(with_data.then(|| record::inline_key(ino)));
             // A directory fills up with each miss, so that its missing names need no more requests. Prefetched
             // files need their names too.
             let misses = reads.keys.iter().any(|key| key[..1] == *record::NAMES) && reads.inos.len() == 1;

@@ -10,6 +10,15 @@ fn two_nodes(cluster: &Cluster, name: &str) -> [Python; 2] {
     [2, 3].map(|node| Python::on(cluster, node, name))
 }
 
+/// With little free space, writes are not buffered.
+fn buffers_writes(cluster: &Cluster) -> bool {
+    let free = rustix::fs::statvfs(&cluster.dir).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+    if free < 2 << 30 {
+        println!("skipped: less than 2 GiB of free disk space");
+    }
+    free >= 2 << 30
+}
+
 #[test]
 fn work_in_a_private_directory_needs_no_server_and_survives_restarts() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
@@ -35,13 +44,10 @@ fn buffered_writes_survive_a_restart_and_keep_their_time() {
     let mut writer = Python::on(&cluster, 2, "other");
     cluster.ok(2, "mkdir /ssi/d; ssi fs setstripe -c 1 -i 3 /ssi/d");
     writer.eval("os.write(g := opened('d/f'), b'a' * 50000)");
-    let server = cluster.process(3, "ssid-data");
-    signal(&server, Signal::STOP);
-    // With little free space, writes are not buffered.
-    let free = rustix::fs::statvfs(&cluster.dir).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
-    if free < 2 << 30 {
-        return println!("skipped: less than 2 GiB of free disk space");
+    if !buffers_writes(&cluster) {
+        return;
     }
+    signal(&cluster.process(3, "ssid-data"), Signal::STOP);
     writer.eval("[os.write(g, bytes([i]) * n) for i, n in enumerate([100] * 50 + [700000, 9])]");
     let seen = writer.eval("os.fstat(g).st_size, os.fstat(g).st_mtime_ns");
     assert!(seen.starts_with("(755009, "), "{seen}");
@@ -52,6 +58,39 @@ fn buffered_writes_survive_a_restart_and_keep_their_time() {
     assert_eq!(reader.eval(&format!("os.pread(f, 1 << 20, 0) == {expected}")), "True");
 
     server_lost(&cluster, &mut writer);
+}
+
+#[test]
+fn writes_in_flight_keep_their_lock_and_their_share_of_the_buffers() {
+    let cluster = cluster!(3, "--no-shm", "--lease=2s", "--failure-timeout=15s");
+    if !buffers_writes(&cluster) {
+        return;
+    }
+    keep_one_copy(&cluster);
+    cluster.ok(2, "ssi fs setstripe -c 1 -i 3 /ssi");
+    let (mut writer, network) = (Python::on(&cluster, 2, "f"), cluster.network(2));
+    writer.eval("os.write(f, b'a' * 50000), os.fsync(f)");
+
+    cluster.set_deaf(&network, "10.77.0.3", true);
+    assert_eq!(writer.eval("os.pwrite(f, b'new', 49997)"), "3");
+    let revocations = counter(&cluster, 2, "revocations");
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| cluster.ok(1, "tail -c 3 /ssi/f"));
+        wait_until("the lock is called back", PATIENCE, || counter(&cluster, 2, "revocations") > revocations);
+        cluster.set_deaf(&network, "10.77.0.3", false);
+        assert_eq!(reader.join().unwrap(), "new");
+    });
+
+    writer.eval("os.write(g := opened('g'), b'a' * 50000), os.fsync(g)");
+    let server = cluster.process(3, "ssid-data");
+    signal(&server, Signal::STOP);
+    writer.start("sum(os.write(g, bytes(1 << 19)) for _ in range(64)) >> 20");
+    // The default of `buffer_mib` allows 24 buffers.
+    let buffered = || counter(&cluster, 2, "dirty_bytes") >> 19;
+    wait_until("the buffers are full", PATIENCE, || buffered() >= 24);
+    assert_eq!(buffered(), 24);
+    signal(&server, Signal::CONT);
+    assert_eq!(writer.result(), "32");
 }
 
 #[test]
@@ -114,6 +153,17 @@ fn cached_names_pages_and_mappings_follow_other_nodes() {
         assert_eq!(there.eval(&format!("os.pread(f, 3, {at})")), "b'abC'");
         assert_eq!(here.eval(&format!("os.pwrite(f, b'D', {at}), m[{at}:{at} + 3]")), "(1, b'DbC')");
     }
+}
+
+#[test]
+fn a_read_does_not_wait_for_the_lock_that_its_node_wrote_under() {
+    let cluster = cluster!(3);
+    let [mut here, mut there] = two_nodes(&cluster, "f");
+    here.eval("(r := os.open('/ssi/f', os.O_RDONLY)), os.write(f, b'here')");
+    there.eval("os.pwrite(f, b'there', 4), os.close(f)");
+    let revocations = counter(&cluster, 2, "revocations");
+    assert_eq!(here.eval("os.close(f), [os.pread(r, 99, 0) for _ in range(50)][-1]"), "(None, b'herethere')");
+    assert_eq!(counter(&cluster, 2, "revocations"), revocations);
 }
 
 #[test]

@@ -45,10 +45,8 @@ fn under_load(cluster: &Cluster, [one, other]: [u32; 2], faults: impl FnOnce(&dy
     });
 }
 
-/// Loses each node in turn, or without `SSI_TEST_LONG` only the leader's. It shows the open fault in docs/replication.md#limits
-/// in 5 to 10% of runs on a busy machine.
+/// Loses each node in turn, or without `SSI_TEST_LONG` only the leader's.
 #[test]
-#[ignore = "long"]
 fn programs_on_other_nodes_survive_the_loss_of_a_node_and_its_disk() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=4s");
     let sums = "cd /ssi; sha256sum large small";
