@@ -158,6 +158,10 @@ impl MetadataServer {
             let Registration { accepts_objects, has_failed, store, .. } = new;
             let (old, registered) = (namespace.node(from.node), from.incarnation);
             let store = if store == 0 { old.store } else { store };
+            if old.registered != registered {
+                // Its copies of these may have become shorter than their recorded sizes.
+                namespace.index.closed.extend(namespace.index.unsynced.all());
+            }
             namespace
                 .put_node(from.node, NodeRecord { accepts_objects, has_failed, store, registered, ..old })
         })?;

@@ -113,6 +113,20 @@ impl<S: Store> Namespace<S> {
         self.keeps_replaced = true;
     }
 
+    /// A power cut may have shortened the files that were not synced, so their sizes are fetched from the objects again.
+    pub(super) fn forget_unsynced_sizes(&mut self, now: i64) -> Result<(), Error> {
+        for ino in self.index.closed.clone() {
+            let inode = self.inode(ino)?.filter(|inode| inode.objects.as_ref().is_some_and(|map| !map.stale));
+            let Some(mut inode) = inode else { continue };
+            self.change(now, |change| {
+                change.mark_stale(&mut inode);
+                change.put(&inode);
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
     /// The handles that have kept replaced files for long enough.
     pub(super) fn expired_handles(&self, now: i64) -> Vec<Handle> {
         let replaced = self.index.replaced.iter();

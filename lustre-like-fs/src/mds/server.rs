@@ -100,7 +100,10 @@ impl MetadataServer {
     ) -> Result<Arc<MetadataServer>, Error> {
         let base = member.log.read(Machine::index).await.ok().flatten().ok_or(Error::Stopped)?;
         let store = Overlay::new(member.disk.clone());
-        let opened = tokio::task::spawn_blocking(move || Namespace::open(store, now_ns()));
+        let opened = tokio::task::spawn_blocking(move || {
+            let mut namespace = Namespace::open(store, now_ns())?;
+            namespace.forget_unsynced_sizes(now_ns()).map(|()| namespace)
+        });
         let mut namespace = opened.await.map_err(|_| Error::Stopped)??;
         namespace.keep_replaced_files();
         let core = Core {

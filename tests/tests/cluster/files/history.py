@@ -1,8 +1,11 @@
 """One node's part in the history test: random operations on shared files, one line of output for each.
 
-Every register has one writer, which stores growing numbers. A line is `write|read REGISTER VALUE BEGIN END`.
-Arguments: directory, this node's index, number of nodes, seed. It runs until the file `stop` appears in the directory.
-With the argument `check` it reads the lines of all nodes instead.
+Every register has one writer, which stores growing numbers. A line is `write|read|sync|found REGISTER VALUE BEGIN END`.
+
+    run DIRECTORY INDEX NODES SEED   operates until the file `stop` appears in the directory
+    sync                             makes all registers durable
+    find DIRECTORY NODES             reads all registers after a power cut
+    check                            checks the lines of all nodes, and prints the number of reads
 """
 import bisect
 import collections
@@ -10,6 +13,7 @@ import mmap
 import os
 import random
 import struct
+import subprocess
 import sys
 import time
 
@@ -30,6 +34,9 @@ class Registers:
         os.pwrite(self.shared, bytes(8), nodes * SLOT)
         self.mapping = mmap.mmap(self.shared, nodes * SLOT)
         self.kept_open: dict[str, int] = {}
+
+    def create(self) -> None:
+        own = self.own
         os.mkdir(f"name{own}")
         for kind, value in [("mode", b""), ("log", b""), ("small", bytes(8)), ("large", b"")]:
             with open(f"{kind}{own}", "wb") as file:
@@ -98,10 +105,11 @@ class Registers:
         return value
 
 
-def main(directory: str, own: int, nodes: int, seed: int) -> None:
+def run(directory: str, own: int, nodes: int, seed: int) -> None:
     os.chdir(directory)
     chance = random.Random(seed * nodes + own)
     registers, written = Registers(nodes, own, chance), dict.fromkeys(KINDS, 0)
+    registers.create()
     open(f"ready{own}", "w").close()
     while not all(os.path.exists(f"ready{node}") for node in range(nodes)):
         time.sleep(0.01)
@@ -113,7 +121,7 @@ def main(directory: str, own: int, nodes: int, seed: int) -> None:
             if writes:
                 written[kind] += 1
                 registers.write(kind, written[kind])
-                print("write", f"{kind}{own}", written[kind], begin, time.monotonic_ns())
+                print("write", f"{kind}{own}", written[kind], begin, time.monotonic_ns(), flush=True)
             else:
                 print("read", f"{kind}{node}", registers.read(kind, node), begin, time.monotonic_ns())
         time.sleep(chance.choice([0] * 30 + [0.01] * 9 + [0.4]))
@@ -123,20 +131,46 @@ def main(directory: str, own: int, nodes: int, seed: int) -> None:
         assert log.read() == expected, "an append was lost or repeated"
 
 
+def sync() -> None:
+    begin = time.monotonic_ns()
+    subprocess.run(["ssi", "fs", "sync"], check=True)
+    print("sync all 0", begin, time.monotonic_ns())
+
+
+def find(directory: str, nodes: int) -> None:
+    os.chdir(directory)
+    registers = Registers(nodes, 0, random.Random(0))
+    for kind in KINDS:
+        for node in range(nodes):
+            # The data of a file that was renamed without an fsync may be lost, as on a local disk.
+            is_empty = kind == "replaced" and os.stat(f"replaced{node}").st_size == 0
+            print("found", f"{kind}{node}", 0 if is_empty else registers.read(kind, node), 0, 0)
+
+
 def check() -> None:
-    """A read returns at least what had been written when it began, and at most what was being written when it ended."""
-    events: dict[str, dict[str, list[list[int]]]] = collections.defaultdict(lambda: {"read": [], "write": []})
+    """A read returns at least what had been written when it began, and at most what was being written when it ended.
+
+    After a power cut all nodes find the same: at least what had been written when the last sync began.
+    """
+    events: dict[str, dict[str, list[list[int]]]] = collections.defaultdict(lambda: collections.defaultdict(list))
     for what, register, *numbers in map(str.split, sys.stdin):
         events[register][what].append(list(map(int, numbers)))
+    synced = max((begin for _, begin, _ in events["all"]["sync"]), default=0)
     for register, history in events.items():
         begins, ends = ([write[at] for write in history["write"]] for at in (1, 2))
+        # The write that a power cut interrupts prints no line.
+        begins += [max(ends, default=0)] if history["found"] else []
         for value, begin, end in history["read"]:
             least, most = bisect.bisect(ends, begin), bisect.bisect(begins, end)
             assert least <= value <= most, f"{register}: read {value} at {begin}, not {least} to {most}"
+        found = {value for value, _, _ in history["found"]}
+        assert len(found) <= 1, f"{register}: the nodes found {found}"
+        least, most = bisect.bisect(ends, synced), len(begins)
+        # Only msync(2) writes a mapping back.
+        may_be_lost = register.startswith("mapped") or (register.startswith("replaced") and found == {0} and least < len(ends))
+        assert all(least <= value <= most or may_be_lost for value in found), f"{register}: found {found}, not {least} to {most}"
     print(sum(len(history["read"]) for history in events.values()))
 
 
-if sys.argv[1] == "check":
-    check()
-else:
-    main(sys.argv[1], *map(int, sys.argv[2:]))
+command, *arguments = sys.argv[1:]
+{"run": run, "sync": sync, "find": find, "check": check}[command](*arguments[:1], *map(int, arguments[1:]))

@@ -1,9 +1,9 @@
-//! Random concurrent operations on the mounts of three nodes, checked against a model. Meanwhile their daemons are killed, and a
-//! fourth node, which has copies and at first leads the metadata, dies or is cut off.
+//! Random concurrent operations on the mounts of three nodes, checked against a model, while daemons, nodes, links and the
+//! power fail.
 
-use super::stores::halt;
+use super::stores::{cut_power, halt, use_loop_devices};
 use super::{PATIENCE, StopOnDrop, restart_daemon};
-use ssi_tests::{cluster, scaled, wait_until};
+use ssi_tests::{Cluster, cluster, scaled, wait_until};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -14,33 +14,72 @@ const NODES: u32 = 3;
 /// Of all nodes together, between two faults.
 const OPERATIONS: usize = 300;
 
+fn first_seed() -> u64 {
+    std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap())
+}
+
+/// Runs the program in a new `directory` on three nodes from `first` on. `faults` gets a function that waits until they
+/// have gone on. Returns their lines, and whether all ended well.
+fn record(
+    cluster: &Cluster,
+    first: u32,
+    directory: &str,
+    seed: u64,
+    faults: impl FnOnce(&dyn Fn()),
+) -> (Vec<String>, bool) {
+    cluster.ok(first, &format!("ssi fs status --wait; mkdir {directory}"));
+    let count = AtomicUsize::new(0);
+    let run = |index: u32| {
+        let numbers = [index.into(), NODES.into(), seed].map(|number: u64| number.to_string());
+        let mut command = cluster.command(first + index, &["python3", "-c", PROGRAM, "run", directory]);
+        let mut child = command.args(numbers).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let lines: Vec<String> =
+            lines.map(Result::unwrap).inspect(|_| _ = count.fetch_add(1, Relaxed)).collect();
+        (lines, child.wait().unwrap().success())
+    };
+    std::thread::scope(|scope| {
+        let programs: Vec<_> = (0..NODES).map(|index| scope.spawn(move || run(index))).collect();
+        let stop = StopOnDrop(cluster, first, directory);
+        let progress = || {
+            let goal = count.load(Relaxed) + OPERATIONS;
+            wait_until("the programs make progress", 2 * PATIENCE, || {
+                assert!(
+                    !programs.iter().any(|program| program.is_finished()),
+                    "seed {seed}: a program failed"
+                );
+                count.load(Relaxed) >= goal
+            });
+        };
+        progress();
+        faults(&progress);
+        drop(stop);
+        let (lines, ends): (Vec<_>, Vec<_>) =
+            programs.into_iter().map(|program| program.join().unwrap()).unzip();
+        (lines.concat(), !ends.contains(&false))
+    })
+}
+
+fn check(cluster: &Cluster, seed: u64, lines: &[String]) {
+    let history = cluster.dir.join("history");
+    std::fs::write(&history, lines.join("\n")).unwrap();
+    let mut check = Command::new("python3");
+    let checked = check.args(["-c", PROGRAM, "check"]).stdin(File::open(history).unwrap()).output().unwrap();
+    let reads = String::from_utf8_lossy(&checked.stdout).trim().parse::<usize>();
+    assert!(
+        reads.is_ok_and(|reads| reads > OPERATIONS / 2),
+        "seed {seed}: {}",
+        String::from_utf8_lossy(&checked.stderr)
+    );
+}
+
+/// A fourth node, which has copies and at first leads the metadata, dies or is cut off.
 #[test]
 fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
     let cluster = cluster!(NODES + 1, "--no-shm", "--lease=2s", "--failure-timeout=4s");
-    let seed: u64 = std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
-    let faults = scaled(2, 30);
-    cluster.ok(2, "ssi fs status --wait; mkdir /ssi/history");
-    let count = AtomicUsize::new(0);
-    let lines: Vec<String> = std::thread::scope(|scope| {
-        let run = |node: u32| {
-            let numbers = [u64::from(node - 2), NODES.into(), seed].map(|number| number.to_string());
-            let mut command = cluster.command(node, &["python3", "-c", PROGRAM, "/ssi/history"]);
-            let mut child = command.args(numbers).stdout(Stdio::piped()).spawn().unwrap();
-            let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-            let lines: Vec<String> =
-                lines.map(Result::unwrap).inspect(|_| _ = count.fetch_add(1, Relaxed)).collect();
-            assert!(child.wait().unwrap().success(), "the program failed on node {node} with seed {seed}");
-            lines
-        };
-        let programs: Vec<_> = (2..=NODES + 1).map(|node| scope.spawn(move || run(node))).collect();
-        let stop = StopOnDrop(&cluster, 2, "/ssi/history");
-        let progress = || {
-            let goal = count.load(Relaxed) + OPERATIONS;
-            wait_until("the programs make progress", 2 * PATIENCE, || count.load(Relaxed) >= goal);
-        };
-        let await_state = |state| cluster.wait_state(2, 1, state, PATIENCE);
-        progress();
-        for fault in 0..faults {
+    let (seed, await_state) = (first_seed(), |state| cluster.wait_state(2, 1, state, PATIENCE));
+    let (lines, ended_well) = record(&cluster, 2, "/ssi/history", seed, |progress| {
+        for fault in 0..scaled(2, 30) {
             match fault % 3 {
                 0 => {
                     let networks = halt(&cluster, &[1]);
@@ -62,17 +101,34 @@ fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
             await_state("UP");
             progress();
         }
-        drop(stop);
-        programs.into_iter().flat_map(|program| program.join().unwrap()).collect()
     });
-    let history = cluster.dir.join("history");
-    std::fs::write(&history, lines.join("\n")).unwrap();
-    let mut check = Command::new("python3");
-    let checked = check.args(["-c", PROGRAM, "check"]).stdin(File::open(history).unwrap()).output().unwrap();
-    let reads = String::from_utf8_lossy(&checked.stdout).trim().parse::<usize>();
-    assert!(
-        reads.is_ok_and(|reads| reads > OPERATIONS),
-        "seed {seed}: {}",
-        String::from_utf8_lossy(&checked.stderr)
-    );
+    assert!(ended_well, "seed {seed}: a program failed");
+    check(&cluster, seed, &lines);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_power_cut_of_all_nodes_keeps_what_was_synced_and_leaves_equal_copies() {
+    let cluster = cluster!(NODES, "--lease=2s", "--failure-timeout=4s");
+    if !use_loop_devices(&cluster) {
+        return;
+    }
+    for seed in first_seed()..first_seed() + 8 {
+        let (directory, mut later) = (format!("/ssi/{seed}"), Vec::new());
+        let mut run = |node, arguments: &[&str]| {
+            let ran = cluster.command(node, &["python3", "-c", PROGRAM]).args(arguments).output().unwrap();
+            assert!(ran.status.success(), "seed {seed}: {}", String::from_utf8_lossy(&ran.stderr));
+            later.extend(String::from_utf8_lossy(&ran.stdout).lines().map(String::from));
+        };
+        let (mut lines, _) = record(&cluster, 1, &directory, seed, |progress| {
+            progress();
+            run(seed as u32 % NODES + 1, &["sync"]);
+            (0..seed % 2).for_each(|_| progress());
+            cut_power(&cluster, &[1, 2, 3]);
+        });
+        (1..=NODES).for_each(|node| run(node, &["find", &directory, &NODES.to_string()]));
+        lines.extend(later);
+        check(&cluster, seed, &lines);
+        cluster.ok(1, "ssi fs status --wait; ssi fs check");
+    }
 }

@@ -75,8 +75,21 @@ fn with_one_copy_lost_stores_and_damaged_objects_are_errors() {
     cluster.ok(2, "seq 50000 | cmp - /ssi/d/whole");
 }
 
+/// Moves the stores of a three-node cluster onto loop devices. False, and the test is skipped, without those.
+pub fn use_loop_devices(cluster: &Cluster) -> bool {
+    if !is_root() || !Path::new("/dev/loop-control").exists() {
+        println!("skipped: needs root and loop devices");
+        return false;
+    }
+    cluster.ok(1, "ssi fs status --wait");
+    let disks = "for k in 1 2 3; do truncate -s 256M disk$k; mkfs.ext4 -q disk$k; mkdir m$k; mount -o loop disk$k m$k; \
+        for s in node$k/[om][sd]t; do mv $s m$k; ln -s ../m$k/${s#*/} $s; done; sync -f m$k; done";
+    reboot(cluster, &[1, 2, 3], disks);
+    true
+}
+
 /// Stops ext4 on the nodes' loop devices without a flush (FS_IOC_SHUTDOWN), and mounts what reached them.
-fn cut_power(cluster: &Cluster, nodes: &[u32]) {
+pub fn cut_power(cluster: &Cluster, nodes: &[u32]) {
     let shut_down = "import fcntl, os, struct, sys; fd = os.open(sys.argv[1], 0); \
         assert os.path.ismount(sys.argv[1]) and os.major(os.fstat(fd).st_dev) == 7; fcntl.ioctl(fd, 0x8004587d, struct.pack(\"I\", 2))";
     let each = |node| {
@@ -89,14 +102,10 @@ fn cut_power(cluster: &Cluster, nodes: &[u32]) {
 
 #[test]
 fn a_power_cut_keeps_synced_data_locks_and_inode_numbers() {
-    if !is_root() || !Path::new("/dev/loop-control").exists() {
-        return println!("skipped: needs root and loop devices");
-    }
     let cluster = cluster!(3);
-    cluster.ok(1, "ssi fs status --wait");
-    let disks = "for k in 1 2 3; do truncate -s 256M disk$k; mkfs.ext4 -q disk$k; mkdir m$k; mount -o loop disk$k m$k; \
-        for s in node$k/[om][sd]t; do mv $s m$k; ln -s ../m$k/${s#*/} $s; done; sync -f m$k; done";
-    reboot(&cluster, &[1, 2, 3], disks);
+    if !use_loop_devices(&cluster) {
+        return;
+    }
 
     cluster.ok(
         2,
