@@ -16,6 +16,7 @@ mod install;
 mod layers;
 mod leftovers;
 mod lint;
+mod mixed;
 mod package;
 mod picture;
 mod place;
@@ -97,6 +98,16 @@ const VERBS: &[Verb] = &[
             Flag { name: "long", value: None, help: "add fault and soak tests, and an MPI job over verbs" },
         ],
         run: verbs::verb,
+    },
+    Verb {
+        name: "test-mixed",
+        summary: "one cluster of an x86-64 and an aarch64 virtual machine",
+        operands: "",
+        details: "Cross-compiles the node, then runs jobs, files, locks and signals across both machines, which are\n\
+                  emulated and share a private link. The first run downloads the toolchain and a Debian arm64 tree into\n\
+                  target/mixed. Part of `test --long`. The last line is `N passed, N failed, N skipped`.",
+        flags: &[],
+        run: mixed::verb,
     },
     Verb {
         name: "lint",

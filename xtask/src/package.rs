@@ -6,28 +6,74 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::run::Run;
-use crate::sys;
+use crate::{place, sys};
 
 /// For 70 megabytes on a slow line.
 pub const DOWNLOAD_LIMIT: Duration = Duration::from_secs(900);
 const UNPACK_LIMIT: Duration = Duration::from_secs(180);
 
-/// Does what needs the index of packages; once more with a new one, if it is absent or older than what there is now.
-pub fn with_index<T>(work: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-    match work() {
-        Err(Error::Interrupted) => Err(Error::Interrupted),
-        Err(_) if sys::is_root() => {
-            Run::line("apt-get update -q").limit(DOWNLOAD_LIMIT).checked()?;
-            work()
-        }
-        other => other,
-    }
+/// An apt index of packages.
+pub enum Index {
+    /// The host's own.
+    Host,
+    /// A private one for arm64, from the host's sources. The host's dpkg does not learn of the architecture.
+    Arm64(PathBuf),
 }
 
-/// Downloads packages into a directory.
-pub fn download(packages: &[&str], directory: &Path) -> Result<(), Error> {
-    let run = Run::line("apt-get download -q -o APT::Sandbox::User=root").args(packages);
-    run.directory(directory).limit(DOWNLOAD_LIMIT).checked().map(drop)
+impl Index {
+    /// The arm64 index under `target/`. It is downloaded when first needed.
+    pub fn arm64() -> Result<Self, Error> {
+        let state = place::target()?.join("apt-arm64");
+        fs::create_dir_all(state.join("lists/partial"))
+            .and_then(|()| fs::write(state.join("status"), ""))
+            .map_err(Error::io(format!("make {}", state.display())))?;
+        Ok(Self::Arm64(state))
+    }
+
+    /// An `apt-get` or `apt-cache` command that uses this index.
+    pub fn command(&self, line: &str) -> Run {
+        let run = Run::line(line).limit(DOWNLOAD_LIMIT);
+        let Self::Arm64(state) = self else { return run };
+        let state = state.display();
+        run.args([
+            format!("-oDir::State::Lists={state}/lists"),
+            format!("-oDir::State::status={state}/status"),
+            format!("-oDir::Cache={state}"),
+        ])
+        .args([
+            "-oAPT::Architecture=arm64",
+            "-oAPT::Architectures=arm64",
+            "-oAPT::Sandbox::User=root",
+        ])
+    }
+
+    /// Runs `work`. If that fails, updates the index, which may be absent or stale, and runs it again.
+    pub fn retrying<T>(&self, work: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        match work() {
+            Err(Error::Interrupted) => Err(Error::Interrupted),
+            Err(_) if sys::is_root() || !matches!(self, Self::Host) => {
+                self.command("apt-get update -q").checked()?;
+                work()
+            }
+            other => other,
+        }
+    }
+
+    /// Downloads packages into a directory.
+    pub fn download(&self, packages: &[impl AsRef<str>], directory: &Path) -> Result<(), Error> {
+        let run = self.command("apt-get download -q -o APT::Sandbox::User=root");
+        let run = run.args(packages.iter().map(AsRef::as_ref)).directory(directory);
+        self.retrying(|| run.checked()).map(drop)
+    }
+
+    /// The packages and those of their dependencies that are not installed. For arm64, none is.
+    pub fn with_dependencies(&self, packages: &[&str]) -> Result<Vec<String>, Error> {
+        let simulate = self.command("apt-get install --simulate --reinstall --no-install-recommends");
+        let simulate = simulate.args(packages);
+        let plan = self.retrying(|| simulate.checked())?.text();
+        let names = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next());
+        Ok(names.map(str::to_owned).collect())
+    }
 }
 
 /// Unpacks every package of a directory into a tree.
@@ -40,16 +86,16 @@ pub fn unpack(directory: &Path, tree: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes a directory of what is in packages. It appears whole, by one rename, or not at all.
-pub fn unpacked(packages: &[&str], directory: &Path) -> Result<(), Error> {
+/// Makes `directory` unless it exists. `fill` gets a scratch directory and the tree to make, which then appears whole,
+/// by one rename.
+pub fn staged(directory: &Path, fill: impl FnOnce(&Path, &Path) -> Result<(), Error>) -> Result<(), Error> {
     if directory.exists() {
         return Ok(());
     }
     let stage = directory.with_extension(format!("stage-{}", std::process::id()));
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
     let tree = stage.join("tree");
-    let made = with_index(|| download(packages, &stage)).and_then(|()| unpack(&stage, &tree));
-    let made = made.and_then(|()| match fs::rename(&tree, directory) {
+    let made = fill(&stage, &tree).and_then(|()| match fs::rename(&tree, directory) {
         // Somebody else was faster.
         Err(_) if directory.exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", directory.display()))),
@@ -58,16 +104,17 @@ pub fn unpacked(packages: &[&str], directory: &Path) -> Result<(), Error> {
     made
 }
 
+/// Makes a directory of what is in the host's packages.
+pub fn unpacked(packages: &[impl AsRef<str>], directory: &Path) -> Result<(), Error> {
+    staged(directory, |stage, tree| Index::Host.download(packages, stage).and_then(|()| unpack(stage, tree)))
+}
+
 /// As [`unpacked`], with those dependencies of the packages that are not installed.
 pub fn unpacked_with_dependencies(packages: &[&str], directory: &Path) -> Result<(), Error> {
     if directory.exists() {
         return Ok(());
     }
-    let simulate = Run::line("apt-get install --simulate --reinstall --no-install-recommends").args(packages);
-    let simulate = simulate.limit(UNPACK_LIMIT);
-    let plan = with_index(|| simulate.checked())?.text();
-    let needed: Vec<&str> =
-        plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next()).collect();
+    let needed = Index::Host.with_dependencies(packages)?;
     println!(
         "setup: unpacking {} in {} ({} packages)",
         packages.join(", "),

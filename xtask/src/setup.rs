@@ -46,6 +46,8 @@ pub enum Purpose {
     Package,
     /// Testing them.
     PackageTest,
+    /// Building for aarch64, and the machines of two architectures.
+    Mixed,
 }
 
 impl Purpose {
@@ -95,6 +97,13 @@ const NEEDS: &[Need] = &[
     Need { what: "strip", package: "binutils", purpose: Purpose::Package },
     Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Package },
     Need { what: "mmdebstrap", package: "mmdebstrap", purpose: Purpose::PackageTest },
+    Need { what: "aarch64-linux-gnu-gcc", package: "gcc-aarch64-linux-gnu", purpose: Purpose::Mixed },
+    Need {
+        what: "/usr/aarch64-linux-gnu/include/stdio.h",
+        package: "libc6-dev-arm64-cross",
+        purpose: Purpose::Mixed,
+    },
+    Need { what: "busybox", package: "busybox", purpose: Purpose::Mixed },
     Need { what: "clang", package: "clang", purpose: Purpose::Long },
     Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Bench },
     Need { what: "/usr/share/doc/libopenmpi-dev", package: "libopenmpi-dev", purpose: Purpose::Bench },
@@ -129,7 +138,7 @@ pub fn verb(_given: &Given) -> Result<(), Error> {
     ready_for(Purpose::Run)?;
     if cfg!(target_arch = "x86_64") {
         packages_for(Purpose::Verbs)?;
-        crate::vm::qemu()?;
+        crate::vm::qemu(crate::vm::Arch::X86_64)?;
     }
     stock_programs()?;
     println!("setup: ready for the demo and the tests");

@@ -13,7 +13,7 @@ use crate::place::{self, cargo, root};
 use crate::setup::{self, Purpose};
 use crate::tally::Tally;
 use crate::workspace::{self, Package};
-use crate::{dist, layers, lint, verbs};
+use crate::{dist, layers, lint, mixed, verbs};
 use runner::{Length, Test};
 
 /// Always the whole workspace: cargo skips what is unchanged, while `-p` would rebuild dependencies with other features.
@@ -93,6 +93,7 @@ fn run_tests(given: &Given, packages: &[Package], rounds: u32) -> Result<Tally, 
     if long && filters.is_empty() {
         let target = place::target()?;
         all += dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"))?)?;
+        all += mixed::test()?;
     }
     Ok(all)
 }

@@ -188,7 +188,7 @@ fn ended(code: Option<i32>) -> String {
 }
 
 /// A part that is one test: it passes with exit code 0.
-fn one_test(part: &Part, outcome: &Outcome) -> Tally {
+pub fn one_test(part: &Part, outcome: &Outcome) -> Tally {
     match outcome.code {
         Some(0) => Tally { passed: 1, ..Tally::default() },
         code => Tally::broken(&part.title, &format!("{}{}", outcome.text, ended(code))),

@@ -1,10 +1,13 @@
-//! A virtual machine with Soft-RoCE, whose files are those of this machine: nothing is installed in it.
+//! A virtual machine with Soft-RoCE, whose files are those of this machine, or of a tree of another architecture: nothing
+//! is installed in it.
 //!
 //! Invariant: the machine sees this machine's files read-only, ends when its job or its time is over, and everything that
 //! outlives a run stands in one directory under the build's.
 //!
 //! `kernel` (downloaded once) -> `guest` (what happens inside) -> `machine` (boots it, reads its report).
 
+mod arch;
+mod cable;
 mod cpio;
 mod guest;
 mod kernel;
@@ -12,6 +15,11 @@ mod machine;
 mod monitor;
 mod qemu;
 
+pub use arch::Arch;
+pub use cable::Cable;
 pub use guest::{Outcome, Part, quoted};
 pub use machine::Machine;
 pub use qemu::qemu;
+
+/// The directory under `target/` for kernels and runs.
+const CACHE: &str = "verbs-vm";

@@ -7,6 +7,7 @@
 //!  unmap all but the kernel's parts -> move these -> map the image's -> receive its content -> protect -> jump to its entry
 //! ```
 #![allow(unsafe_code)]
+#![cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only x86-64 restores images"))]
 
 use crate::wire::image::{Image, Mapping};
 use rustix::io::Errno;

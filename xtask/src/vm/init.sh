@@ -27,6 +27,7 @@ $b mount -t sysfs sys /host/sys
 $b mount -t cgroup2 cgroup2 /host/sys/fs/cgroup
 $b mount -t devtmpfs dev /host/dev
 $b mkdir -p /dev/pts /dev/shm
+$b ln -s /proc/self/fd /dev/fd
 $b mount -t devpts devpts /host/dev/pts
 $b mount -t tmpfs tmpfs /host/dev/shm
 n=0

@@ -8,20 +8,20 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::Arch;
 use crate::error::Error;
-use crate::package;
+use crate::package::{self, Index};
 use crate::run::Run;
 
-/// The package that depends on the newest kernel.
-const NEWEST: &str = "linux-image-amd64";
 /// Brings the few programs of the first file system.
 const BUSYBOX: &str = "busybox-static";
 const UNPACK_LIMIT: Duration = Duration::from_secs(180);
 
 /// What the machine needs; that which these need comes with them. The last line is for a whole cluster inside.
-const MODULES: [&str; 13] = [
+const MODULES: [&str; 14] = [
     "virtio_pci",
     "virtio_console",
+    "virtio_net",
     "9p",
     "9pnet_virtio",
     "rdma_rxe",
@@ -37,15 +37,15 @@ const MODULES: [&str; 13] = [
 ];
 
 /// A kernel in a directory: `vmlinux`, `busybox`, modules, and `order`, which names the modules in loading order.
-pub fn ready(cache: &Path) -> Result<PathBuf, Error> {
+pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
     // Another list of modules, another directory.
-    let kernel = cache.join("kernel-1");
+    let kernel = cache.join(format!("kernel-2-{}", arch.name()));
     if kernel.join("order").exists() {
         return Ok(kernel);
     }
     let stage = cache.join(format!("stage.{}", std::process::id()));
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
-    let outcome = fetch(&stage).and_then(|whole| match fs::rename(&whole, &kernel) {
+    let outcome = fetch(&stage, arch).and_then(|whole| match fs::rename(&whole, &kernel) {
         // Somebody else was faster.
         Err(_) if kernel.join("order").exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", kernel.display()))),
@@ -55,14 +55,18 @@ pub fn ready(cache: &Path) -> Result<PathBuf, Error> {
 }
 
 /// Downloads and unpacks in `stage`; gives the directory that holds what is needed.
-fn fetch(stage: &Path) -> Result<PathBuf, Error> {
-    let kernel = downloaded(stage)?;
+fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
+    let kernel = downloaded(stage, arch)?;
     let (tree, whole) = (stage.join("tree"), stage.join("whole"));
     fs::create_dir(&whole).map_err(Error::io("make a directory"))?;
     package::unpack(stage, &tree)?;
     let version = kernel.trim_start_matches("linux-image-");
     copy(&tree.join("bin/busybox"), &whole.join("busybox"))?;
-    uncompress(&tree.join(format!("boot/vmlinuz-{version}")), &whole)?;
+    let image = tree.join(format!("boot/vmlinuz-{version}"));
+    match arch {
+        Arch::X86_64 => uncompress(&image, &whole)?,
+        Arch::Aarch64 => copy(&image, &whole.join("vmlinux"))?,
+    }
     let depmod = crate::setup::program("depmod").unwrap_or_else(|| "depmod".into());
     Run::new([depmod])
         .args(["-b".as_ref(), tree.as_os_str(), version.as_ref()])
@@ -73,19 +77,20 @@ fn fetch(stage: &Path) -> Result<PathBuf, Error> {
 }
 
 /// Downloads the packages; gives the name of the kernel's. Without them there can be no machine, which is no failure.
-fn downloaded(stage: &Path) -> Result<String, Error> {
-    package::with_index(|| download(stage)).map_err(|error| match error {
+fn downloaded(stage: &Path, arch: Arch) -> Result<String, Error> {
+    let index = arch.index()?;
+    index.retrying(|| download(&index, arch.kernel_package(), stage)).map_err(|error| match error {
         Error::Interrupted => error,
         error => Error::Missing(format!("cannot get a kernel: {error}")),
     })
 }
 
-fn download(stage: &Path) -> Result<String, Error> {
-    let depends = Run::line("apt-cache depends").args([NEWEST]).checked()?.text();
+fn download(index: &Index, newest: &str, stage: &Path) -> Result<String, Error> {
+    let depends = index.command("apt-cache depends").args([newest]).checked()?.text();
     let kernel = kernel_package(&depends)
-        .ok_or_else(|| Error::Missing(format!("the package index has no {NEWEST}")))?;
-    println!("test-verbs: fetching {kernel} and {BUSYBOX} (unpacked, not installed)");
-    package::download(&[kernel, BUSYBOX], stage)?;
+        .ok_or_else(|| Error::Missing(format!("the package index has no {newest}")))?;
+    println!("setup: fetching {kernel} and {BUSYBOX} (unpacked, not installed)");
+    index.download(&[kernel, BUSYBOX], stage)?;
     Ok(kernel.to_owned())
 }
 

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use super::Arch;
+use super::cable::Plug;
 use super::guest::{self, Outcome, Part, Report};
 use super::kernel;
 use super::monitor::Monitor;
@@ -29,11 +31,9 @@ const KVM: &str = "kvm";
 /// A translated block cache that the kernel and a test program fit into; one host thread a processor.
 const EMULATED: &str = "tcg,thread=multi,tb-size=512";
 
-/// A kernel that is damaged ends at once, with its reason on the console. The time comes from the processor, as on a real
-/// machine: an emulated one's is even, but the kernel does not believe it, and every look at a timer of the board costs
-/// programs a system call and the emulator its lock.
-const KERNEL_WORDS: &str = "console=ttyS0 quiet loglevel=4 oops=panic panic=-1 mitigations=off nokaslr \
-    random.trust_cpu=on tsc=reliable clocksource=tsc sysrq_always_enabled";
+/// A kernel that is damaged ends at once, with its reason on the console.
+const KERNEL_WORDS: &str =
+    "quiet loglevel=4 oops=panic panic=-1 mitigations=off nokaslr random.trust_cpu=on sysrq_always_enabled";
 
 /// One processor whose clock is the count of its instructions, one a nanosecond (while it waits, real time). What
 /// is measured inside is then the same on an idle machine and on a busy one. A program that spins until another has done
@@ -43,6 +43,9 @@ const COUNTING: &str = "tcg,thread=single,tb-size=512";
 /// A machine that can be booted.
 #[derive(Clone)]
 pub struct Machine {
+    arch: Arch,
+    root: PathBuf,
+    plug: Option<Plug>,
     qemu: Vec<String>,
     kernel: PathBuf,
     cache: PathBuf,
@@ -54,14 +57,33 @@ pub struct Machine {
 impl Machine {
     /// Gets what a machine with so many nodes needs: a kernel, and the verdict on hardware acceleration.
     pub fn ready(nodes: u32) -> Result<Self, Error> {
-        let cache = place::target()?.join("verbs-vm");
-        fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
-        remove_leftovers(&cache);
-        let kernel = kernel::ready(&cache)?;
-        let mut machine =
-            Self { qemu: super::qemu()?, kernel, cache, accelerator: EMULATED, nodes, processors: 2 };
+        let mut machine = Self::emulated(Arch::X86_64, Path::new("/"))?;
+        machine.nodes = nodes;
         machine.accelerator = machine.probed()?;
         Ok(machine)
+    }
+
+    /// An emulated machine without RDMA devices, whose root directory is `root`.
+    pub fn emulated(arch: Arch, root: &Path) -> Result<Self, Error> {
+        let cache = place::target()?.join(super::CACHE);
+        fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
+        remove_leftovers(&cache);
+        Ok(Self {
+            arch,
+            root: root.to_owned(),
+            kernel: kernel::ready(&cache, arch)?,
+            qemu: super::qemu(arch)?,
+            cache,
+            accelerator: EMULATED,
+            nodes: 0,
+            processors: 2,
+            plug: None,
+        })
+    }
+
+    /// The same machine with a network card.
+    pub fn plugged(&self, plug: Plug) -> Self {
+        Self { plug: Some(plug), ..self.clone() }
     }
 
     /// How fast it is: `kvm`, `tcg`, or `tcg, counting instructions`.
@@ -121,7 +143,8 @@ impl Machine {
     ) -> Result<Vec<Outcome>, Error> {
         let place = RunDirectory::new(&self.cache)?;
         let (root, target) = (place::root(), place::target()?);
-        let first = guest::first_files(&self.kernel, self.nodes, parts, &[&root, &target])?;
+        let kept: &[&Path] = if self.root == Path::new("/") { &[&root, &target] } else { &[] };
+        let first = guest::first_files(&self.kernel, self.nodes, parts, kept)?;
         fs::write(place.0.join("first-files"), first).map_err(Error::io("write the first file system"))?;
         let monitor = Monitor::new(&place.0)?;
         let mut running = self.command(&place.0).args(monitor.arguments()).start()?;
@@ -171,10 +194,6 @@ impl Machine {
         let words = [
             "-accel",
             self.accelerator,
-            "-machine",
-            "q35",
-            "-cpu",
-            "max",
             "-smp",
             &self.processors.to_string(),
             "-m",
@@ -189,11 +208,14 @@ impl Machine {
             "-initrd",
             &inside("first-files"),
             "-append",
-            KERNEL_WORDS,
+            &format!("{KERNEL_WORDS} {}", self.arch.kernel_arguments()),
             "-serial",
             &format!("file:{}", inside("console")),
             "-virtfs",
-            "local,path=/,mount_tag=host,security_model=none,multidevs=remap,readonly=on",
+            &format!(
+                "local,path={},mount_tag=host,security_model=none,multidevs=remap,readonly=on",
+                self.root.display()
+            ),
             "-device",
             "virtio-serial-pci",
             "-chardev",
@@ -204,7 +226,12 @@ impl Machine {
         .map(str::to_owned);
         let clock: &[&str] = if counts { &["-icount", "shift=0"] } else { &[] };
         // QEMU is killed if this process dies.
-        Run::line("setpriv --pdeathsig KILL").args(&self.qemu).args(words).args(clock)
+        let run = Run::line("setpriv --pdeathsig KILL").args(&self.qemu).args(words);
+        let run = run.args(self.arch.board()).args(clock);
+        match &self.plug {
+            Some(plug) => run.args(plug.arguments()).directory(&plug.directory),
+            None => run,
+        }
     }
 }
 
@@ -247,10 +274,14 @@ fn last_lines(text: &str, count: usize) -> String {
 }
 
 /// The directory of one run; gone with it.
-struct RunDirectory(PathBuf);
+pub(super) struct RunDirectory(PathBuf);
 
 impl RunDirectory {
-    fn new(cache: &Path) -> Result<Self, Error> {
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(super) fn new(cache: &Path) -> Result<Self, Error> {
         static RUNS: AtomicU32 = AtomicU32::new(0);
         let path = cache.join(format!("run.{}.{}", std::process::id(), RUNS.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir_all(&path).map_err(Error::io(format!("make {}", path.display())))?;
@@ -287,6 +318,9 @@ mod tests {
 
     fn machine(cache: &Path) -> Machine {
         Machine {
+            arch: Arch::X86_64,
+            root: "/".into(),
+            plug: None,
             qemu: vec!["qemu".into()],
             kernel: cache.join("kernel"),
             cache: cache.to_owned(),

@@ -40,6 +40,10 @@ impl Monitor {
         }
         let replies = fs::read(self.0.with_extension("out")).unwrap_or_default();
         let replies = String::from_utf8_lossy(&replies);
-        replies.lines().filter(|line| line.starts_with("RIP=")).collect::<Vec<_>>().join("\n")
+        replies
+            .lines()
+            .filter(|line| line.starts_with("RIP=") || line.starts_with(" PC="))
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 }

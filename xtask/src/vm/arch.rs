@@ -1,0 +1,57 @@
+//! The architectures that a virtual machine can have.
+
+use crate::error::Error;
+use crate::package::Index;
+
+/// A guest's architecture. The host is an x86-64.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arch {
+    /// The host's own.
+    X86_64,
+    /// Always emulated.
+    Aarch64,
+}
+
+impl Arch {
+    /// As `uname -m` prints it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::X86_64 => "x86_64",
+            Self::Aarch64 => "aarch64",
+        }
+    }
+
+    /// The index of its packages.
+    pub(super) fn index(self) -> Result<Index, Error> {
+        match self {
+            Self::X86_64 => Ok(Index::Host),
+            Self::Aarch64 => Index::arm64(),
+        }
+    }
+
+    /// The package that depends on its newest kernel.
+    pub(super) fn kernel_package(self) -> &'static str {
+        match self {
+            Self::X86_64 => "linux-image-amd64",
+            Self::Aarch64 => "linux-image-arm64",
+        }
+    }
+
+    /// QEMU's arguments for the board and the processor.
+    pub(super) fn board(self) -> [&'static str; 4] {
+        match self {
+            Self::X86_64 => ["-machine", "q35", "-cpu", "max"],
+            // `max` has pointer authentication, which is very slow to emulate.
+            Self::Aarch64 => ["-machine", "virt", "-cpu", "neoverse-n1"],
+        }
+    }
+
+    /// Its part of the kernel's command line. An emulated TSC is even, but the kernel does not trust it, and every read of
+    /// a timer of the board costs programs a system call and the emulator its lock.
+    pub(super) fn kernel_arguments(self) -> &'static str {
+        match self {
+            Self::X86_64 => "console=ttyS0 tsc=reliable clocksource=tsc",
+            Self::Aarch64 => "console=ttyAMA0",
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! An Ethernet cable between two virtual machines: a pair of Unix datagram sockets, which reaches nothing else.
+
+use std::fs;
+use std::path::PathBuf;
+
+use super::machine::RunDirectory;
+use crate::error::Error;
+use crate::place;
+
+/// The directory of the sockets, removed on drop.
+pub struct Cable(RunDirectory);
+
+/// One end of a cable. The guest sees it as `eth0`, down and without an address.
+#[derive(Clone)]
+pub struct Plug {
+    /// QEMU runs here, because a socket's path is limited to 107 bytes.
+    pub(super) directory: PathBuf,
+    own: u8,
+    other: u8,
+}
+
+impl Cable {
+    /// A new cable.
+    pub fn new() -> Result<Self, Error> {
+        let cache = place::target()?.join(super::CACHE);
+        fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
+        RunDirectory::new(&cache).map(Self)
+    }
+
+    /// Its two ends.
+    pub fn plugs(&self) -> [Plug; 2] {
+        [(1, 2), (2, 1)].map(|(own, other)| Plug { directory: self.0.path().to_owned(), own, other })
+    }
+}
+
+impl Plug {
+    /// Arguments for QEMU 7.2 or newer.
+    pub(super) fn arguments(&self) -> [String; 4] {
+        let Self { own, other, .. } = self;
+        [
+            "-netdev".to_owned(),
+            format!("dgram,id=cable,local.type=unix,local.path={own},remote.type=unix,remote.path={other}"),
+            "-device".to_owned(),
+            format!("virtio-net-pci,netdev=cable,romfile=,mac=02:00:00:00:79:{own:02}"),
+        ]
+    }
+}
