@@ -32,6 +32,7 @@ mod pool;
 mod port;
 mod probe;
 mod queue_pair;
+mod receiver;
 mod request;
 mod selection;
 mod srq;

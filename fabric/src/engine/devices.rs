@@ -288,6 +288,7 @@ impl Engine {
         let link = self
             .reactor
             .forget(&stream)
+            .and_then(|()| crate::tcp::tune(&stream, self.limits.silence))
             .and_then(|()| VerbsLink::new(pending, stream, setup.token, &mut self.reactor));
         match link {
             Ok(link) => self.linked(setup, Box::new(link), proved, lane, now),

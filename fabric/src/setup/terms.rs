@@ -18,7 +18,7 @@ pub struct QueuePair {
     /// Its number.
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// The sequence number of its first packet.
+    /// The sequence number of its first packet, in the low 24 bits. Bit 24: it discards the bytes of the path test.
     #[prost(uint32, tag = "2")]
     pub first_packet: u32,
     /// The global identifier of its port, 16 bytes.

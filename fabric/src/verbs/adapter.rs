@@ -9,8 +9,9 @@
 
 use super::attached::Attached;
 use super::memory::{Access, ProtectionDomain};
-use super::pool::{Pools, Promise};
+use super::pool::{Pools, Reservation};
 use super::port::PortAddress;
+use super::receiver::{Draining, Status};
 use super::selection::pkey_index;
 use super::{Device, DeviceEvent, Error, QueuePairConfig};
 use crate::provider::DeviceAddress;
@@ -34,9 +35,10 @@ pub struct Adapter {
     gid: PortAddress,
     settings: RdmaSettings,
     number: u32,
-    pools: Pools,
-    /// Its connections, by the number of their queue pair, and whether they have failed.
-    connections: Mutex<Vec<(u32, Weak<AtomicBool>)>>,
+    pub(super) pools: Pools,
+    draining: Mutex<Vec<Draining>>,
+    /// Its connections, by the number of their queue pair.
+    connections: Mutex<Vec<(u32, Weak<Status>)>>,
     dead: AtomicBool,
     pub(super) counters: Arc<Counters>,
     /// The first failure to register a region.
@@ -75,6 +77,7 @@ impl Adapter {
             settings,
             number: NEXT.fetch_add(1, Relaxed),
             pools: Pools::default(),
+            draining: Mutex::default(),
             connections: Mutex::default(),
             dead: AtomicBool::new(false),
             counters: Arc::default(),
@@ -143,17 +146,28 @@ impl Adapter {
         Ok(address)
     }
 
-    pub(super) fn promise(&self, slots: u32) -> Result<Promise, Error> {
-        self.pools.promise(&self.domain, slots)
+    pub(super) fn reserve(&self, slots: u32) -> Result<Reservation, Error> {
+        self.pools.reserve(&self.domain, slots)
     }
 
-    /// Remembers a connection: what the device says of it is found in the flag.
-    pub(super) fn enter(&self, queue_pair: u32) -> Arc<AtomicBool> {
-        let failed = Arc::new(AtomicBool::new(false));
+    /// Keeps a closed connection until it has drained.
+    pub(super) fn drain(&self, connection: Draining) {
+        self.draining.lock().push(connection);
+        self.reap();
+    }
+
+    /// Destroys the closed connections that have drained.
+    pub(super) fn reap(&self) {
+        self.draining.lock().retain_mut(|connection| !connection.finish());
+    }
+
+    /// Remembers a connection: what the device says of it is found in the status.
+    pub(super) fn enter(&self, queue_pair: u32) -> Arc<Status> {
+        let status = Arc::default();
         let mut connections = self.connections.lock();
         connections.retain(|(_, other)| other.strong_count() > 0);
-        connections.push((queue_pair, Arc::downgrade(&failed)));
-        failed
+        connections.push((queue_pair, Arc::downgrade(&status)));
+        status
     }
 
     /// Takes the events that wait.
@@ -170,8 +184,13 @@ impl Adapter {
                     tracing::warn!(device = self.device.name(), address = %self.ip, "an RDMA port is down");
                     news.failed |= self.fail(|_| true);
                 }
-                DeviceEvent::QueuePairFailed { queue_pair }
-                | DeviceEvent::QueuePairDrained { queue_pair } => {
+                DeviceEvent::QueuePairDrained { queue_pair } => {
+                    for status in self.statuses(|other| other == queue_pair) {
+                        status.drained.store(true, Relaxed);
+                        news.failed |= !status.failed.swap(true, Relaxed);
+                    }
+                }
+                DeviceEvent::QueuePairFailed { queue_pair } => {
                     news.failed |= self.fail(|other| other == queue_pair);
                 }
                 DeviceEvent::Fatal => {
@@ -187,15 +206,20 @@ impl Adapter {
                 | DeviceEvent::Other { .. } => {}
             }
         }
+        self.reap();
         Ok(news)
     }
 
-    fn fail(&self, is_meant: impl Fn(u32) -> bool) -> bool {
+    fn statuses(&self, is_meant: impl Fn(u32) -> bool) -> Vec<Arc<Status>> {
         let connections = self.connections.lock();
         let meant = connections.iter().filter(|(number, _)| is_meant(*number));
-        let failed: Vec<_> = meant.filter_map(|(_, failed)| failed.upgrade()).collect();
-        failed.iter().for_each(|failed| failed.store(true, Relaxed));
-        !failed.is_empty()
+        meant.filter_map(|(_, status)| status.upgrade()).collect()
+    }
+
+    fn fail(&self, is_meant: impl Fn(u32) -> bool) -> bool {
+        let statuses = self.statuses(is_meant);
+        statuses.iter().for_each(|status| status.failed.store(true, Relaxed));
+        !statuses.is_empty()
     }
 
     /// Lets peers reach the first bytes of a memory in these ways, until it is concealed: where it begins for them.

@@ -7,7 +7,7 @@
 use super::ffi::{self, AhAttr, Gid, QpAttr, QpInitAttr};
 use super::memory::Access;
 use super::port::{Mtu, PortAddress, PortStatus};
-use super::queue_pair::{PACKET_MASK, QueuePair, QueuePairConfig};
+use super::queue_pair::{PACKET_MASK, QueuePair, QueuePairConfig, RawQueuePair};
 use super::{Atomics, Device, Error};
 
 /// How far a packet may be routed.
@@ -79,8 +79,7 @@ impl QueuePair {
     /// # Errors
     /// `Device` if the device is gone.
     pub fn fail(&self) -> Result<(), Error> {
-        let attr = QpAttr { qp_state: ffi::QPS_ERR, ..empty_attr() };
-        self.modify(attr, ffi::QP_STATE, "end a connection")
+        self.raw.fail()
     }
 
     /// Where it is in its life, by the device's own account.
@@ -114,7 +113,7 @@ impl QueuePair {
             ..empty_attr()
         };
         let mask = ffi::QP_STATE | ffi::QP_PKEY_INDEX | ffi::QP_PORT | ffi::QP_ACCESS_FLAGS;
-        self.modify(attr, mask, "prepare a queue pair")
+        self.raw.modify(attr, mask, "prepare a queue pair")
     }
 
     fn begin_receiving(&self, peer: &Coordinates) -> Result<(), Error> {
@@ -148,7 +147,7 @@ impl QueuePair {
             | ffi::QP_RQ_PSN
             | ffi::QP_MAX_DEST_RD_ATOMIC
             | ffi::QP_MIN_RNR_TIMER;
-        self.modify(attr, mask, "connect a queue pair to its peer's address")
+        self.raw.modify(attr, mask, "connect a queue pair to its peer's address")
     }
 
     fn begin_sending(&self, peer: &Coordinates) -> Result<(), Error> {
@@ -168,12 +167,19 @@ impl QueuePair {
             | ffi::QP_RNR_RETRY
             | ffi::QP_SQ_PSN
             | ffi::QP_MAX_QP_RD_ATOMIC;
-        self.modify(attr, mask, "let a queue pair send")
+        self.raw.modify(attr, mask, "let a queue pair send")
+    }
+}
+
+impl RawQueuePair {
+    pub(super) fn fail(&self) -> Result<(), Error> {
+        let attr = QpAttr { qp_state: ffi::QPS_ERR, ..empty_attr() };
+        self.modify(attr, ffi::QP_STATE, "end a connection")
     }
 
     fn modify(&self, mut attr: QpAttr, mask: i32, action: &'static str) -> Result<(), Error> {
         // SAFETY: a live queue pair and a structure of the header's size, of which the masked fields are set.
-        let status = unsafe { (self.device().library().modify_qp)(self.raw.as_ptr(), &mut attr, mask) };
+        let status = unsafe { (self.device().library().modify_qp)(self.as_ptr(), &mut attr, mask) };
         self.device().outcome(status, action)
     }
 }

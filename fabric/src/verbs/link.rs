@@ -12,7 +12,7 @@ use super::incoming::Incoming;
 use super::memory::RemotePlace;
 use super::outgoing::Outgoing;
 use super::pending::Pending;
-use super::pool::Promise;
+use super::receiver::Receiver;
 use super::{COMPLETIONS_MAX, Error};
 use crate::provider::{DeviceAddress, Frame, Link, LinkError, OneSided, Provider, Sink, Traffic};
 use crate::reactor::{Reactor, Token};
@@ -20,7 +20,7 @@ use crate::region::Span;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// How often one [`Link::receive`] asks for completions.
 const POLLS_MAX: usize = 4;
@@ -28,12 +28,9 @@ const POLLS_MAX: usize = 4;
 /// One end of a link through an RDMA device.
 pub struct VerbsLink {
     news: Completions,
-    /// What came before the link began.
-    early: Vec<Completion>,
     ends: Ends,
     completions: Arc<CompletionQueue>,
     adapter: Arc<Adapter>,
-    failed: Arc<AtomicBool>,
     life: OwnedFd,
     token: Token,
     their_rail: u8,
@@ -47,7 +44,7 @@ pub struct VerbsLink {
 struct Ends {
     outgoing: Outgoing,
     incoming: Incoming,
-    promise: Promise,
+    receiver: Receiver,
     works: Works,
     counters: Arc<Counters>,
     /// The other end is ready to hear: the dialling end has seen so, the accepting end has been spoken to.
@@ -81,13 +78,11 @@ impl VerbsLink {
             pair,
             slots,
             completions,
-            promise,
-            failed,
+            receiver,
             promised,
             allowed,
             their_rail,
             through,
-            early,
             ..
         } = pending;
         reactor.watch_level(&completions, token)?;
@@ -95,18 +90,16 @@ impl VerbsLink {
         let ends = Ends {
             outgoing: Outgoing::new(pair, slots, allowed),
             incoming: Incoming::new(promised),
-            promise,
+            receiver,
             works: Works::default(),
             counters: adapter.counters.clone(),
             heard: through,
         };
         Ok(VerbsLink {
             news: Completions::new(),
-            early,
             ends,
             completions,
             adapter,
-            failed,
             life,
             token,
             their_rail,
@@ -117,7 +110,8 @@ impl VerbsLink {
     }
 
     fn take_in(&mut self, sink: &mut dyn Sink) -> Result<bool, LinkError> {
-        for completion in std::mem::take(&mut self.early) {
+        while !self.ends.receiver.backlog.is_empty() {
+            let completion = self.ends.receiver.backlog.remove(0);
             self.ends.completed(completion, sink)?;
         }
         for _ in 0..POLLS_MAX {
@@ -129,7 +123,7 @@ impl VerbsLink {
                 match &outcome {
                     Ok(()) => outcome = self.ends.completed(completion, sink),
                     // Its buffer goes back at least.
-                    Err(_) => drop(self.ends.promise.queue().take(completion)),
+                    Err(_) => drop(self.ends.receiver.queue().take(completion)),
                 }
             }
             outcome?;
@@ -144,7 +138,7 @@ impl VerbsLink {
     /// Nothing more comes from the other end.
     fn check_life(&self, reactor: &Reactor) -> Result<(), LinkError> {
         let gone = |what| Err(io::Error::new(io::ErrorKind::ConnectionReset, what).into());
-        if self.failed.load(Relaxed) {
+        if self.ends.receiver.has_failed() {
             return gone("the RDMA connection failed");
         }
         if reactor.hung_up(self.token) {
@@ -180,11 +174,14 @@ impl VerbsLink {
 impl Ends {
     fn completed(&mut self, completion: Completion, sink: &mut dyn Sink) -> Result<(), LinkError> {
         let Work::Send { sequence } = completion.work() else {
-            let received = self.promise.queue().take(completion).map_err(|failure| lost_by(&failure))?;
+            let received = self.receiver.queue().take(completion).map_err(|failure| lost_by(&failure))?;
             let Some(taken) = received.immediate().filter(|_| received.written().is_none()) else {
                 return Err(crate::frame::WireError("a message that does not count").into());
             };
-            self.heard = true;
+            if !std::mem::replace(&mut self.heard, true) {
+                // The path test.
+                return Ok(());
+            }
             self.outgoing.taken(taken);
             return Ok(self.incoming.take(&received, sink)?);
         };
@@ -265,7 +262,10 @@ impl Link for VerbsLink {
         if let Some(error) = &self.over {
             return Err(error.clone());
         }
-        if !self.early.is_empty() || !self.unposted.is_empty() || self.failed.load(Relaxed) {
+        if !self.ends.receiver.backlog.is_empty()
+            || !self.unposted.is_empty()
+            || self.ends.receiver.has_failed()
+        {
             return Ok(true);
         }
         self.armed = true;
@@ -298,10 +298,12 @@ impl Link for VerbsLink {
         // They may never have been watched.
         let _ = reactor.forget(&self.completions);
         let _ = reactor.forget_stream(&self.life, self.token);
-        // The other end notices by its life line. Buffers with messages that nobody will read go back.
+        // The other end notices by its life line.
         let _ = self.ends.outgoing.pair().fail();
-        while self.completions.poll(&mut self.news).is_ok_and(|count| count > 0) {
-            self.news.drain().for_each(|completion| drop(self.ends.promise.queue().take(completion)));
+        self.ends.receiver.backlog.extend(self.news.drain());
+        if self.ends.outgoing.has_works() {
+            // Their buffers will be reused, which is safe only once the queue pair is destroyed.
+            self.ends.receiver.abort();
         }
     }
 }

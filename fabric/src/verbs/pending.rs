@@ -4,7 +4,7 @@
 //!  dialling end                                          accepting end
 //!  made; Open { queue pair }        -- sealed, TCP -->   made, connected
 //!  connected                        <-- sealed, TCP --   Welcome { queue pair }
-//!  a message without bytes          ---- the device -->
+//!  one packet of the full MTU       ---- the device -->
 //!  its acknowledgement: the path carries, the link begins
 //! ```
 //!
@@ -14,22 +14,21 @@
 //! Invariant: the numbers of the other end are checked before the device sees them.
 
 use super::adapter::Adapter;
-use super::completion::{Completion, CompletionQueue, Completions, Work};
+use super::completion::{CompletionQueue, Completions, Work};
 use super::connection::Coordinates;
 use super::memory::{Access, MemoryRegion};
 use super::outgoing::WORKS_MAX;
-use super::pool::Promise;
 use super::port::Mtu;
 use super::queue_pair::{QueuePair, QueuePairConfig};
+use super::receiver::Receiver;
 use super::request::{Operation, Request, Source};
 use super::{Error, SLOT_BYTES};
 use crate::session::Lane;
 use crate::setup;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-/// Messages without bytes that may be under way besides those that were promised: one when the path is tried, and one for each half of
+/// Messages that may be under way besides those that were promised: the path test, and an empty one for each half of
 /// what was promised.
 const WORDS_MAX: u32 = 4;
 /// Requests of a queue pair.
@@ -38,6 +37,9 @@ const DEPTH: u32 = 128;
 const INLINE_BYTES: [u32; 4] = [256, 128, 64, 0];
 /// Messages that an end of another program may promise at most.
 const PROMISED_MAX: u32 = 4096;
+/// A flag above the 24 bits of `first_packet`: this end discards the bytes of the path test. Release 0.1.0 ignores the flag,
+/// and gets an empty test.
+const DISCARDS_PATH_TEST: u32 = 1 << 24;
 
 /// What each lane has.
 struct Sizes {
@@ -47,8 +49,10 @@ struct Sizes {
     slots: usize,
 }
 
-fn sizes(lane: Lane) -> Sizes {
+/// Bulk data moves by one-sided operations, which need no slots, so a small window costs little.
+fn sizes(lane: Lane, is_crowded: bool) -> Sizes {
     match lane {
+        _ if is_crowded => Sizes { promised: 8, slots: 4 },
         Lane::Urgent => Sizes { promised: 32, slots: 16 },
         Lane::Bulk => Sizes { promised: 64, slots: 32 },
     }
@@ -60,9 +64,7 @@ pub struct Pending {
     pub(super) pair: QueuePair,
     pub(super) slots: MemoryRegion,
     pub(super) completions: Arc<CompletionQueue>,
-    pub(super) promise: Promise,
-    /// The device says that it has failed.
-    pub(super) failed: Arc<AtomicBool>,
+    pub(super) receiver: Receiver,
     pub(super) promised: u32,
     /// Messages that the other end promises to take.
     pub(super) allowed: u32,
@@ -70,8 +72,7 @@ pub struct Pending {
     pub(super) their_rail: u8,
     /// The path has been seen to carry.
     pub(super) through: bool,
-    /// What came while the path was tried: the other end may speak as soon as it has heard this one.
-    pub(super) early: Vec<Completion>,
+    path_test_bytes: usize,
     rail: u8,
 }
 
@@ -81,11 +82,12 @@ impl Pending {
     /// # Errors
     /// The port is down, or the device or the memory does not suffice.
     pub fn new(adapter: &Arc<Adapter>, rail: u8, lane: Lane) -> Result<Pending, Error> {
-        let Sizes { promised, slots } = sizes(lane);
+        adapter.reap();
+        let Sizes { promised, slots } = sizes(lane, adapter.pools.are_crowded());
         let own = adapter.address()?;
         let path = adapter.queue_pair_defaults()?;
-        let promise = adapter.promise(promised + WORDS_MAX)?;
-        let completions = CompletionQueue::create(adapter.device(), DEPTH + promise.slots(), 0)?;
+        let reservation = adapter.reserve(promised + WORDS_MAX)?;
+        let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), 0)?;
         let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, Access::LOCAL)?;
         let mut number = [0; 4];
         getrandom::fill(&mut number).expect("the kernel has randomness once it has booted");
@@ -98,24 +100,23 @@ impl Pending {
                 first_packet: u32::from_le_bytes(number),
                 ..path
             };
-            QueuePair::create(adapter.domain(), &completions, promise.queue(), own, config)
+            QueuePair::create(adapter.domain(), &completions, reservation.queue(), own, config)
         };
         // A device that cannot do so much refuses to make the queue pair.
         let [first, others @ ..] = INLINE_BYTES;
         let pair = others.into_iter().fold(make(first), |made, inline| made.or_else(|_| make(inline)))?;
-        let failed = adapter.enter(pair.number());
+        let receiver = Receiver::new(adapter, &pair, &completions, reservation);
         Ok(Pending {
             adapter: adapter.clone(),
             pair,
             slots,
             completions,
-            promise,
-            failed,
+            receiver,
             promised,
             allowed: 0,
             their_rail: 0,
             through: false,
-            early: Vec::new(),
+            path_test_bytes: 0,
             rail,
         })
     }
@@ -125,7 +126,7 @@ impl Pending {
         let own = self.pair.coordinates();
         setup::QueuePair {
             number: own.number,
-            first_packet: own.first_packet,
+            first_packet: own.first_packet | DISCARDS_PATH_TEST,
             gid: own.gid.to_vec(),
             lid: u32::from(own.lid),
             mtu: u32::from(own.mtu.code()),
@@ -142,17 +143,23 @@ impl Pending {
     pub fn connect(&mut self, theirs: &setup::QueuePair) -> Result<(), Error> {
         let (coordinates, rail) = checked(theirs)
             .ok_or_else(|| Error::Unavailable { why: "the peer's queue pair is invalid".to_owned() })?;
+        self.receiver.connected = true;
         self.pair.connect(&coordinates)?;
+        if theirs.first_packet & DISCARDS_PATH_TEST != 0 {
+            self.path_test_bytes = coordinates.mtu.min(self.pair.coordinates().mtu).bytes();
+        }
         (self.allowed, self.their_rail) = (theirs.receives, rail);
         Ok(())
     }
 
-    /// Sends a message without bytes, so that its acknowledgement shows that the path carries.
+    /// Sends the largest packet of the two ports, so that its acknowledgement shows that every hop carries it.
     ///
     /// # Errors
     /// The device does not take it.
     pub fn try_path(&mut self) -> Result<(), Error> {
-        let send = Operation::Send { from: Source::Regions(&[]), immediate: Some(0) };
+        let packet = [self.slots.segment(0, self.path_test_bytes)?];
+        let from = Source::Regions(if self.path_test_bytes == 0 { &[] } else { &packet });
+        let send = Operation::Send { from, immediate: Some(0) };
         self.pair.post(&[Request::signalled(send)]).map(drop)
     }
 
@@ -165,19 +172,24 @@ impl Pending {
         self.completions.acknowledge()?;
         self.completions.arm()?;
         self.completions.poll(&mut news)?;
+        let mut outcome = Ok(());
         for completion in news.drain() {
-            completion.outcome().map_err(|failure| Error::Unavailable {
-                why: format!("the RDMA path is unreachable: {failure}"),
-            })?;
+            outcome = outcome.and(completion.outcome());
             match completion.work() {
                 Work::Send { sequence } => {
                     self.pair.completed(sequence);
                     self.through = true;
                 }
-                Work::Receive { .. } => self.early.push(completion),
+                // The other end may send as soon as it has received the test.
+                Work::Receive { .. } => self.receiver.backlog.push(completion),
             }
         }
-        Ok(self.through)
+        outcome.map(|()| self.through).map_err(|failure| Error::Unavailable {
+            why: format!(
+                "the RDMA path is unreachable, or a switch drops packets of the ports' MTU of {} bytes: {failure}",
+                self.pair.coordinates().mtu.bytes()
+            ),
+        })
     }
 }
 
@@ -207,7 +219,57 @@ const _: () = assert!(DEPTH as usize >= 64 + 16 + WORKS_MAX + WORDS_MAX as usize
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::RdmaSettings;
+    use crate::verbs::receiver::DRAIN_TIMEOUT;
+    use crate::verbs::{Device, discover};
     use proptest::prelude::*;
+    use std::time::Instant;
+
+    /// An adapter on the first device of the test machine.
+    fn adapter() -> Option<Arc<Adapter>> {
+        if std::env::var_os("SSI_VERBS_VM").is_none() {
+            println!("skipped: needs the Soft-RoCE virtual machine");
+            return None;
+        }
+        let addresses = Device::open("rxe1a").unwrap().addresses().unwrap();
+        let ip = addresses.iter().filter_map(|address| address.ip()).find(|ip| ip.is_ipv4()).unwrap();
+        Some(discover(&[ip], &RdmaSettings::default()).unwrap().remove(0).unwrap())
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn one_device_serves_a_thousand_peers() {
+        let Some(adapter) = adapter() else { return };
+        let lanes = [Lane::Urgent, Lane::Bulk].into_iter().cycle().take(4 * 1_000);
+        let links: Vec<Pending> = lanes.map(|lane| Pending::new(&adapter, 0, lane).unwrap()).collect();
+        assert_eq!([1, 3_999].map(|at| links[at].terms().receives), [64, 8]);
+        assert!((100..=115).contains(&adapter.pools.count()), "{} pools", adapter.pools.count());
+        drop(links);
+        assert_eq!(adapter.pools.count(), 0);
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn an_abandoned_connection_returns_its_device_buffers() {
+        let Some(adapter) = adapter() else { return };
+        let [mut near, mut far] = [(); 2].map(|()| Pending::new(&adapter, 0, Lane::Urgent).unwrap());
+        near.connect(&far.terms()).unwrap();
+        far.connect(&near.terms()).unwrap();
+        near.try_path().unwrap();
+        let begin = Instant::now();
+        let wait = || {
+            assert!(begin.elapsed() < 30 * DRAIN_TIMEOUT);
+            std::thread::sleep(DRAIN_TIMEOUT / 100);
+        };
+        while !near.is_through().unwrap() {
+            wait();
+        }
+        drop(far);
+        while near.receiver.queue().idle_slots() != 1 {
+            wait();
+            adapter.news().unwrap();
+        }
+    }
 
     proptest! {
         #[test]

@@ -1,11 +1,10 @@
 //! Receive buffers that the links of one device address share.
 //!
-//! Owns shared receive queues ("pools"), and the account of what has been promised of them. A link is promised so many slots, and tells
-//! the other end that number: so there is a buffer for each message that may come, and no sender ever has to try again. Pools are made as
-//! links need them and end with their last link.
+//! A pool is a shared receive queue. Each link reserves slots of one pool and tells its peer how many, so every message
+//! finds a buffer. Pools are made on demand and end with their last link.
 //!
-//! Invariant: the sum of a pool's promises is at most what the device surely has of it: all slots, less those that lie idle between two
-//! postings, less one for each link that ended (it may have failed in the midst of a message, whose slot is then lost).
+//! Invariant: a pool's reservations never exceed the slots that the device surely has: all, less those that lie idle
+//! between two postings, less those that closed links may have taken with them.
 
 use super::memory::ProtectionDomain;
 use super::srq::{REPOST_BATCH, SharedReceiveQueue};
@@ -13,14 +12,14 @@ use super::{Error, SLOT_BYTES};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
-/// Slots of one pool.
+/// Slots of one pool: 4 MiB.
 const SLOTS: u32 = 512;
-/// Pools of one address.
-const POOLS_MAX: usize = 64;
-/// Slots that may be lost when a link ends.
-const LOST: u32 = 1;
+/// With more pools than this, new links get small windows. It suffices for 38 peers with four links each.
+const GENEROUS_POOLS: usize = 16;
+/// Pools of one address. 1,000 peers need about 110.
+const POOLS_MAX: usize = 256;
 
-/// One shared receive queue and what is left of it.
+/// One shared receive queue and its unreserved slots.
 struct Pool {
     queue: Arc<SharedReceiveQueue>,
     free: Mutex<u32>,
@@ -30,46 +29,56 @@ struct Pool {
 #[derive(Default)]
 pub struct Pools(Mutex<Vec<Weak<Pool>>>);
 
-/// Slots that a link may count on.
-pub struct Promise {
+/// Slots that a link may count on. They return to the pool on drop.
+pub struct Reservation {
     pool: Arc<Pool>,
     slots: u32,
 }
 
 impl Pools {
-    /// So many slots, of a pool that has them or of a new one.
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.0.lock().iter().filter(|pool| pool.strong_count() > 0).count()
+    }
+
+    /// Whether new links should reserve little.
+    pub fn are_crowded(&self) -> bool {
+        self.count() > GENEROUS_POOLS
+    }
+
+    /// Reserves slots of an existing pool, or of a new one.
     ///
     /// # Errors
     /// `TooMuch` if there are too many links, `Device` if there is no memory for buffers.
-    pub fn promise(&self, domain: &Arc<ProtectionDomain>, slots: u32) -> Result<Promise, Error> {
+    pub fn reserve(&self, domain: &Arc<ProtectionDomain>, slots: u32) -> Result<Reservation, Error> {
         let mut pools = self.0.lock();
         pools.retain(|pool| pool.strong_count() > 0);
-        if let Some(promise) = pools.iter().filter_map(Weak::upgrade).find_map(|pool| pool.promise(slots)) {
-            return Ok(promise);
+        if let Some(found) = pools.iter().filter_map(Weak::upgrade).find_map(|pool| pool.reserve(slots)) {
+            return Ok(found);
         }
-        let too_much = |value, limit| Error::TooMuch { what: "receive buffers of all links", value, limit };
         if pools.len() >= POOLS_MAX {
-            return Err(too_much(POOLS_MAX + 1, POOLS_MAX));
+            return Err(Error::TooMuch { what: "receive pools", value: POOLS_MAX + 1, limit: POOLS_MAX });
         }
         let all = SLOTS.min(domain.device().limits().shared_queue_depth);
         let queue = SharedReceiveQueue::create(domain, all, SLOT_BYTES as u32)?;
         let free = all.saturating_sub(REPOST_BATCH as u32 - 1);
         let pool = Arc::new(Pool { queue, free: Mutex::new(free) });
         pools.push(Arc::downgrade(&pool));
-        pool.promise(slots).ok_or_else(|| too_much(slots as usize, free as usize))
+        let (value, limit) = (slots as usize, free as usize);
+        pool.reserve(slots).ok_or(Error::TooMuch { what: "receive buffers of a link", value, limit })
     }
 }
 
 impl Pool {
-    fn promise(self: Arc<Pool>, slots: u32) -> Option<Promise> {
+    fn reserve(self: Arc<Pool>, slots: u32) -> Option<Reservation> {
         let mut free = self.free.lock();
         *free = free.checked_sub(slots)?;
         drop(free);
-        Some(Promise { pool: self, slots })
+        Some(Reservation { pool: self, slots })
     }
 }
 
-impl Promise {
+impl Reservation {
     /// The queue whose slots they are.
     pub fn queue(&self) -> &Arc<SharedReceiveQueue> {
         &self.pool.queue
@@ -79,10 +88,15 @@ impl Promise {
     pub fn slots(&self) -> u32 {
         self.slots
     }
+
+    /// Writes off slots that the device may never give back.
+    pub fn forfeit(&mut self, slots: u32) {
+        self.slots = self.slots.saturating_sub(slots);
+    }
 }
 
-impl Drop for Promise {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        *self.pool.free.lock() += self.slots.saturating_sub(LOST);
+        *self.pool.free.lock() += self.slots;
     }
 }

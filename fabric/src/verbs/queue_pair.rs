@@ -75,7 +75,7 @@ impl Default for QueuePairConfig {
 
 /// A queue pair.
 pub struct QueuePair {
-    pub(super) raw: NonNull<Qp>,
+    pub(super) raw: Arc<RawQueuePair>,
     pub(super) config: QueuePairConfig,
     pub(super) own: PortAddress,
     pub(super) coordinates: Coordinates,
@@ -86,15 +86,30 @@ pub struct QueuePair {
     done: u64,
     /// Requests since the last whose completion will be told.
     quiet: u32,
+}
+
+/// The device's queue pair, which is destroyed with its last owner.
+pub(super) struct RawQueuePair {
+    pointer: NonNull<Qp>,
     domain: Arc<ProtectionDomain>,
     _completions: Arc<CompletionQueue>,
     _receives: Arc<SharedReceiveQueue>,
 }
 
 // SAFETY: see `Device`: the library and the operations of a context serve any thread.
-unsafe impl Send for QueuePair {}
-// SAFETY: as above; what changes the account takes `&mut self`.
-unsafe impl Sync for QueuePair {}
+unsafe impl Send for RawQueuePair {}
+// SAFETY: as above; it has no state of its own that changes.
+unsafe impl Sync for RawQueuePair {}
+
+impl RawQueuePair {
+    pub(super) fn as_ptr(&self) -> *mut Qp {
+        self.pointer.as_ptr()
+    }
+
+    pub(super) fn device(&self) -> &Arc<Device> {
+        self.domain.device()
+    }
+}
 
 impl QueuePair {
     /// A queue pair at one of the device's addresses. Its completions, of both kinds, go to `completions`.
@@ -118,7 +133,12 @@ impl QueuePair {
         // SAFETY: the library filled it in and does not change it.
         let number = unsafe { (*raw.as_ptr()).qp_num };
         let pair = Self {
-            raw,
+            raw: Arc::new(RawQueuePair {
+                pointer: raw,
+                domain: Arc::clone(domain),
+                _completions: Arc::clone(completions),
+                _receives: Arc::clone(receives),
+            }),
             config,
             own,
             coordinates: Coordinates::of(number, &own, &port, &config, device),
@@ -126,9 +146,6 @@ impl QueuePair {
             posted: 0,
             done: 0,
             quiet: 0,
-            domain: Arc::clone(domain),
-            _completions: Arc::clone(completions),
-            _receives: Arc::clone(receives),
         };
         pair.initialise()?;
         Ok(pair)
@@ -237,14 +254,14 @@ impl QueuePair {
     }
 
     pub(super) fn device(&self) -> &Arc<Device> {
-        self.domain.device()
+        self.raw.device()
     }
 }
 
-impl Drop for QueuePair {
+impl Drop for RawQueuePair {
     fn drop(&mut self) {
         // SAFETY: destroyed once; the queues it uses are still there.
-        let status = unsafe { (self.device().library().destroy_qp)(self.raw.as_ptr()) };
+        let status = unsafe { (self.device().library().destroy_qp)(self.as_ptr()) };
         if let Err(error) = self.device().outcome(status, "destroy a queue pair") {
             tracing::warn!("{error}");
         }

@@ -87,6 +87,11 @@ impl SharedReceiveQueue {
         self.slot_length
     }
 
+    #[cfg(test)]
+    pub(super) fn idle_slots(&self) -> usize {
+        self.idle.lock().len()
+    }
+
     pub(super) fn raw(&self) -> *mut Srq {
         self.raw.as_ptr()
     }

@@ -45,6 +45,31 @@ fn messages_of_every_size_come_whole() {
     });
 }
 
+/// The last of so many peers get the small windows of crowded pools.
+#[test]
+#[ignore = "long"]
+fn a_hundred_peers_share_one_device() {
+    run(1, async |Ends { far, rails, .. }: Ends| {
+        let mut peers = Vec::new();
+        for node in 3..103 {
+            let near = endpoint(node, &rails, 0).await;
+            near.set_address(peer(2), far.address());
+            over_devices(&near).await;
+            peers.push(near);
+        }
+        for near in [&peers[0], &peers[99]] {
+            for priority in [Priority::Lock, Priority::Data] {
+                let asked = message(b"head", pattern(7, 1 << 20));
+                assert!(ask(near, priority, asked.clone()).await.unwrap() == asked);
+            }
+            assert_eq!(carriers(near), [Provider::Verbs; 2]);
+        }
+        for near in peers {
+            near.close().await;
+        }
+    });
+}
+
 /// A region of the far end, and what the near end may do there.
 fn region(far: &Endpoint, length: usize, rights: Rights) -> (Region, RemoteKey) {
     let region = far.register(length).unwrap();

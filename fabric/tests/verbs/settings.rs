@@ -63,6 +63,34 @@ fn wrong_settings_fall_back_to_tcp_with_the_reason() {
     });
 }
 
+/// Sets the MTU of the switch port of node 2, until dropped.
+struct SwitchMtu;
+
+impl SwitchMtu {
+    fn set(bytes: &str) {
+        let status = std::process::Command::new("ip").args(["link", "set", "p2a", "mtu", bytes]).status();
+        assert!(status.unwrap().success());
+    }
+}
+
+impl Drop for SwitchMtu {
+    fn drop(&mut self) {
+        Self::set("4200");
+    }
+}
+
+#[test]
+fn a_switch_with_a_smaller_mtu_means_tcp() {
+    run(1, async |Ends { near, far, .. }: Ends| {
+        if std::env::var_os("SSI_VERBS_VM").is_none() {
+            return println!("skipped: needs the switch of the virtual machine");
+        }
+        let _restore = SwitchMtu;
+        SwitchMtu::set("1500");
+        assert_tcp(&near, &far, "MTU of 4096 bytes").await;
+    });
+}
+
 #[test]
 fn a_small_memlock_limit_is_named() {
     use rustix::process::{Resource, getrlimit};

@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::place::{self, cargo, root};
 use crate::run::Run;
 use crate::tally::Tally;
-use crate::test::test_program;
+use crate::test::{BUILD, test_program};
 use crate::vm::{Outcome, Part, quoted};
 
 /// The package, and the test program of which every test is about verbs.
@@ -98,18 +98,18 @@ impl Suite {
         if !is_there() {
             return Ok(Self { programs: Vec::new(), one_node: None, main_job: MainJob::Not });
         }
-        // Always the whole workspace: with `-p` cargo would build again, with other features.
-        let names: String = program_names().iter().map(|name| format!(" --test {name}")).collect();
-        let words = format!("build --workspace{names}");
-        place::build(&words)?;
-        let told = cargo(&words).args(["--message-format=json"]).limit(BUILD_LIMIT).checked()?.text();
+        place::build(BUILD)?;
+        let told = cargo(BUILD).args(["--message-format=json"]).limit(BUILD_LIMIT).checked()?.text();
         let folder = root().join(PACKAGE);
         let found = told.lines().filter_map(test_program).filter(|(of, _)| *of == folder);
         let mut programs = Vec::new();
         for (_, path) in found {
-            let list =
-                Run::new([&path]).args(["--list", "--format=terse"]).directory(&folder).checked()?.text();
-            let tests = chosen(&list, is_all_about_verbs(&path), long, filters);
+            let list = Run::new([&path]).args(["--list", "--format=terse"]).directory(&folder);
+            let mut tests = chosen(&list.checked()?.text(), is_all_about_verbs(&path), long, filters);
+            if !long {
+                let slow = list.args(["--ignored"]).checked()?.text();
+                tests.retain(|name| !slow.lines().any(|line| line.strip_suffix(": test") == Some(name)));
+            }
             if !tests.is_empty() {
                 programs.push(Program { path, tests });
             }
@@ -135,7 +135,7 @@ impl Suite {
         let programs = self.programs.iter().map(|program| Part {
             title: program.path.display().to_string(),
             line: format!(
-                "cd {folder} && CARGO_MANIFEST_DIR={folder} RUST_BACKTRACE=1 {long}exec {} --test-threads=1 --show-output --exact {}",
+                "cd {folder} && CARGO_MANIFEST_DIR={folder} RUST_BACKTRACE=1 {long}exec {} --test-threads=1 --show-output --include-ignored --exact {}",
                 quoted(&program.path),
                 program.tests.iter().map(quoted).collect::<Vec<_>>().join(" ")
             ),
