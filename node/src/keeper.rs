@@ -163,6 +163,9 @@ impl Keeper {
         let signals = Signals::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
             .map_err(Error::step("block signals"))?;
         self.end_former_life();
+        if let Err(error) = pm::cgroup::record_origin(&self.state.0) {
+            note!("ssi-keeper: cannot record the node's cgroups, so jobs may leave them: {error}");
+        }
         self.check_ports()?;
         unfence::run(&self.config)?;
         self.watchdog = self.open_watchdog()?;

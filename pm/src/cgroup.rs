@@ -1,16 +1,24 @@
 //! Where the control groups of a node's processes are.
 //!
 //! ```text
-//!  version 2:  /sys/fs/cgroup[/unified]/ssi/<node>/<uid>/<command>
-//!  version 1:  /sys/fs/cgroup/{memory,cpu,pids}/ssi/<node>/<uid>/<command>
+//!  version 2:  /sys/fs/cgroup[/unified]/<origin>/ssi/<node>/<uid>/<command>
+//!  version 1:  /sys/fs/cgroup/{memory,cpu,pids}/<origin>/ssi/<node>/<uid>/<command>
 //! ```
+//!
+//! `<origin>` is the group in which the node was started. Version 2 cannot enable controllers below a group that the node
+//! shares with other processes; then groups with limits are at the root instead.
 //!
 //! `<uid>` bounds what a user has on this node, `<command>` what all tasks of one command have; processes are in the latter only, as version 2 wants
 //! it. [`OTHERS`] has the processes of a user with a limit whose commands have none of their own.
 //!
 //! Invariant: a group is made when something is to be limited, and removed when no process is in it: by who made it, else by [`sweep`].
 
+mod origin;
+
+pub use origin::record_origin;
+
 use crate::wire::Allowance;
+use origin::Origin;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -27,6 +35,7 @@ pub const OTHERS: &str = "others";
 #[derive(Clone, Debug)]
 pub struct Tree {
     root: PathBuf,
+    origin: Origin,
     /// `ssi/<node>`.
     node: PathBuf,
 }
@@ -40,16 +49,17 @@ impl Tree {
     /// The same, where the kernel's files are in `root`.
     pub fn below(root: &Path, state_dir: &Path) -> Tree {
         let node = state_dir.to_string_lossy().trim_start_matches('/').replace('/', "_");
-        Tree { root: root.into(), node: Path::new("ssi").join(node) }
+        Tree { root: root.into(), origin: Origin::load(state_dir), node: Path::new("ssi").join(node) }
     }
 
     /// Where the groups of a controller are, `None` if this machine does not have it for us.
     fn hierarchy(&self, controller: &str) -> Option<PathBuf> {
         let unified = fs::read_to_string(self.root.join("cgroup.controllers"));
         if unified.is_ok_and(|list| list.split_ascii_whitespace().any(|name| name == controller)) {
-            return Some(self.root.clone());
+            return Some(self.origin.exclusive(&self.root).unwrap_or_else(|| self.root.clone()));
         }
-        Some(self.root.join(controller)).filter(|directory| directory.join("tasks").exists())
+        let top = self.root.join(controller);
+        top.join("tasks").exists().then(|| self.origin.group(&top, controller))
     }
 
     /// The group of a user for this controller, whether it is there or not.
@@ -73,15 +83,24 @@ impl Tree {
     /// controllers.
     pub fn freezable(&self) -> Option<PathBuf> {
         let tops = [self.root.clone(), self.root.join("unified")];
-        let top = tops.into_iter().find(|top| top.join("cgroup.controllers").exists());
-        top.map(|top| top.join(&self.node))
+        let top = tops.into_iter().find(|top| top.join("cgroup.controllers").exists())?;
+        Some(self.origin.exclusive(&top).unwrap_or_else(|| self.origin.group(&top, "")).join(&self.node))
+    }
+
+    /// The version 2 group of the processes with limits, if it is not below [`Tree::freezable`].
+    pub(crate) fn detached(&self) -> Option<PathBuf> {
+        let group = self.root.join(&self.node);
+        let is_detached = self.root.join("cgroup.controllers").exists()
+            && self.origin.exclusive(&self.root).is_none()
+            && self.freezable().as_ref() != Some(&group);
+        is_detached.then_some(group)
     }
 
     /// The directory of this node in each hierarchy that it may have groups in.
     fn tops(&self) -> Vec<PathBuf> {
         let limited =
             CONTROLLERS.iter().filter_map(|name| self.hierarchy(name)).map(|top| top.join(&self.node));
-        limited.chain(self.freezable()).collect::<BTreeSet<_>>().into_iter().collect()
+        limited.chain(self.freezable()).chain(self.detached()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Makes `group` and all above it; of version 2 each of these hands the controller on. Others, that the machine lacks, are not touched.
@@ -240,6 +259,27 @@ mod tests {
         tree.make("memory", &group).unwrap();
         assert_eq!(fs::read_to_string(&control).unwrap(), "+memory");
         assert_eq!(tree.user("cpu", 7).unwrap_err().raw_os_error(), Some(libc::EOPNOTSUPP));
+    }
+
+    #[test]
+    fn groups_are_below_those_in_which_the_node_started() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        fs::create_dir_all(root.join("unit/ssi-node")).unwrap();
+        fs::create_dir_all(root.join("pids/job")).unwrap();
+        fs::write(root.join("pids/tasks"), "").unwrap();
+        fs::write(root.join("cgroup.controllers"), "memory").unwrap();
+        let tree = |text: &str| Tree { origin: Origin(text.into()), ..Tree::below(root, Path::new("/a")) };
+
+        let alone = tree("1:pids:/job\n0::/unit/ssi-node\n");
+        assert_eq!(alone.users("pids").unwrap(), root.join("pids/job/ssi/a"));
+        assert_eq!(alone.users("memory").unwrap(), root.join("unit/ssi/a"));
+        assert_eq!((alone.freezable(), alone.detached()), (Some(root.join("unit/ssi/a")), None));
+
+        let shared = tree("0::/unit\n");
+        assert_eq!(shared.users("memory").unwrap(), root.join("ssi/a"));
+        assert_eq!(shared.freezable(), Some(root.join("unit/ssi/a")));
+        assert_eq!((shared.detached(), tree("0::/\n").detached()), (Some(root.join("ssi/a")), None));
     }
 
     #[test]

@@ -138,6 +138,8 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let _ = rustix::param::page_size();
     let signals = crate::sys::signal::listen().map_err(starting("listen for signals"))?;
     let socket = bind(&config).map_err(starting(&format!("bind {}", config.init_socket.display())))?;
+    // The view may hide the state directory.
+    let tree = crate::cgroup::Tree::of(&config.state_dir);
     let View { procfs, proc_fuse, fs_fuse } = view::enter(&ViewConfig {
         scaffold: config.state_dir.join("view"),
         hostname: config.hostname.clone(),
@@ -161,7 +163,7 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let journal = || fuse::new_journal().map_err(starting("make the journal of a mount"));
     let (fuse_states, fuse_journals) = (Default::default(), [journal()?, journal()?]);
     let heirlooms = Heirlooms { listener, ledger, proc_fuse, fs_fuse, fuse_states, fuse_journals };
-    let server = Server::new(config, Rc::new(Procfs::new(procfs)), heirlooms, socket, signals, limits)?;
+    let server = Server::new(config, Rc::new(Procfs::new(procfs)), heirlooms, socket, signals, limits, tree)?;
     server.listen(DAEMONS_WAITING_MAX)?;
     Ok(server)
 }

@@ -1,7 +1,7 @@
 //! The freezer: all processes of the view stand still, and go on.
 //!
 //! ```text
-//!  /sys/fs/cgroup[/unified]/ssi/<node>        cgroup.freeze: 1 or 0 for all below
+//!  /sys/fs/cgroup[/unified]/<origin>/ssi/<node>   cgroup.freeze: 1 or 0 for all below
 //!    +- view                                  every process of the view that is in no other group of ours
 //!    '- <uid>/<command>                       those with limits (`cgroup`)
 //! ```
@@ -26,6 +26,8 @@ const LOOKS_MAX: usize = 100;
 pub(super) struct Freezer {
     /// The group of this node; `None` if there is no hierarchy of version 2.
     group: Option<PathBuf>,
+    /// See [`Tree::detached`].
+    detached: Option<PathBuf>,
     on: bool,
     /// Whom a signal must stop, and has.
     stopped: BTreeSet<u32>,
@@ -34,7 +36,7 @@ pub(super) struct Freezer {
 impl Freezer {
     /// All go on.
     pub(super) fn new(tree: &Tree) -> Freezer {
-        Freezer { group: tree.freezable(), on: false, stopped: BTreeSet::new() }
+        Freezer { group: tree.freezable(), detached: tree.detached(), on: false, stopped: BTreeSet::new() }
     }
 
     /// True from the first [`Freezer::freeze`] to [`Freezer::thaw`].
@@ -52,6 +54,8 @@ impl Freezer {
             self.stopped.extend(&running);
             return running;
         };
+        // Without permission for it, no process is in it.
+        let _ = self.detached.as_deref().and_then(still);
         let own = self.group.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
         let is_in = |pid: &u32| procfs.group(*pid).is_none_or(|group| group.contains(&*own));
         let mut tried = BTreeSet::new();
@@ -74,7 +78,7 @@ impl Freezer {
     /// Has all go on. Gives those that must be sent SIGCONT for it.
     pub(super) fn thaw(&mut self) -> BTreeSet<u32> {
         self.on = false;
-        if let Some(group) = &self.group {
+        for group in self.group.iter().chain(&self.detached) {
             let _ = fs::write(group.join("cgroup.freeze"), "0");
         }
         std::mem::take(&mut self.stopped)

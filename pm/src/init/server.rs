@@ -141,6 +141,7 @@ impl Server {
         socket: UnixListener,
         signals: OwnedFd,
         limits: Vec<Limit>,
+        tree: Tree,
     ) -> Result<Server, Error> {
         let failed = |source| Error::Start { what: "watch the sockets".into(), source };
         let cursor = Cursor::new(&procfs, config.regions.home(config.node))?;
@@ -151,7 +152,6 @@ impl Server {
         poller.watch(&mut signalled, &signals, Ready::READ).map_err(failed)?;
         sources.insert(listening.key(), Source::Listener);
         sources.insert(signalled.key(), Source::Signals);
-        let tree = Tree::of(&config.state_dir);
         Ok(Server {
             heart: Heart::new(&config),
             told_lease: Time(0),

@@ -7,7 +7,6 @@ use ssi_tests::{Cluster, cluster, wait_until};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
-use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -186,10 +185,10 @@ for child in children:
     let killed = cluster.sh(1, &there);
     assert!(killed.code == 137 && killed.out.is_empty(), "{killed:?}");
     // Nothing of it is left when the commands have ended.
-    let node = cluster.node_dir(2).display().to_string().trim_start_matches('/').replace('/', "_");
+    let tree = pm::cgroup::Tree::of(&cluster.node_dir(2));
     wait_until("the groups are gone", PATIENCE, || {
-        ["", "memory", "pids"].iter().all(|controller| {
-            let own = Path::new("/sys/fs/cgroup").join(controller).join("ssi").join(&node);
+        ["memory", "pids"].iter().all(|controller| {
+            let own = tree.users(controller).unwrap();
             std::fs::read_dir(own).into_iter().flatten().flatten().all(|entry| entry.path().is_file())
         })
     });

@@ -102,10 +102,11 @@ fn a_user_has_no_more_processes_than_the_cluster_lets_him() {
     });
     cluster.ok(2, &format!("ssi limit {USER} --processes {LIMIT}"));
     wait_until("there is a group again", PATIENCE, || limit()["held"]["1"].is_u64());
-    let node = cluster.node_dir(1).display().to_string().trim_start_matches('/').replace('/', "_");
+    let tree = pm::cgroup::Tree::of(&cluster.node_dir(1));
+    assert!(tree.users("pids").unwrap().exists());
     drop(cluster);
-    for top in ["", "pids", "memory", "cpu"] {
-        let group = Path::new("/sys/fs/cgroup").join(top).join("ssi").join(&node);
+    let limited = pm::cgroup::CONTROLLERS.iter().filter_map(|controller| tree.users(controller).ok());
+    for group in limited.chain(tree.freezable()) {
         assert!(!group.exists(), "{} is left", group.display());
     }
 }

@@ -27,6 +27,12 @@ ssi doctor
 ssirun -n 2 --wdir /ssi /srv/heat -s 3 /srv/plate.pgm | grep -o 'checksum [0-9a-f]*' > /srv/checksum
 ssi shell -- sh -c 'echo kept > /ssi/file'
 
+# A job with limits of its own stays within the unit's.
+systemctl set-property --runtime ssi MemoryMax=400M
+ssirun --memory 1G grep '/ssi.service/ssi/' /proc/self/cgroup
+ssirun --memory 1G dd if=/dev/zero of=/dev/null bs=600M count=1 || killed=$?
+[ "$killed" = 137 ]
+
 # An upgrade and a reload under a running job.
 ssirun -n 2 sh -c 'touch /srv/started; until [ -e /srv/reloaded ]; do sleep 1; done; cat /ssi/file' > /srv/job &
 job=$!
