@@ -13,6 +13,7 @@
 //! ```
 
 mod error;
+mod gossip;
 mod leveller;
 mod placement;
 mod policy;

@@ -1,8 +1,9 @@
 //! The shell: takes a sample every [`INTERVAL`], spreads it, and keeps the table.
 //!
-//! Up to [`PEERS_DIRECT`] nodes are told directly. In a larger cluster a node tells so many, chosen anew each time, and
-//! passes on the newest samples of others, so that every node hears of every other within a few intervals.
+//! In a larger cluster a node also passes on the newest samples of others, so that every node hears of every other within a
+//! few intervals. `gossip` chooses the receivers.
 
+use crate::gossip;
 use crate::procfs;
 use crate::sampler::Sampler;
 use crate::table::{NodeLoad, Table, fastest};
@@ -160,6 +161,7 @@ async fn run(
     let mut pace = tokio::time::interval(INTERVAL);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut complained = false;
+    let mut announced: Option<(u64, crate::Sample)> = None;
     loop {
         // A node that has just come hears of us at once, not at the next beat.
         tokio::select! {
@@ -191,7 +193,12 @@ async fn run(
             what_to_tell(&table, shared.now(), sample, &view)
         };
         shared.processes.send_replace((sample, sampler.demands().to_vec()));
-        tell(&endpoint, peers(&view, node, &mut prng), &spread);
+        let has_changed =
+            announced.is_none_or(|(epoch, old)| epoch != view.epoch || gossip::has_changed(&old, &sample));
+        if has_changed {
+            announced = Some((view.epoch, sample));
+        }
+        tell(&endpoint, gossip::receivers(&up_nodes(&view), node, has_changed, &mut prng), &spread);
     }
 }
 
@@ -206,21 +213,14 @@ fn what_to_tell(table: &Table, now: Time, own: crate::Sample, view: &View) -> Sp
         sample: Some(sample),
         age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
     };
-    if view.nodes.len() <= PEERS_DIRECT + 1 {
+    if view.nodes.len() <= gossip::DIRECT_NODES_MAX {
         return Spread { samples: vec![aged((own, Duration::ZERO))] };
     }
     Spread { samples: table.newest(now, SAMPLES_MAX).into_iter().map(aged).collect() }
 }
 
-/// Whom to tell: all others that are UP, or as many as [`PEERS_DIRECT`] of them.
-fn peers(view: &View, me: NodeId, prng: &mut Prng) -> Vec<NodeId> {
-    let up = view.nodes.iter().filter(|row| row.state() == NodeState::Up && row.node_id() != me);
-    let mut up: Vec<NodeId> = up.map(membership::Node::node_id).collect();
-    while up.len() > PEERS_DIRECT {
-        let at = prng.below(up.len() as u64) as usize;
-        up.swap_remove(at);
-    }
-    up
+fn up_nodes(view: &View) -> Vec<NodeId> {
+    view.nodes.iter().filter(|row| row.state() == NodeState::Up).map(membership::Node::node_id).collect()
 }
 
 fn tell(endpoint: &Endpoint, peers: Vec<NodeId>, spread: &Spread) {
