@@ -25,7 +25,7 @@ use std::time::Duration;
 
 /// For so long a call waits before it is asked whether its link is heard.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// How often that is asked while calls wait.
+/// How often that is asked while recent calls wait, or no link is heard. Older calls, such as long polls, are checked every `PATIENCE`.
 const INTERVAL: Duration = Duration::from_millis(50);
 
 /// A connection that this endpoint passes on.
@@ -45,8 +45,8 @@ pub struct Passed {
 /// What an engine knows of ways round.
 #[derive(Default)]
 pub struct Rounds {
-    /// The alarm is set.
-    watched: bool,
+    /// When the next check is due.
+    due: Option<Time>,
     /// Each time another node is asked.
     turn: usize,
 }
@@ -54,18 +54,28 @@ pub struct Rounds {
 impl Engine {
     /// A call is on its way: there is to be an answer, whatever becomes of the link.
     pub(super) fn mind_silence(&mut self, now: Time) {
-        if !std::mem::replace(&mut self.rounds.watched, true) {
-            self.timers.set(now + INTERVAL, Alarm::Unheard);
+        self.check_silence_by(now + PATIENCE);
+    }
+
+    fn check_silence_by(&mut self, at: Time) {
+        if self.rounds.due.is_none_or(|due| at < due) {
+            self.rounds.due = Some(at);
+            self.timers.set(at, Alarm::Unheard);
         }
     }
 
     /// Looks for a way round wherever calls wait and nothing comes back.
     pub(super) fn look_for_unheard(&mut self, now: Time) {
-        self.rounds.watched = false;
+        // An alarm that an earlier one has replaced.
+        if self.rounds.due.take_if(|due| *due <= now).is_none() {
+            return;
+        }
         if self.closed || self.calls.is_empty() {
             return;
         }
-        self.mind_silence(now);
+        let older = |age| self.calls.waiting_since(now, age).count();
+        let has_recent = older(PATIENCE) < older(Duration::ZERO);
+        self.check_silence_by(now + if has_recent { INTERVAL } else { PATIENCE });
         let waiting: BTreeSet<(usize, Lane)> = self.calls.waiting_since(now, PATIENCE).collect();
         for (at, lane) in waiting {
             let Some(remote) = self.remotes.get(at).filter(|remote| !remote.down) else { continue };
@@ -73,6 +83,7 @@ impl Engine {
             let (unheard, heard): (Vec<_>, Vec<_>) =
                 carrying.into_iter().partition(|link| self.is_unheard(*link));
             if heard.is_empty() {
+                self.check_silence_by(now + INTERVAL);
                 self.go_round(at, lane, now);
             } else {
                 // Another rail is there.

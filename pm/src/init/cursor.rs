@@ -16,6 +16,7 @@ use super::Error;
 use super::process::Procfs;
 use base::regions::PID_LIMIT;
 use rustix::fs::{Mode, OFlags};
+use std::cell::Cell;
 use std::io;
 use std::ops::Range;
 use std::os::fd::OwnedFd;
@@ -33,6 +34,8 @@ pub struct Cursor {
     pid_max_is_ours: bool,
     /// The highest thread id that an arriving process may ask for, or 0.
     arriving: u32,
+    /// See [`Cursor::margins_left`].
+    margins_left: Cell<u32>,
 }
 
 impl Cursor {
@@ -62,7 +65,8 @@ impl Cursor {
             }
             opened => opened?,
         };
-        let cursor = Cursor { range, last_pid, pid_max, pid_max_is_ours, arriving: 0 };
+        let cursor =
+            Cursor { range, last_pid, pid_max, pid_max_is_ours, arriving: 0, margins_left: Cell::new(1) };
         let failed =
             |source| Error::Start { what: format!("give the view the pids {:?}", cursor.range), source };
         cursor.begin().map_err(failed)?;
@@ -87,6 +91,7 @@ impl Cursor {
     }
 
     fn begin(&self) -> io::Result<()> {
+        self.margins_left.set(1);
         self.restore_fence()?;
         write_number(&self.last_pid, self.range.start - 1)
     }
@@ -113,7 +118,13 @@ impl Cursor {
         let margin = self.range.len() as u32 / 8;
         let Ok(last) = read_number(&self.last_pid) else { return false };
         let left = last + 1 < self.range.start || last >= self.range.end - margin;
+        self.margins_left.set(if left { 1 } else { (self.range.end - last) / margin.max(1) });
         left && write_number(&self.last_pid, self.range.start - 1).is_ok()
+    }
+
+    /// How many times the margin was left of the range at the last [`Cursor::tidy`], 1 to 8. The next one can wait so many times as long.
+    pub fn margins_left(&self) -> u32 {
+        self.margins_left.get()
     }
 
     /// Carries out `clone`, which asks for the very id `pid`, with the fence out of its way.

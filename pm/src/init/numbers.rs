@@ -31,6 +31,13 @@ pub(super) struct Numbers {
     members: BTreeMap<u32, u32>,
 }
 
+impl Numbers {
+    /// Whether any is to be kept.
+    pub(super) fn are_wanted(&self) -> bool {
+        !self.wanted.is_empty()
+    }
+}
+
 impl Server {
     /// These are not given out from now on, and no others are kept.
     pub(super) fn keep_numbers(&mut self, numbers: &[u32]) {

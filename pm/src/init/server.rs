@@ -32,6 +32,8 @@ use std::time::{Duration, Instant};
 
 /// How often the pid cursor is looked after.
 const TIDY_INTERVAL: Duration = Duration::from_millis(50);
+/// Our timers stand still during a suspend, while the lease runs on.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// How often we look whether those still write on a terminal whom a task has left behind there: who leaves the session does not say so.
 const HEAR_OUT_INTERVAL: Duration = Duration::from_secs(1);
 /// Connections that have not said who they are.
@@ -204,8 +206,9 @@ impl Server {
             self.flush_movers();
             self.flush_daemons();
             let now = Instant::now();
-            let due = self.heart.due().map_or(self.tidy_due, |beat| beat.min(self.tidy_due));
-            let due = self.leased_for().map_or(due, |left| due.min(now + left.min(TIDY_INTERVAL)));
+            let due = self.tidy_due + self.tidy_slack();
+            let due = self.heart.due().map_or(due, |beat| beat.min(due));
+            let due = self.leased_for().map_or(due, |left| due.min(now + left.min(LEASE_CHECK_INTERVAL)));
             let due = self.closing.due_by(self.gathering.due_by(due));
             let due = if self.unreaped || self.can_tell_output() { now } else { due };
             let events = self
@@ -240,6 +243,15 @@ impl Server {
             }
         }
         Ok(())
+    }
+
+    /// How long tidying may be put off if nothing else wakes us.
+    fn tidy_slack(&self) -> Duration {
+        let is_waiting = !self.undelivered.is_empty()
+            || !self.deputies.is_empty()
+            || !self.moves.arrivals.is_empty()
+            || self.numbers.are_wanted();
+        if is_waiting { Duration::ZERO } else { TIDY_INTERVAL * self.cursor.margins_left().saturating_sub(1) }
     }
 
     fn dispatch(&mut self, key: Key, ready: Ready) {
