@@ -7,6 +7,7 @@ use base::NodeId;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 /// The supervisors that were heard on one socket.
 pub(crate) struct Callers {
@@ -14,6 +15,8 @@ pub(crate) struct Callers {
     /// With one of these a supervisor signs; while the cluster's key changes there are two.
     pub(crate) keys: Arc<Mutex<Vec<[u8; 32]>>>,
     pub(crate) cluster: String,
+    /// How long the receiver may wait before it reports to the core.
+    pub(crate) tick: Mutex<Duration>,
     pub(crate) known: Mutex<BTreeMap<NodeId, (Replay, SocketAddr)>>,
 }
 

@@ -32,6 +32,7 @@ use crate::machine::Machine;
 use crate::table::{self, Feed, Table};
 use crate::talk::{Answer, Ask, Condition, Hello, Noted, Request, Say};
 use crate::timeouts::Timeouts;
+use crate::timings::Timings;
 use crate::watch::{Pace, Station, station};
 use crate::wire::{Node, View};
 use base::{NodeId, Time};
@@ -44,6 +45,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug)]
 pub struct Core {
     config: Config,
+    /// As configured; `config.timings` follows the view.
+    base_timings: Timings,
     condition: Condition,
     log: replog::Core,
     /// What the log says; on a node that keeps no log it is empty.
@@ -135,6 +138,7 @@ impl Core {
             began: now,
             unanswered: (Vec::new(), now),
             canary: Canary::None,
+            base_timings: config.timings,
             config,
         };
         core.track();
@@ -164,6 +168,11 @@ impl Core {
     pub fn next_deadline(&self) -> Option<Time> {
         let lease = self.told_lease.filter(|until| until.0 < u64::MAX);
         [self.log.next_deadline(), lease].into_iter().flatten().min()
+    }
+
+    /// The times that hold under the present view.
+    pub fn timings(&self) -> Timings {
+        self.config.timings
     }
 
     /// The newest agreed view known here.

@@ -75,6 +75,10 @@ impl Detector {
         self.grace = grace;
     }
 
+    pub(crate) fn set_timings(&mut self, timings: Timings) {
+        self.timings = timings;
+    }
+
     /// Keeps track of exactly the nodes in `rows`; the silence of a new one counts from now.
     pub fn track<'a>(&mut self, rows: impl Iterator<Item = &'a Node> + Clone) {
         let listened = self.listened;
@@ -222,7 +226,7 @@ impl Detector {
             return NodeState::Down;
         }
         let hangs = now.since(peer.answered) >= self.timings.stall_after
-            || self.silence(peer) >= self.timings.down_after;
+            || self.silence(peer) >= self.timings.stall_silence();
         self.standing(row, hangs)
     }
 

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 /// Bytes of the socket's buffer as it is asked for; the kernel doubles them.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -29,7 +29,6 @@ const CALM_MAX: usize = BATCH_MAX / 8;
 /// What the thread needs.
 pub(crate) struct Receiver {
     pub(crate) callers: Arc<Callers>,
-    pub(crate) tick: Duration,
     pub(crate) inbox: Inbox,
     pub(crate) stopping: Arc<AtomicBool>,
     pub(crate) on_thread_start: fn(),
@@ -48,8 +47,9 @@ impl Receiver {
         prefer_this_thread();
         (self.on_thread_start)();
         let mut beats = Vec::new();
-        let timeout = Timespec { tv_sec: 0, tv_nsec: i64::from(self.tick.subsec_nanos()) };
         while !self.stopping.load(Ordering::Relaxed) {
+            let tick = *self.callers.tick.lock().unwrap_or_else(PoisonError::into_inner);
+            let timeout = Timespec { tv_sec: 0, tv_nsec: i64::from(tick.subsec_nanos()) };
             let mut waiting = [PollFd::new(&self.callers.socket, PollFlags::IN)];
             // An interrupted wait is as good as one that ran out: the socket is read in any case.
             let _ = poll(&mut waiting, Some(&timeout));
@@ -64,7 +64,7 @@ impl Receiver {
             }
             beats.truncate(BATCH_MAX);
             if (1..=CALM_MAX).contains(&read) {
-                std::thread::park_timeout(self.tick / 2);
+                std::thread::park_timeout(tick / 2);
             }
         }
     }

@@ -165,13 +165,14 @@ impl Membership {
         };
         let guard = Guard::start(fencing, shared.history.watch(), inbox.clone());
         let (socket, keys) = (heartbeat_socket, shared.keys.clone());
-        let callers = Arc::new(Callers { socket, keys, cluster, known: Mutex::default() });
+        let callers =
+            Arc::new(Callers { socket, keys, cluster, tick: Mutex::new(tick), known: Mutex::default() });
         let hands = Hands { orders, guard, outlets, callers: Some(callers.clone()), clock: Clock::default() };
         let runner = Runner::new(settings, OnDisk { log, table }, random_number(), &shared, hands);
         endpoint.serve(service::MEMBERSHIP, Arc::new(crate::service::Desk::new(shared.clone())));
         tokio::spawn(links::watch(endpoint, inbox.clone()));
         let stopping = shared.stopping.clone();
-        Receiver { callers, tick, inbox, stopping, on_thread_start }
+        Receiver { callers, inbox, stopping, on_thread_start }
             .start()
             .map_err(start_error("the heartbeat receiver"))?;
         runner.launch(events, disk_thread, on_thread_start).map_err(start_error("the membership thread"))?;

@@ -1,6 +1,10 @@
 //! All lengths of time that membership waits, in one place.
 
+use crate::wire::View;
 use std::time::Duration;
+
+/// Heartbeats are so many times rarer where the cluster's timeouts allow it.
+const SLOWDOWN: u32 = 5;
 
 /// The lengths of time. The defaults make a node DOWN within one second of its last sign of life, the election of a
 /// new master included.
@@ -46,6 +50,36 @@ pub struct Timings {
     pub hello: Duration,
     /// If we ourselves were away for longer than this we were paused or overloaded: others get that time on top.
     pub late_after: Duration,
+}
+
+impl Timings {
+    /// The times for a cluster with this view. Under long timeouts it sends fewer messages, which an idle node pays for
+    /// in wake-ups, and waits longer for each. No time that leases or elections rely on changes.
+    #[must_use]
+    pub fn for_view(self, view: &View) -> Timings {
+        if view.is_watched() || !view.timeouts().are_relaxed() {
+            return self;
+        }
+        let interval = self.interval * SLOWDOWN;
+        Timings {
+            interval,
+            tick: interval,
+            late_after: self.late_after + interval * 2,
+            witness: interval * 3,
+            master_after: interval * 5,
+            ..self
+        }
+    }
+
+    /// Between two Raft heartbeats: three fit into the master's own lease.
+    pub(crate) fn log_interval(&self) -> Duration {
+        if self.interval * 3 > self.lease { self.interval / 2 } else { self.interval }
+    }
+
+    /// A node whose supervisor is silent for so long is STALLED: a few lost heartbeats do not suffice.
+    pub(crate) fn stall_silence(&self) -> Duration {
+        self.down_after.max(self.interval * 5)
+    }
 }
 
 impl Default for Timings {

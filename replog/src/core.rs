@@ -48,6 +48,8 @@ enum Part {
 #[derive(Clone, Debug)]
 pub struct Core {
     config: Config,
+    /// Between the leader's heartbeats. Elections keep to `config.heartbeat`.
+    heartbeat_interval: std::time::Duration,
     prng: Prng,
     hard: HardState,
     log: Log,
@@ -119,6 +121,7 @@ impl Core {
             out: Vec::new(),
             canary: Canary::None,
             snapshot: recovered.snapshot,
+            heartbeat_interval: config.heartbeat,
             config,
         };
         if !core.decides_alone() {
@@ -156,6 +159,12 @@ impl Core {
         }
         self.settle(now);
         effects.append(&mut self.out);
+    }
+
+    /// Changes the time between a leader's heartbeats, from the next one on. Safety does not depend on it, but it should stay
+    /// well below [`Config::lease`].
+    pub fn set_heartbeat_interval(&mut self, interval: std::time::Duration) {
+        self.heartbeat_interval = interval;
     }
 
     /// When [`Event::Tick`] is wanted at the latest; `None`: nothing is waited for.

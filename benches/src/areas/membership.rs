@@ -139,7 +139,7 @@ fn idle_costs(part: &str, nodes: u32) -> Result<(), Error> {
     if !cpu.contains(part) && !memory.contains(part) {
         return Ok(());
     }
-    let field = Field::start_with(nodes, &["--failure-timeout", "15s"])?;
+    let field = Field::start_with(nodes, &["--lease", "3s", "--failure-timeout", "15s"])?;
     println!(
         "# per idle node: thousandths of a core in {IDLE_RUNS} spans of {} s; memory resident in its processes",
         IDLE.as_secs()

@@ -100,6 +100,9 @@ impl Core {
             (self.timeouts, self.timeouts_since) = (self.view().timeouts(), now);
             self.detector.set_grace(self.timeouts.grace());
         }
+        self.config.timings = self.base_timings.for_view(self.view());
+        self.detector.set_timings(self.config.timings);
+        self.log.set_heartbeat_interval(self.config.timings.log_interval());
         let is_watched = self.view().is_watched();
         if (is_watched || watched) && !self.canary.goes_over_blindly() {
             self.tree_leases = self.tree_leases.max(now + longest(&self.pace));

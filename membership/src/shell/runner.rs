@@ -19,9 +19,9 @@ use bytes::Bytes;
 use fabric::{Message, Peer, Priority, Role, service};
 use prost::Message as _;
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
@@ -50,7 +50,6 @@ pub(crate) struct Hands {
 /// The core, and what it is joined to.
 pub(crate) struct Runner {
     core: Core,
-    tick: Duration,
     next_tick: Time,
     shared: Arc<Shared>,
     waiting: HashMap<RequestId, oneshot::Sender<Answer>>,
@@ -63,10 +62,9 @@ impl Runner {
     /// A core that begins with what is on the disk.
     pub(crate) fn new(config: Config, disk: OnDisk, seed: u64, shared: &Arc<Shared>, hands: Hands) -> Runner {
         peers::apply(&shared.endpoint, config.row.node_id(), None, disk.table.view());
-        let (now, tick) = (hands.clock.now(), config.timings.tick);
+        let now = hands.clock.now();
         Runner {
             core: Core::new(now, config, disk, seed),
-            tick,
             next_tick: now,
             shared: shared.clone(),
             waiting: HashMap::new(),
@@ -135,7 +133,11 @@ impl Runner {
     /// Tells the core the time.
     pub(super) fn tick(&mut self) {
         self.handle(Event::Tick { wall_ms: self.hands.clock.wall_ms() });
-        self.next_tick = self.hands.clock.now() + self.tick;
+        let tick = self.core.timings().tick;
+        self.next_tick = self.hands.clock.now() + tick;
+        if let Some(callers) = &self.hands.callers {
+            *callers.tick.lock().unwrap_or_else(PoisonError::into_inner) = tick;
+        }
         self.look_around();
     }
 

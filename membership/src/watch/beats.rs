@@ -40,7 +40,7 @@ impl Aim {
             return Aim { listeners, interval: pace.heartbeat, by_turns: true };
         }
         let listeners = court::of(view).into_iter().filter(|other| *other != node).collect();
-        Aim { listeners, interval: timings.interval, by_turns: false }
+        Aim { listeners, interval: timings.for_view(view).interval, by_turns: false }
     }
 }
 

@@ -42,10 +42,11 @@ pub fn storm(seed: u64, kind: Kind, canary: Canary) -> World {
             world.change(master, Act::DirectMax(most));
         }
         if let (Kind::Retimed, Some(master)) = (kind, world.master()) {
-            let lease = [400, 400, 1_000, 3_000][world.prng.below(4) as usize];
+            let settings = [(400, 600), (400, 600), (1_000, 1_500), (3_000, 4_500), (3_000, 10_000)];
+            let (lease, failure) = settings[world.prng.below(5) as usize];
             let act = match world.prng.one_in(4) {
                 true => Act::DirectMax(SETTINGS[world.prng.below(2) as usize]),
-                false => Act::Timeouts(crate::Timeouts::new(lease, lease * 3 / 2, 0)),
+                false => Act::Timeouts(crate::Timeouts::new(lease, failure, 0)),
             };
             world.change(master, act);
             world.run(1_000);

@@ -39,6 +39,23 @@ fn an_outage_of_ten_seconds_ends_no_node_and_a_long_one_does() {
 }
 
 #[test]
+fn with_rare_heartbeats_the_masters_death_costs_nobody_a_lease() {
+    for seed in super::seeds(0, 10) {
+        let mut world = World::settled_to(seed, 5, 32, Canary::None);
+        let master = world.master().unwrap();
+        world.change(master, Act::Timeouts(Timeouts::TOLERANT));
+        world.run(2_000);
+        let core = &world.machines[&master].daemon.as_ref().unwrap().core;
+        assert_eq!(core.timings().interval.as_millis(), 250);
+        let others: Vec<u32> = (1..=5).filter(|node| *node != master).collect();
+        world.kill_node(master);
+        let lost = world.run_until(5_000, |world| others.iter().any(|node| !world.is_leased(*node)));
+        assert!(!lost && all_say(&world, master, NodeState::Stalled), "seed {seed}: {}", world.describe());
+        super::check(&world, seed);
+    }
+}
+
+#[test]
 fn a_long_lease_is_honoured_after_the_setting_was_shortened() {
     for seed in super::seeds(0, 10) {
         let (mut world, victim) = cluster(seed, Timeouts::new(8_000, 12_000, 0));

@@ -34,9 +34,6 @@ struct Held {
     ledger: OwnedFd,
 }
 
-/// How often the supervisor is told of the lease: four times within the shortest.
-const LEASE_TOLD_EVERY: Duration = Duration::from_millis(100);
-
 /// Worker threads of its runtime: one, for many short messages. A second one is woken for each, and finds that it is dealt with. Disk work has
 /// the blocking pool; heartbeats, the view and locks have threads of their own.
 const WORKERS: usize = 1;
@@ -185,13 +182,12 @@ async fn aim_heartbeats(pm: pm::Handle, membership: membership::Handle, node: No
 
 /// Tells the supervisor of the lease, for as long as membership lasts. One that is over is not told: it ends by the clock.
 async fn tell_lease(pm: pm::Handle, mut lease: membership::Lease) {
-    let mut pace = tokio::time::interval(LEASE_TOLD_EVERY);
     while lease.wait().await {
-        pace.tick().await;
         let left = lease.left();
         if !left.is_zero() {
             pm.tell_lease(membership::now() + left);
         }
+        tokio::time::sleep(super::lease::renewal_interval(left)).await;
     }
 }
 

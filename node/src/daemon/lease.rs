@@ -14,12 +14,18 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-/// How often it is told: four times within the shortest lease.
-const TOLD_EVERY: Duration = Duration::from_millis(100);
+/// Bounds of the time between two renewals.
+const RENEWAL_MIN: Duration = Duration::from_millis(100);
+const RENEWAL_MAX: Duration = Duration::from_millis(500);
 /// A lease that goes on for longer, as that of a node which need ask nobody, is told only so far ahead: nodes may join meanwhile.
 const TOLD_AHEAD_MAX: Duration = Duration::from_secs(1);
 /// The pause between two tries to reach `ssid`.
 const RETRY: Duration = Duration::from_millis(20);
+
+/// When to pass a lease on again, if the receiver knows that so much of it is left.
+pub fn renewal_interval(left: Duration) -> Duration {
+    (left / 4).clamp(RENEWAL_MIN, RENEWAL_MAX)
+}
 
 /// Until when the lease is held, as it is told.
 fn until(lease: &Lease) -> Time {
@@ -35,7 +41,7 @@ pub async fn tell(mut stream: UnixStream, mut lease: Lease) {
             return;
         }
         tokio::select! {
-            () = tokio::time::sleep(TOLD_EVERY) => {}
+            () = tokio::time::sleep(renewal_interval(lease.left().min(TOLD_AHEAD_MAX))) => {}
             changed = lease.changed() => if changed.is_none() { return },
             // Nothing is ever sent this way: whatever arrives is the end.
             _ = stream.read(&mut nothing) => return,

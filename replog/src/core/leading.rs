@@ -252,7 +252,7 @@ impl Core {
         let beat = now >= reign.beat_at || reign.beat_now;
         if beat {
             reign.beat_now = false;
-            reign.beat_at = now + self.config.heartbeat;
+            reign.beat_at = now + self.heartbeat_interval;
         }
         let members: Vec<Member> = reign.peers.keys().copied().collect();
         members.into_iter().for_each(|member| self.serve(now, member, beat));

@@ -10,8 +10,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_job_with_locks_and_writes_rides_out_a_cut_and_a_pause() {
-    let cluster = cluster!(3, "--no-shm", "--failure-timeout", "15s");
-    let outage = Duration::from_secs(if std::env::var_os("SSI_TEST_LONG").is_some() { 10 } else { 2 });
+    // The long run has the defaults of real machines. Either outage outlasts its lease.
+    let (lease, outage) = if std::env::var_os("SSI_TEST_LONG").is_some() { ("3s", 10) } else { ("400ms", 2) };
+    let cluster = cluster!(3, "--no-shm", "--lease", lease, "--failure-timeout", "15s");
+    let outage = Duration::from_secs(outage);
     let incarnations = [1, 2, 3].map(|node| cluster.life(2, node));
     let rank = "node=$(hostname); exec ssi lock $node sh -ec '
         n=0; until [ -e /ssi/enough ]; do n=$((n + 1)); echo $n >> /ssi/$0; sleep 0.05; done
@@ -60,4 +62,6 @@ fn timeouts_are_checked_and_change_while_the_cluster_runs() {
     let mut show = cluster.ssi();
     show.args(["cluster", "timeouts"]);
     assert_eq!(run(show).out, "lease 1s, failure timeout 1.5s, I/O timeout 60s\n");
+    let shortened = cluster.ok(2, "ssi cluster timeouts --failure-timeout 900ms");
+    assert!(shortened.contains("lease 600ms, failure timeout 900ms"), "{shortened}");
 }

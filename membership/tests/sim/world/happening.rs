@@ -30,6 +30,10 @@ impl World {
         self.machines.get(node).map(|machine| machine.paused_until).filter(|&until| until > self.now)
     }
 
+    fn tick_of(&self, node: u32) -> std::time::Duration {
+        self.machines[&node].daemon.as_ref().map_or(self.timings.tick, |daemon| daemon.core.timings().tick)
+    }
+
     pub(super) fn happen(&mut self, what: What) {
         if let Some(until) = self.pause_of(&what) {
             return self.agenda.plan(until, what);
@@ -38,7 +42,7 @@ impl World {
         match what {
             What::Tick { node, run } if runs(self, node, run) => {
                 self.give(node, Event::Tick { wall_ms: self.now.0 / 1_000_000 });
-                self.plan(self.timings.tick, What::Tick { node, run });
+                self.plan(self.tick_of(node), What::Tick { node, run });
             }
             What::Wake { node, run } if runs(self, node, run) => {
                 self.give(node, Event::Tick { wall_ms: self.now.0 / 1_000_000 });
@@ -47,7 +51,7 @@ impl World {
                 let beats = std::mem::take(&mut self.machine(node).inbox);
                 let at = self.machines[&node].clock.show(self.now);
                 self.give(node, Event::Heard { beats, at });
-                self.plan(self.timings.tick, What::Listen { node, run });
+                self.plan(self.tick_of(node), What::Listen { node, run });
             }
             What::Disk { node, run } if runs(self, node, run) => self.turn_disk(node),
             What::Beat { node, life } => self.beat(node, life),

@@ -15,7 +15,7 @@ pub struct TimeoutFlags {
     /// Declare a silent node DOWN after this time, 600ms to 5m [initially 15s; in a local cluster 600ms].
     #[arg(long, value_name = "TIME", value_parser = milliseconds)]
     failure_timeout: Option<u32>,
-    /// Freeze a node's processes after this time without quorum; at most 2/3 of the failure timeout [initially 400ms].
+    /// Freeze a node's processes after this time without quorum; at most 2/3 of the failure timeout [initially 3s; in a local cluster 400ms].
     #[arg(long, value_name = "TIME", value_parser = milliseconds)]
     lease: Option<u32>,
     /// Fail file I/O that has waited this long; longer than the failure timeout, or 0 for no limit [initially 0].
@@ -24,11 +24,13 @@ pub struct TimeoutFlags {
 }
 
 impl TimeoutFlags {
-    /// `base` with the named values replaced.
+    /// `base` with the named values replaced. A lease that is not named shrinks to fit a shorter failure timeout.
     pub(crate) fn over(self, base: Timeouts) -> Result<Timeouts, Error> {
+        let failure_ms = self.failure_timeout.unwrap_or(base.failure_ms);
+        let fitting_lease_ms = (failure_ms.saturating_mul(2) / 3).max(Timeouts::FAST.lease_ms);
         let timeouts = Timeouts::new(
-            self.lease.unwrap_or(base.lease_ms),
-            self.failure_timeout.unwrap_or(base.failure_ms),
+            self.lease.unwrap_or(base.lease_ms.min(fitting_lease_ms)),
+            failure_ms,
             self.io_timeout.unwrap_or(base.io_ms),
         );
         timeouts.check().map(|()| timeouts).map_err(|error| Error::Config(error.to_string()))
@@ -43,7 +45,7 @@ fn milliseconds(text: &str) -> Result<u32, String> {
 
 /// Arguments of `ssi cluster timeouts`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: ssi cluster timeouts --failure-timeout 30s --lease 2s")]
+#[command(after_help = "Example: ssi cluster timeouts --failure-timeout 30s --lease 5s")]
 pub struct TimeoutsCommand {
     #[command(flatten)]
     flags: TimeoutFlags,
