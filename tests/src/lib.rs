@@ -251,9 +251,14 @@ impl Cluster {
 
     /// Has the switch lose all that goes to node `k` and comes from it, for so long.
     pub fn lose_packets(&self, k: u32, length: Duration) {
+        self.lose_packets_while(k, || let_pass(length));
+    }
+
+    /// The same until `work` returns.
+    pub fn lose_packets_while(&self, k: u32, work: impl FnOnce()) {
         // The node keeps its carrier. A port that is merely set to "disabled" does not stay so.
         self.set_port(k, &["nomaster"]);
-        let_pass(length);
+        work();
         self.set_port(k, &["master", "br0"]);
     }
 

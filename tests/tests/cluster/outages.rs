@@ -2,9 +2,9 @@
 
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::{cluster, run, wait_until};
+use ssi_tests::{cluster, let_pass, run, wait_until};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -28,11 +28,12 @@ fn a_job_with_locks_and_writes_rides_out_a_cut_and_a_pause() {
     // Without node 1 and node 3 there is no quorum either.
     let paused = cluster.pids(1);
     signal(&paused, Signal::STOP);
-    std::thread::scope(|scope| {
-        scope.spawn(|| cluster.lose_packets(3, outage));
+    cluster.lose_packets_while(3, || {
+        let started = Instant::now();
         wait_until("neither is listed as UP", TIMEOUT, || {
             [1, 3].map(|node| cluster.state(2, node)) == ["UNKNOWN"; 2]
         });
+        let_pass(outage.saturating_sub(started.elapsed()));
     });
     signal(&paused, Signal::CONT);
     for node in 1..=3 {
