@@ -18,7 +18,7 @@ mod writeback;
 pub use io::Io;
 pub use writeback::Write;
 
-use crate::clock::now_ns;
+use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::mds::coordinator::Now;
 use crate::options::Options;
@@ -93,7 +93,7 @@ pub struct Cache {
 }
 
 pub fn now() -> Now {
-    Now { wall: now_ns(), steady: Duration::from_nanos(membership::now().0) }
+    Now { wall: now_ns(), steady: steady_now() }
 }
 
 /// A request whose reply has not been taken.

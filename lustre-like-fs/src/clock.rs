@@ -1,6 +1,6 @@
-//! The wall clock, for the shells: cores are told what time it is.
+//! The clocks, for the shells: cores are told what time it is.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Nanoseconds since 1970.
 pub fn now_ns() -> i64 {
@@ -8,4 +8,9 @@ pub fn now_ns() -> i64 {
         Ok(since) => i64::try_from(since.as_nanos()).unwrap_or(i64::MAX),
         Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),
     }
+}
+
+/// The time on a clock that never jumps, and goes on while the machine is suspended.
+pub fn steady_now() -> Duration {
+    Duration::from_nanos(membership::now().0)
 }

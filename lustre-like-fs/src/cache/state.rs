@@ -101,10 +101,6 @@ impl State {
         }
     }
 
-    fn append(&mut self, record: Record) {
-        self.log.append(record);
-    }
-
     pub fn execute(&mut self, now: Now, call: &MetadataCall) -> Attempt {
         if self.records.inos.is_empty()
             && let Some(spare) = self.spare_inos.take()
@@ -189,7 +185,7 @@ impl State {
             }
             rows.push(Row { key, value });
         }
-        self.append(Record { rows, replies: Vec::from_iter(reply), ..Record::default() });
+        self.log.append(Record { rows, replies: Vec::from_iter(reply), ..Record::default() });
         cancelled.iter().for_each(|key| _ = self.log.contents.dirty.remove(key));
         destroyed.into_iter().for_each(|ino| self.remove(ino));
     }
@@ -206,7 +202,7 @@ impl State {
 
     /// Logs that a request has been executed.
     pub fn note_done(&mut self, sequence: u64) {
-        self.append(Record {
+        self.log.append(Record {
             replies: vec![StoredReply { sequence, reply: MetaReply::default() }],
             ..Record::default()
         });
@@ -215,7 +211,7 @@ impl State {
     /// Records the error of a buffered write, or with `None` forgets it.
     pub fn set_failure(&mut self, ino: u64, errno: Option<Errno>) {
         let code = errno.map_or(0, |errno| errno.raw_os_error().unsigned_abs());
-        self.append(Record { failures: [(ino, code)].into(), ..Record::default() });
+        self.log.append(Record { failures: [(ino, code)].into(), ..Record::default() });
     }
 
     pub fn failure(&self, ino: u64) -> Option<Errno> {
@@ -323,7 +319,7 @@ impl State {
     /// The changes to be sent. One flush runs at a time; one that is not ended is included in the next.
     pub fn begin_flush(&mut self) -> Flush {
         if !self.log.contents.dirty.is_empty() {
-            self.append(Record { flush_started: true, ..Record::default() });
+            self.log.append(Record { flush_started: true, ..Record::default() });
         }
         self.unborn.clear();
         self.flushing_bytes += std::mem::take(&mut self.dirty_bytes);
@@ -332,7 +328,7 @@ impl State {
 
     /// The server has the changes.
     pub fn end_flush(&mut self) {
-        self.append(Record { flush_ended: true, ..Record::default() });
+        self.log.append(Record { flush_ended: true, ..Record::default() });
         self.flushing_bytes = 0;
     }
 }

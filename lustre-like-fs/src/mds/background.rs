@@ -16,7 +16,8 @@ use tokio::time::sleep;
 const FILES_PER_ROUND: usize = 256;
 /// So many of the largest inodes fit into a log entry.
 const FILES_PER_BATCH: usize = 32;
-const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+const HANDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// For work that failed. A new membership view retries at once.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Pauses in which work gathers into batches. A purge costs a sync.
@@ -93,7 +94,7 @@ async fn close_handles(server: &MetadataServer) {
         view_changed = tokio::select! {
             Ok(()) = views.changed() => true,
             // Whatever failed is tried again.
-            () = sleep(SYNC_INTERVAL) => !handles.is_empty(),
+            () = sleep(HANDLE_CHECK_INTERVAL) => !handles.is_empty(),
         };
     }
 }
@@ -158,7 +159,7 @@ async fn confirm_objects(server: &MetadataServer) {
             logged(refresh(server, &inos, true).await);
             tokio::task::yield_now().await;
         }
-        sleep(2 * SYNC_INTERVAL).await;
+        sleep(CONFIRM_INTERVAL).await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! When this node saw other nodes end. A new leader then waits for a dead node's kernel cache no longer than the old one would.
 
+use crate::clock::steady_now;
 use crate::rpc::ClientId;
 use membership::View;
 use parking_lot::Mutex;
@@ -9,11 +10,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const KEPT: Duration = Duration::from_secs(60);
-
-/// The time on a clock that never jumps, and goes on while the machine is suspended.
-pub fn steady_now() -> Duration {
-    Duration::from_nanos(membership::now().0)
-}
 
 #[derive(Default)]
 pub struct Departures(Mutex<HashMap<ClientId, Duration>>);

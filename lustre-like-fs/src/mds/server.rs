@@ -4,7 +4,7 @@
 use super::change::Change;
 use super::coordinator::{Coordinator, Now};
 use super::copies::Placements;
-use super::departures::{Departures, steady_now};
+use super::departures::Departures;
 use super::namespace::Namespace;
 use super::overlay::{BatchNumber, Overlay};
 use super::rebuild::Backlog;
@@ -13,7 +13,7 @@ use super::replica::group::GroupStatus;
 use super::replica::machine::{ACCEPTED, Entry, Machine};
 use super::store::Disk;
 use super::waiters::Waiters;
-use crate::clock::now_ns;
+use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::ost::space;
 use crate::peers::Peers;

@@ -162,7 +162,7 @@ impl State {
                 |ino: &&u64| self.records.cached(**ino).is_some_and(|entry| !entry.is_open(**ino));
             record.page_locks.extend(locks.keys().filter(is_closed).map(|ino| (*ino, 0)));
         }
-        self.append(record);
+        self.log.append(record);
     }
 
     /// Whether the kernel may have pages in `range`.

@@ -154,7 +154,7 @@ impl State {
         self.bytes -= self.records.entries.remove(&ino).map_or(0, |entry| entry.bytes);
         self.requests.values_mut().for_each(|voided| _ = voided.inos.insert(ino));
         if self.log.contents.page_locks.contains_key(&ino) {
-            self.append(Record { page_locks: [(ino, 0)].into(), ..Record::default() });
+            self.log.append(Record { page_locks: [(ino, 0)].into(), ..Record::default() });
         }
     }
 }
