@@ -163,6 +163,10 @@ pub fn machine() -> Result<Machine, Error> {
 
 /// Why a process from `source` cannot run on `target`.
 pub fn incompatibilities(source: &Machine, target: &Machine) -> Vec<String> {
+    // Only x86-64 has an XSAVE area.
+    if source.extended_bytes != 0 && target.extended_bytes == 0 {
+        return vec!["the node has another architecture; only x86-64 processes can move".into()];
+    }
     let lacks = |flag: &&str| !target.processor.split(' ').any(|own| own == *flag);
     let lacking: Vec<&str> = source.processor.split(' ').filter(lacks).collect();
     let checks = [
@@ -188,5 +192,7 @@ mod tests {
         assert!(incompatibilities(&machine("sse avx", 832, 1), &machine("sse avx fma", 832, 1)).is_empty());
         let reasons = incompatibilities(&machine("sse avx avx2", 832, 1), &machine("sse avx2", 576, 2));
         assert_eq!((reasons.len(), &reasons[0][..]), (3, "the processor lacks avx"));
+        let reasons = incompatibilities(&machine("sse avx", 832, 1), &machine("", 0, 2));
+        assert!(reasons.len() == 1 && reasons[0].contains("another architecture"), "{reasons:?}");
     }
 }

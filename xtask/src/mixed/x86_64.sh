@@ -51,9 +51,15 @@ expect x86_64 arm fast /ssi/job/exchange.x86_64
 expect aarch64 arm /ssi/job/exchange
 passed "ssirun, fast and onnode choose nodes and programs by architecture"
 
-x86 sh -c 'sleep 7655 < /dev/null > /dev/null 2>&1 & migrate 2 $!; status=$?; kill $! && [ $status != 0 ]' > /tmp/migrate 2>&1 ||
-    fail "migrate: $(cat /tmp/migrate)"
-grep architecture /tmp/migrate || fail "migrate: $(cat /tmp/migrate)"
+# refuses FROM NODE: a process on FROM cannot move to NODE, and lives on.
+refuses() {
+    $1 sh -c 'sleep 7655 < /dev/null > /dev/null 2>&1 &
+        until grep -q "^[0-9]* (sleep) S" /proc/$!/stat; do sleep 1; done
+        ! migrate $! "$0" && kill $!' "$2" > /tmp/migrate 2>&1 && grep 'only x86-64 processes' /tmp/migrate ||
+        fail "migrate: $(cat /tmp/migrate)"
+}
+refuses x86 2
+refuses arm 1
 passed "migration between the architectures is refused"
 
 # UCX does not work on Soft-RoCE.
