@@ -94,6 +94,14 @@ impl Devices {
         }
     }
 
+    /// The error of a setup whose path test got no answer in time.
+    pub fn path_timed_out(&self, setup: u64) -> io::Error {
+        match self.pending.get(&setup) {
+            Some(pending) => io::Error::new(io::ErrorKind::TimedOut, pending.unreachable("timed out")),
+            None => io::ErrorKind::TimedOut.into(),
+        }
+    }
+
     /// Drops what a setup had begun.
     pub fn end(&mut self, setup: u64, reactor: &mut Reactor) {
         if let Some(pending) = self.pending.remove(&setup) {

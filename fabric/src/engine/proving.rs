@@ -203,6 +203,9 @@ impl Engine {
             return;
         }
         let error = match &setup.whose {
+            Whose::Ours { .. } if matches!(setup.phase, Phase::Trying(_)) => {
+                self.devices.path_timed_out(number).into()
+            }
             Whose::Ours { .. } => io::Error::from(io::ErrorKind::TimedOut).into(),
             Whose::Theirs { .. } => Refusal::TooSlow.into(),
         };

@@ -184,12 +184,16 @@ impl Pending {
                 Work::Receive { .. } => self.receiver.backlog.push(completion),
             }
         }
-        outcome.map(|()| self.through).map_err(|failure| Error::Unavailable {
-            why: format!(
-                "the RDMA path is unreachable, or a switch drops packets of the ports' MTU of {} bytes: {failure}",
-                self.pair.coordinates().mtu.bytes()
-            ),
-        })
+        outcome.map(|()| self.through).map_err(|failure| self.unreachable(failure))
+    }
+
+    /// The error of a failed path test.
+    pub(crate) fn unreachable(&self, cause: impl std::fmt::Display) -> Error {
+        let mtu = self.pair.coordinates().mtu.bytes();
+        let why = format!(
+            "the RDMA path is unreachable, or drops packets of the ports' MTU of {mtu} bytes: {cause}"
+        );
+        Error::Unavailable { why }
     }
 }
 

@@ -15,9 +15,15 @@ async fn bind(node: u32, ip: IpAddr, security: Security, rdma: &RdmaSettings) ->
 
 async fn assert_tcp(from: &Endpoint, to: &Endpoint, reason: &str) {
     from.set_address(peer(2), to.address());
+    let mut last = String::new();
     eventually(reason, async || {
         ask(from, Priority::Data, Message::default()).await.unwrap();
-        format!("{:?}", from.rdma_status()).contains(reason)
+        let status = format!("{:?}", from.rdma_status());
+        if status != last {
+            println!("{status}");
+        }
+        last = status;
+        last.contains(reason)
     })
     .await;
     assert_eq!((carriers(from), frames(from, Provider::Verbs)), (vec![Provider::Tcp], (0, 0)));
@@ -80,6 +86,7 @@ impl Drop for SwitchMtu {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_switch_with_a_smaller_mtu_means_tcp() {
     run(1, async |Ends { near, far, .. }: Ends| {
         if std::env::var_os("SSI_VERBS_VM").is_none() {

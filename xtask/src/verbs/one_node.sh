@@ -2,6 +2,7 @@
 # $SSI is set.
 set -eux
 export SSI_DIR=/tmp/alone
+trap '[ $? = 0 ] || { tail -n 15 /tmp/alone/*.log; ps -eLo pid,stat,wchan:25,comm | grep -v " [IS]  *\(worker\|smpboot\|rescuer\)"; }' EXIT
 "$SSI" cluster init --address 127.0.0.1 --name alone > /tmp/init
 grep -e '--security authenticated' /tmp/init
 "$SSI" node start &
