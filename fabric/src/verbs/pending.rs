@@ -86,6 +86,8 @@ impl Pending {
         let Sizes { promised, slots } = sizes(lane, adapter.pools.are_crowded());
         let own = adapter.address()?;
         let path = adapter.queue_pair_defaults()?;
+        // Only a signalled request frees the slots before it.
+        let signal_every = path.signal_every.min(slots as u32);
         let reservation = adapter.reserve(promised + WORDS_MAX)?;
         let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), 0)?;
         let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, Access::LOCAL)?;
@@ -96,6 +98,7 @@ impl Pending {
                 depth: DEPTH,
                 segments: 2,
                 inline,
+                signal_every,
                 timeout_power: 15,
                 first_packet: u32::from_le_bytes(number),
                 ..path

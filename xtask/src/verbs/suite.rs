@@ -135,7 +135,7 @@ impl Suite {
         let programs = self.programs.iter().map(|program| Part {
             title: program.path.display().to_string(),
             line: format!(
-                "cd {folder} && CARGO_MANIFEST_DIR={folder} RUST_BACKTRACE=1 {long}exec {} --test-threads=1 --show-output --include-ignored --exact {}",
+                "ulimit -n 65536 && cd {folder} && CARGO_MANIFEST_DIR={folder} RUST_BACKTRACE=1 {long}exec {} --test-threads=1 --show-output --include-ignored --exact {}",
                 quoted(&program.path),
                 program.tests.iter().map(quoted).collect::<Vec<_>>().join(" ")
             ),

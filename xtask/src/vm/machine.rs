@@ -19,8 +19,8 @@ use crate::run::{Background, Run};
 
 /// A machine with hardware acceleration is up in a second or two, if it comes up at all.
 const PROBE_LIMIT: Duration = Duration::from_secs(15);
-/// Where the host's root appears first; rxe, the switch and tests with a few regions fit easily.
-const MEMORY_MIB: u32 = 1_536;
+/// The links to 1,000 peers take 1.3 GiB, half of it in rxe.
+const MEMORY_MIB: u32 = 2_048;
 const CONSOLE_LINES_SHOWN: usize = 30;
 /// Enough for the stacks of a hung guest.
 const DUMP_LINES_SHOWN: usize = 250;
