@@ -16,7 +16,7 @@ const GCC: &str = "aarch64-linux-gnu-gcc";
 const RUSTC_PACKAGE: &str = "rustc-web";
 const STD_PACKAGE: &str = "libstd-rust-web-dev";
 /// What the guest runs.
-const ROOT_PACKAGES: [&str; 15] = [
+const ROOT_PACKAGES: [&str; 14] = [
     "base-files",
     "bash",
     "coreutils",
@@ -24,7 +24,6 @@ const ROOT_PACKAGES: [&str; 15] = [
     "diffutils",
     "grep",
     "hostname",
-    "ibverbs-providers",
     "iproute2",
     "libc-bin",
     "libgcc-s1",

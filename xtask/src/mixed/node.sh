@@ -24,9 +24,8 @@ within() {
 }
 up() { [ "$("$SSI" nodes 2> /dev/null | grep -c ' UP ')" = "$1" ]; }
 
-# connect ADDRESS: brings the link up, with a Soft-RoCE device on it.
+# connect ADDRESS: brings the link up.
 connect() {
     ip address add "$1/24" dev eth0
-    ip link set eth0 mtu 4200 up
-    rdma link add rxe0 type rxe netdev eth0
+    ip link set eth0 up
 }

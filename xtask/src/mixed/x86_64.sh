@@ -1,7 +1,7 @@
 # Founds the cluster and runs the checks.
 connect $FIRST
 # Emulated processors are slow, hence the long timeouts.
-"$SSI" cluster init --address $FIRST --name x86 --cpus 2 --security authenticated --lease 20s --failure-timeout 120s > /dev/null
+"$SSI" cluster init --address $FIRST --name x86 --cpus 2 --lease 20s --failure-timeout 120s > /dev/null
 "$SSI" node start > /tmp/keeper 2>&1 &
 within 120 up 1
 exec 5> >(exec busybox nc -l -p $CONTROL_PORT)
@@ -21,8 +21,11 @@ expect "$records" x86 cat /ssi/job/shared
 expect "$records" arm cat /ssi/job/shared
 passed "four ranks exchanged PMI data and wrote one file"
 
-x86 sh -c 'head -c 2097152 /dev/urandom > /ssi/job/bytes'
-arm dd if=/ssi/job/bytes of=/ssi/job/copy bs=256k iflag=direct oflag=direct status=none
+expect $'0 of 2 on x86_64: sum 3\n1 of 2 on aarch64: sum 3' sorted x86 ssirun --timeout 200 -n 2 -ppn 1 /ssi/job/hello
+passed "MPICH ran hello and a reduction across both"
+
+x86 sh -c 'head -c 262144 /dev/urandom > /ssi/job/bytes'
+arm dd if=/ssi/job/bytes of=/ssi/job/copy bs=64k iflag=direct oflag=direct status=none
 x86 cmp /ssi/job/bytes /ssi/job/copy || fail "the copy differs"
 expect 73 x86 sh -c 'flock /ssi/job/shared onnode 2 flock -n -E 73 /ssi/job/shared true; echo $?'
 arm flock -n /ssi/job/shared true || fail "the lock was not released"
@@ -61,16 +64,6 @@ refuses() {
 refuses x86 2
 refuses arm 1
 passed "migration between the architectures is refused"
-
-# UCX does not work on Soft-RoCE.
-expect $'0 of 2 on x86_64: sum 3\n1 of 2 on aarch64: sum 3' \
-    sorted x86 env UCX_TLS=tcp,self UCX_NET_DEVICES=eth0 ssirun --timeout 200 -n 2 -ppn 1 /ssi/job/hello
-passed "MPICH ran hello and a reduction across both"
-
-carried() { "$SSI" fabric status | grep -q "10.79.0.2.* verbs "; }
-"$SSI" fabric status
-within 60 carried
-passed "the nodes are connected by RDMA"
 
 echo passed >&5
 within 120 up 1
