@@ -266,7 +266,7 @@ mod tests {
         let begin = Instant::now();
         let wait = || {
             assert!(begin.elapsed() < 30 * DRAIN_TIMEOUT);
-            std::thread::sleep(DRAIN_TIMEOUT / 100);
+            std::thread::yield_now();
         };
         while !near.is_through().unwrap() {
             wait();
