@@ -15,7 +15,7 @@
 
 mod origin;
 
-pub use origin::record_origin;
+pub use origin::{claim_origin, record_origin};
 
 use crate::wire::Allowance;
 use origin::Origin;

@@ -163,6 +163,7 @@ fn start(state: StateDir) -> Result<(), Error> {
     }
     let config = state.load()?;
     let keeper = Keeper::new(state.clone())?;
+    pm::cgroup::claim_origin();
     let address = host::address(config.address);
     let is_reachable = address.status == Status::Ok;
     doctor::warn(&[host::essentials(), vec![address]].concat());

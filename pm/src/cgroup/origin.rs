@@ -16,16 +16,23 @@ const LEAF: &str = "ssi-node";
 #[derive(Clone, Debug, Default)]
 pub(super) struct Origin(pub(super) String);
 
-/// Records the caller's cgroups as those of the node in `state_dir`. If the caller is alone in its version 2 group, as
-/// in a systemd unit, it first moves into a child of it.
+fn own_text() -> String {
+    fs::read_to_string("/proc/self/cgroup").unwrap_or_default()
+}
+
+/// If the caller is alone in its version 2 group, as in a systemd unit, moves it into a child of that group. Call this
+/// before starting any other process.
+pub fn claim_origin() {
+    // Without permission, the node does as in a shared group.
+    let _ = Origin(own_text()).enter_leaf(ROOT.as_ref(), std::process::id());
+}
+
+/// Records the caller's cgroups as those of the node in `state_dir`.
 ///
 /// # Errors
 /// The state directory cannot be written.
 pub fn record_origin(state_dir: &Path) -> io::Result<()> {
-    let own = || fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    // Without permission, the node does as in a shared group.
-    let _ = Origin(own()).enter_leaf(ROOT.as_ref(), std::process::id());
-    fs::write(state_dir.join(FILE), own())
+    fs::write(state_dir.join(FILE), own_text())
 }
 
 impl Origin {
