@@ -356,10 +356,10 @@ impl Keeper {
     /// Ends everything, the daemons first: their FUSE descriptors close, then the view's last copy goes with ssi-init.
     fn end_life(&mut self) {
         let pids = self.daemons.iter_mut().filter_map(|daemon| daemon.pid.take()).chain(self.init.take());
-        for pid in pids {
-            let _ = kill_process(pid, Signal::KILL);
-            let _ = waitpid(Some(pid), WaitOptions::empty());
-        }
+        let pids: Vec<_> = pids.collect();
+        // All are killed first: a daemon may be blocked in the kernel until ssi-init has closed the FUSE devices.
+        pids.iter().for_each(|&pid| _ = kill_process(pid, Signal::KILL));
+        pids.iter().for_each(|&pid| _ = waitpid(Some(pid), WaitOptions::empty()));
         let state = &self.state;
         for socket in [state.admin_socket(), state.data_socket(), state.init_socket(), state.lock_socket()] {
             let _ = std::fs::remove_file(socket);

@@ -27,7 +27,7 @@ const ENTER_WITHIN: Duration = Duration::from_secs(20);
 const INPUT_BYTES_MAX: u64 = 4_096;
 
 /// How long a node's processes may take to end.
-const STOP_WITHIN: Duration = Duration::from_secs(20);
+const STOP_WITHIN: Duration = Duration::from_secs(60);
 
 /// Nodes.
 #[derive(Debug, Subcommand)]
