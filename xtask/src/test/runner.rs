@@ -1,7 +1,6 @@
 //! Lists and schedules tests. Each runs once, in a process of its own, with a timeout.
 //!
-//! Cluster tests mostly wait, so many run at once from the start. The other tests use the processors meanwhile, the
-//! simulations at the lowest priority.
+//! Cluster tests mostly wait and simulations only compute, so the simulations run beside them at the lowest priority.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -19,7 +18,6 @@ const ALONE: &[&str] =
 const ALONE_IF_LONG: &[&str] = &["ssi-tests ", "fabric load::", "fabric storm::"];
 /// The same for tests in virtual time, which no delay can disturb.
 const BACKGROUND: &[&str] = &["ssi-sim ", "replog sim::", "membership sim::", "dlm sim::", "dlm shapes::"];
-const CLUSTER: &[&str] = &["ssi-tests "];
 /// Only a hung test takes this long, even on a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The timeout of tests that run at full length or at the lowest priority.
@@ -39,7 +37,6 @@ pub struct Test {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
     Ordinary,
-    Cluster,
     Alone,
     Background,
 }
@@ -87,7 +84,6 @@ impl Test {
         match (is_in(ALONE) || long && is_in(ALONE_IF_LONG), is_in(BACKGROUND)) {
             (true, _) => Class::Alone,
             (_, true) => Class::Background,
-            _ if is_in(CLUSTER) => Class::Cluster,
             _ => Class::Ordinary,
         }
     }
@@ -162,11 +158,7 @@ pub fn run(tests: &[Test], length: Length) -> Result<(Tally, Vec<(Duration, Stri
             Ok(())
         })
     };
-    let together = [
-        (Class::Background, cores),
-        (Class::Ordinary, (cores + 1).min(WORKERS_MAX)),
-        (Class::Cluster, (4 * cores).min(WORKERS_MAX)),
-    ];
+    let together = [(Class::Background, cores), (Class::Ordinary, (3 * cores).min(WORKERS_MAX))];
     in_parallel(together.into_iter(), together.len(), |(class, workers)| run_class(class, workers))?;
     run_class(Class::Alone, 1)?;
     let Progress { tally, times, .. } = progress.into_inner().expect("no worker panics");
