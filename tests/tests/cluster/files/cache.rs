@@ -19,6 +19,15 @@ fn buffers_writes(cluster: &Cluster) -> bool {
     free >= 2 << 30
 }
 
+/// Pauses node 3's object server once the writer has learnt, by writing `name`, that it has room. The test needs another
+/// file: as soon as an object is on disk, the metadata server may revoke its file's lock to record that.
+fn pause_with_room(cluster: &Cluster, writer: &mut Python, name: &str) -> Vec<i32> {
+    let server = cluster.process(3, "ssid-data");
+    writer.eval(&format!("os.write(first := opened('{name}'), bytes(50000)), os.fsync(first)"));
+    signal(&server, Signal::STOP);
+    server
+}
+
 #[test]
 fn work_in_a_private_directory_needs_no_server_and_survives_restarts() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
@@ -43,11 +52,12 @@ fn buffered_writes_survive_a_restart_and_keep_their_time() {
     keep_one_copy(&cluster);
     let mut writer = Python::on(&cluster, 2, "other");
     cluster.ok(2, "mkdir /ssi/d; ssi fs setstripe -c 1 -i 3 /ssi/d");
-    writer.eval("os.write(g := opened('d/f'), b'a' * 50000)");
     if !buffers_writes(&cluster) {
         return;
     }
-    signal(&cluster.process(3, "ssid-data"), Signal::STOP);
+    writer.eval("(g := opened('d/f'))");
+    pause_with_room(&cluster, &mut writer, "d/first");
+    writer.eval("os.write(g, b'a' * 50000)");
     writer.eval("[os.write(g, bytes([i]) * n) for i, n in enumerate([100] * 50 + [700000, 9])]");
     let seen = writer.eval("os.fstat(g).st_size, os.fstat(g).st_mtime_ns");
     assert!(seen.starts_with("(755009, "), "{seen}");
@@ -81,9 +91,8 @@ fn writes_in_flight_keep_their_lock_and_their_share_of_the_buffers() {
         assert_eq!(reader.join().unwrap(), "new");
     });
 
-    writer.eval("os.write(g := opened('g'), b'a' * 50000), os.fsync(g)");
-    let server = cluster.process(3, "ssid-data");
-    signal(&server, Signal::STOP);
+    writer.eval("(g := opened('g'))");
+    let server = pause_with_room(&cluster, &mut writer, "first");
     writer.start("sum(os.write(g, bytes(1 << 19)) for _ in range(64)) >> 20");
     // The default of `buffer_mib` allows 24 buffers.
     let buffered = || counter(&cluster, 2, "dirty_bytes") >> 19;
