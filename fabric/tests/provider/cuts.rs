@@ -125,7 +125,8 @@ async fn what_was_sent_to_a_former_life_fails_and_the_rest_succeeds(world: World
         let unsent = futures_util::future::join_all((0..6).map(|_| call(Priority::Lock)));
         let other = futures_util::future::join_all((0..3).map(|_| call(Priority::Data)));
         let weather = async {
-            tokio::task::yield_now().await;
+            // A handshake of the bulk lane that ends late would look like one more restart.
+            eventually("the other requests run", || asked.load(SeqCst) == 7).await;
             relay.close(true);
             // Else what was unsent may yet be sent, to who is about to close.
             relay.ended().await;
