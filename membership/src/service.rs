@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How long a request for a newer view waits for one before it is answered with the present one.
-pub const NEWER_WAIT: Duration = Duration::from_secs(1);
+pub const NEWER_WAIT: Duration = Duration::from_secs(4);
 /// The deadline of a change that is passed on to the master.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(2);
 

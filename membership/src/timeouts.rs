@@ -8,9 +8,6 @@ use std::time::Duration;
 const LEASE_MIN_MS: u32 = 400;
 const FAILURE_MIN_MS: u32 = 600;
 const FAILURE_MAX_MS: u32 = 300_000;
-/// With at least these, a late heartbeat costs neither a lease nor a node.
-const RELAXED_LEASE_MS: u32 = 3_000;
-const RELAXED_FAILURE_MS: u32 = 10_000;
 
 /// The settings, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -56,7 +53,7 @@ impl Timeouts {
     /// Sub-second detection: for local clusters, and for tables that hold no setting.
     pub const FAST: Timeouts = Timeouts::new(LEASE_MIN_MS, FAILURE_MIN_MS, 0);
     /// For real machines: rides out an outage of 10 s and the reconnection after it.
-    pub const TOLERANT: Timeouts = Timeouts::new(RELAXED_LEASE_MS, 15_000, 0);
+    pub const TOLERANT: Timeouts = Timeouts::new(3_000, 15_000, 0);
 
     /// Unchecked settings.
     pub const fn new(lease_ms: u32, failure_ms: u32, io_ms: u32) -> Timeouts {
@@ -92,9 +89,9 @@ impl Timeouts {
         Timeouts { former_lease_ms: old.former_lease_ms.max(old.lease_ms), ..self }
     }
 
-    /// Whether heartbeats may be rare.
-    pub(crate) fn are_relaxed(&self) -> bool {
-        self.lease_ms >= RELAXED_LEASE_MS && self.failure_ms >= RELAXED_FAILURE_MS
+    /// Eight heartbeats fit into the lease, and so at least twelve into the failure timeout.
+    pub(crate) fn heartbeat_interval(&self) -> Duration {
+        ms(self.lease_ms) / 8
     }
 
     /// What is added to each lease.

@@ -3,8 +3,8 @@
 use crate::wire::View;
 use std::time::Duration;
 
-/// Heartbeats are so many times rarer where the cluster's timeouts allow it.
-const SLOWDOWN: u32 = 5;
+/// Even under long timeouts, a silent node is STALLED after five of these.
+const INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// The lengths of time. The defaults make a node DOWN within one second of its last sign of life, the election of a
 /// new master included.
@@ -57,23 +57,23 @@ impl Timings {
     /// in wake-ups, and waits longer for each. No time that leases or elections rely on changes.
     #[must_use]
     pub fn for_view(self, view: &View) -> Timings {
-        if view.is_watched() || !view.timeouts().are_relaxed() {
+        let interval = view.timeouts().heartbeat_interval().min(INTERVAL_MAX);
+        if view.is_watched() || interval < self.lease / 2 {
             return self;
         }
-        let interval = self.interval * SLOWDOWN;
         Timings {
             interval,
             tick: interval,
             late_after: self.late_after + interval * 2,
             witness: interval * 3,
-            master_after: interval * 5,
+            master_after: interval * 3,
             ..self
         }
     }
 
-    /// Between two Raft heartbeats: three fit into the master's own lease.
+    /// Between two Raft heartbeats: at least two fit into the master's own lease.
     pub(crate) fn log_interval(&self) -> Duration {
-        if self.interval * 3 > self.lease { self.interval / 2 } else { self.interval }
+        if self.interval < self.lease / 2 { self.interval } else { self.interval / 2 }
     }
 
     /// A node whose supervisor is silent for so long is STALLED: a few lost heartbeats do not suffice.

@@ -40,17 +40,25 @@ fn an_outage_of_ten_seconds_ends_no_node_and_a_long_one_does() {
 
 #[test]
 fn with_rare_heartbeats_the_masters_death_costs_nobody_a_lease() {
-    for seed in super::seeds(0, 10) {
+    let settings = [
+        (Timeouts::new(1_600, 2_400, 0), 200),
+        (Timeouts::new(2_000, 3_000, 0), 250),
+        (Timeouts::TOLERANT, 375),
+        (Timeouts::new(10_000, 60_000, 0), 400),
+    ];
+    for seed in super::seeds(0, 12) {
+        let (timeouts, interval) = settings[seed as usize % settings.len()];
         let mut world = World::settled_to(seed, 5, 32, Canary::None);
         let master = world.master().unwrap();
-        world.change(master, Act::Timeouts(Timeouts::TOLERANT));
+        world.change(master, Act::Timeouts(timeouts));
         world.run(2_000);
         let core = &world.machines[&master].daemon.as_ref().unwrap().core;
-        assert_eq!(core.timings().interval.as_millis(), 250);
+        assert_eq!(core.timings().interval.as_millis(), interval);
         let others: Vec<u32> = (1..=5).filter(|node| *node != master).collect();
         world.kill_node(master);
         let lost = world.run_until(5_000, |world| others.iter().any(|node| !world.is_leased(*node)));
-        assert!(!lost && all_say(&world, master, NodeState::Stalled), "seed {seed}: {}", world.describe());
+        let state = if timeouts.failure_ms > 5_000 { NodeState::Stalled } else { NodeState::Down };
+        assert!(!lost && all_say(&world, master, state), "seed {seed}: {}", world.describe());
         super::check(&world, seed);
     }
 }
