@@ -36,7 +36,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A new leader waits 2.5 s for the old one's kernel cache anyway, so a quicker election would gain nothing.
 fn tune(config: &mut replog::Config) {
-    config.heartbeat = Duration::from_millis(250);
+    config.heartbeat = Duration::from_millis(400);
     config.lease = Duration::from_millis(1_300);
     config.election_min = Duration::from_millis(1_500);
     config.election_spread = Duration::from_millis(500);
