@@ -120,11 +120,6 @@ impl Calls {
         waited
     }
 
-    /// True if none is open.
-    pub fn is_empty(&self) -> bool {
-        self.calls.is_empty()
-    }
-
     /// The remotes and lanes of those that have waited for so long.
     pub fn waiting_since(&self, now: Time, patience: Duration) -> impl Iterator<Item = (usize, Lane)> {
         let is_old = move |about: &About| about.deadline + patience <= now + about.after;

@@ -70,13 +70,19 @@ impl Engine {
         if self.rounds.due.take_if(|due| *due <= now).is_none() {
             return;
         }
-        if self.closed || self.calls.is_empty() {
+        // No network lies between the daemons of one node, and one of them always has a long poll open at the other.
+        let is_local = |at: usize| {
+            let peer = self.remotes.get(at).and_then(|remote| remote.peer);
+            peer.is_some_and(|peer| peer.node == self.identity.local.node)
+        };
+        let older = |age| self.calls.waiting_since(now, age).filter(|(at, _)| !is_local(*at));
+        let open = older(Duration::ZERO).count();
+        if self.closed || open == 0 {
             return;
         }
-        let older = |age| self.calls.waiting_since(now, age).count();
-        let has_recent = older(PATIENCE) < older(Duration::ZERO);
+        let has_recent = older(PATIENCE).count() < open;
+        let waiting: BTreeSet<(usize, Lane)> = older(PATIENCE).collect();
         self.check_silence_by(now + if has_recent { INTERVAL } else { PATIENCE });
-        let waiting: BTreeSet<(usize, Lane)> = self.calls.waiting_since(now, PATIENCE).collect();
         for (at, lane) in waiting {
             let Some(remote) = self.remotes.get(at).filter(|remote| !remote.down) else { continue };
             let carrying: Vec<LinkId> = remote.carrying(lane).collect();
