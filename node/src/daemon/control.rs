@@ -183,9 +183,9 @@ async fn aim_heartbeats(pm: pm::Handle, membership: membership::Handle, node: No
 /// Tells the supervisor of the lease, for as long as membership lasts. One that is over is not told: it ends by the clock.
 async fn tell_lease(pm: pm::Handle, mut lease: membership::Lease) {
     while lease.wait().await {
-        let left = lease.left();
+        let (now, left) = (membership::now(), lease.left());
         if !left.is_zero() {
-            pm.tell_lease(membership::now() + left);
+            pm.tell_lease(now + left);
         }
         tokio::time::sleep(super::lease::renewal_interval(left)).await;
     }

@@ -16,8 +16,10 @@ use tokio::net::UnixStream;
 
 /// Bounds of the time between two renewals.
 const RENEWAL_MIN: Duration = Duration::from_millis(100);
-const RENEWAL_MAX: Duration = Duration::from_millis(500);
-/// A lease that goes on for longer, as that of a node which need ask nobody, is told only so far ahead: nodes may join meanwhile.
+const RENEWAL_MAX: Duration = Duration::from_millis(750);
+/// Only a sole voter's lease, which never expires, is longer than this.
+const FINITE_MAX: Duration = Duration::from_secs(3_600);
+/// Such a lease is passed on only this far ahead: nodes may join meanwhile.
 const TOLD_AHEAD_MAX: Duration = Duration::from_secs(1);
 /// The pause between two tries to reach `ssid`.
 const RETRY: Duration = Duration::from_millis(20);
@@ -27,10 +29,16 @@ pub fn renewal_interval(left: Duration) -> Duration {
     (left / 4).clamp(RENEWAL_MIN, RENEWAL_MAX)
 }
 
+/// How much of the lease is passed on.
+fn remaining(lease: &Lease) -> Duration {
+    Some(lease.left()).filter(|left| *left <= FINITE_MAX).unwrap_or(TOLD_AHEAD_MAX)
+}
+
 /// Until when the lease is held, as it is told.
 fn until(lease: &Lease) -> Time {
-    let left = lease.left().min(TOLD_AHEAD_MAX);
-    if left.is_zero() { Time(0) } else { membership::now() + left }
+    // The clock first, so that a delay in between shortens the lease.
+    let (now, left) = (membership::now(), remaining(lease));
+    if left.is_zero() { Time(0) } else { now + left }
 }
 
 /// Tells whoever is at the other end of the lease, until that goes or membership ends.
@@ -41,7 +49,7 @@ pub async fn tell(mut stream: UnixStream, mut lease: Lease) {
             return;
         }
         tokio::select! {
-            () = tokio::time::sleep(renewal_interval(lease.left().min(TOLD_AHEAD_MAX))) => {}
+            () = tokio::time::sleep(renewal_interval(remaining(&lease))) => {}
             changed = lease.changed() => if changed.is_none() { return },
             // Nothing is ever sent this way: whatever arrives is the end.
             _ = stream.read(&mut nothing) => return,
@@ -72,6 +80,15 @@ mod tests {
     use base::FrameReader;
     use base::codec::ServiceHello;
 
+    #[test]
+    fn a_finite_lease_is_passed_on_whole_and_never_extended() {
+        let (lessor, lease) = Lease::new();
+        let end = membership::now() + Duration::from_secs(200);
+        lessor.set(Some(end));
+        let passed = until(&lease);
+        assert!(passed <= end && end.since(passed) < Duration::from_secs(100), "{passed:?} for {end:?}");
+    }
+
     #[tokio::test]
     async fn a_lease_is_told_as_long_as_it_is_held_and_not_beyond() {
         let dir = tempfile::tempdir().unwrap();
@@ -89,7 +106,7 @@ mod tests {
         let telling = tokio::spawn(tell(stream, told));
         // The other end is not held: the first word says so.
         assert_eq!(heard.changed().await, Some(false));
-        ours.set(Some(membership::now() + TOLD_AHEAD_MAX * 100));
+        ours.set(Some(Time(u64::MAX)));
         assert_eq!(heard.changed().await, Some(true));
         assert!(lease.is_held() && lease.left() <= TOLD_AHEAD_MAX, "only so far ahead");
         // Who is gone says nothing: the word runs out.

@@ -84,8 +84,8 @@ pub(crate) async fn tell(state: StateDir, life: u64, lease: membership::Lease, g
     let mut pace = tokio::time::interval(if guarded { TOLD_EVERY } else { SIGNS_EVERY });
     loop {
         pace.tick().await;
-        let left = lease.left().min(TOLD_AHEAD_MAX);
-        let until = if left.is_zero() { Time(0) } else { membership::now() + left };
+        let (now, left) = (membership::now(), lease.left().min(TOLD_AHEAD_MAX));
+        let until = if left.is_zero() { Time(0) } else { now + left };
         if !send(&socket, &path, encode(life, until)) {
             tracing::debug!("cannot reach ssi-keeper");
         }
