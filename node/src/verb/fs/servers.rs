@@ -51,9 +51,13 @@ fn status_of(overview: &Overview, node: u32) -> NodeStatus {
 
 /// Unlike other requests, this does not wait for a metadata server that is gone.
 fn overview_soon(place: &Place) -> Result<Overview, Error> {
+    overview_within(place, LEADER_TIMEOUT)
+}
+
+fn overview_within(place: &Place, timeout: Duration) -> Result<Overview, Error> {
     admin::Client::connect(&place.data_socket())?;
     let request = files::Call::Admin(Request { call: Some(Call::Overview(())) });
-    let response = files::call(&place.data_socket(), request, Some(LEADER_TIMEOUT));
+    let response = files::call(&place.data_socket(), request, Some(timeout));
     Ok(response.map_err(|_| Error::Said("the metadata server does not answer".into()))?.admin.overview)
 }
 
@@ -63,9 +67,13 @@ pub fn await_metadata(place: &Place, have_changed: impl Fn(&View) -> bool) -> bo
     let started = Instant::now();
     let followed = wait(|| {
         let (table, _) = view(place)?;
-        Ok(match have_changed(&table) && overview_soon(place)?.settled_epoch >= table.epoch {
-            false if started.elapsed() < LEADER_TIMEOUT => Err("moving the metadata".into()),
-            has_followed => Ok(has_followed),
+        let left = LEADER_TIMEOUT.saturating_sub(started.elapsed());
+        if left.is_zero() {
+            return Ok(Ok(false));
+        }
+        Ok(match have_changed(&table) && overview_within(place, left)?.settled_epoch >= table.epoch {
+            false => Err("moving the metadata".into()),
+            true => Ok(true),
         })
     });
     followed.unwrap_or(false)
