@@ -82,6 +82,8 @@ const NEEDS: &[Need] = &[
     Need { what: "busybox", package: "busybox", purpose: Purpose::Run },
     Need { what: "/usr/bin/python3", package: "python3", purpose: Purpose::Run },
     Need { what: "/sbin/mkfs.ext4", package: "e2fsprogs", purpose: Purpose::Run },
+    Need { what: "scp", package: "openssh-client", purpose: Purpose::Run },
+    Need { what: "rsync", package: "rsync", purpose: Purpose::Run },
     Need { what: "zsh", package: "zsh", purpose: Purpose::Run },
     Need { what: "script", package: "bsdutils", purpose: Purpose::Run },
     Need { what: "newuidmap", package: "uidmap", purpose: Purpose::Run },
@@ -145,8 +147,8 @@ pub fn verb(_given: &Given) -> Result<(), Error> {
     Ok(())
 }
 
-/// Debian's `dlm_tool` and `fence_dummy`, each for a test: one package begins a daemon when it is installed, the other wants half of Python. So they are
-/// only unpacked, below cargo's target. Without them the tests say that they are skipped.
+/// Unpacks Debian's `dlm_tool`, `fence_dummy` and `sshd` below cargo's target: installing them would start daemons or pull in
+/// many packages. Without them their tests are skipped.
 pub fn stock_programs() -> Result<(), Error> {
     const PROGRAMS: [(&str, &str, &[&str]); 2] = [
         ("dlm_tool", "debian", &["dlm-controld", "libdlmcontrol3"]),
@@ -156,18 +158,23 @@ pub fn stock_programs() -> Result<(), Error> {
             &["fence-agents", "python3-pexpect", "python3-ptyprocess", "python3-pycurl", "libcurl3-gnutls"],
         ),
     ];
-    let os_release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-    for (name, directory, packages) in PROGRAMS {
-        if program(name).is_some() || !knows_apt(&os_release) {
-            continue;
-        }
-        match package::unpacked(packages, &place::target()?.join(directory)) {
-            Err(Error::Interrupted) => return Err(Error::Interrupted),
-            Err(error) => println!("setup: cannot download {name}: {error}"),
-            Ok(()) => {}
-        }
+    if !knows_apt(&fs::read_to_string("/etc/os-release").unwrap_or_default()) {
+        return Ok(());
     }
-    Ok(())
+    let optional = |name: &str, unpacked| match unpacked {
+        Err(Error::Interrupted) => Err(Error::Interrupted),
+        Err(error) => {
+            println!("setup: cannot download {name}: {error}");
+            Ok(())
+        }
+        Ok(()) => Ok(()),
+    };
+    let target = place::target()?;
+    for (name, directory, packages) in PROGRAMS.into_iter().filter(|(name, ..)| program(name).is_none()) {
+        optional(name, package::unpacked(packages, &target.join(directory)))?;
+    }
+    let openssh = ["openssh-server", "openssh-sftp-server"];
+    optional("sshd", package::unpacked_with_dependencies(&openssh, &target.join("openssh")))
 }
 
 /// Unpacks Slurm below cargo's target. Installing it would start its services.

@@ -35,6 +35,7 @@ mod remote;
 mod restarts;
 mod shadows;
 mod shells;
+mod ssh;
 mod storms;
 mod streams;
 mod terminals;

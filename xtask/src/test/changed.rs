@@ -12,6 +12,7 @@ use crate::workspace::Package;
 const READERS: &[(&str, &str)] = &[
     ("capi", "ssi-tests"),
     ("capi/libssi/man", "node"),
+    ("docs/install.md", "ssi-tests"),
     ("examples", "ssi-tests"),
     ("packaging", "xtask"),
     ("replog/tests/sim", "membership"),
@@ -42,7 +43,8 @@ pub fn affected(files: &[String], packages: &[Package]) -> BTreeSet<String> {
     let (mut rebuilt, mut retested) = (BTreeSet::new(), BTreeSet::new());
     let is_text =
         |file: &str| file.ends_with(".md") || file.starts_with("docs/") || file.starts_with("LICENSE");
-    for file in files.iter().filter(|file| !is_text(file)).map(Path::new) {
+    let is_read = |file: &str| READERS.iter().any(|(path, _)| *path == file);
+    for file in files.iter().filter(|file| !is_text(file) || is_read(file)).map(Path::new) {
         let readers: Vec<_> = READERS.iter().filter(|(prefix, _)| file.starts_with(prefix)).collect();
         retested.extend(readers.iter().map(|(_, name)| (*name).to_owned()));
         let owners = packages.iter().filter(|package| file.starts_with(&package.directory));
@@ -80,6 +82,7 @@ mod tests {
             ("examples/heat/heat.c", "ssi-tests"),
             ("Cargo.lock", "dlm node ssi-sim ssi-tests"),
             ("dlm/README.md", ""),
+            ("docs/install.md", "ssi-tests"),
         ] {
             assert_eq!(Vec::from_iter(affected(&[file.into()], &packages)).join(" "), expected, "{file}");
         }
