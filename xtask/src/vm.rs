@@ -21,5 +21,11 @@ pub use guest::{Outcome, Part, quoted};
 pub use machine::Machine;
 pub use qemu::qemu;
 
-/// The directory under `target/` for kernels and runs.
-const CACHE: &str = "verbs-vm";
+use crate::error::Error;
+
+/// The directory under `target/` for kernels and runs, created if necessary.
+fn cache() -> Result<std::path::PathBuf, Error> {
+    let cache = crate::place::target()?.join("verbs-vm");
+    std::fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
+    Ok(cache)
+}

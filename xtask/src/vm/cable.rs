@@ -1,11 +1,9 @@
 //! An Ethernet cable between two virtual machines: a pair of Unix datagram sockets, which reaches nothing else.
 
-use std::fs;
 use std::path::PathBuf;
 
 use super::machine::RunDirectory;
 use crate::error::Error;
-use crate::place;
 
 /// The directory of the sockets, removed on drop.
 pub struct Cable(RunDirectory);
@@ -22,9 +20,7 @@ pub struct Plug {
 impl Cable {
     /// A new cable.
     pub fn new() -> Result<Self, Error> {
-        let cache = place::target()?.join(super::CACHE);
-        fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
-        RunDirectory::new(&cache).map(Self)
+        RunDirectory::new(&super::cache()?).map(Self)
     }
 
     /// Its two ends.

@@ -65,8 +65,7 @@ impl Machine {
 
     /// An emulated machine without RDMA devices, whose root directory is `root`.
     pub fn emulated(arch: Arch, root: &Path) -> Result<Self, Error> {
-        let cache = place::target()?.join(super::CACHE);
-        fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
+        let cache = super::cache()?;
         remove_leftovers(&cache);
         Ok(Self {
             arch,
