@@ -2,6 +2,7 @@
 
 mod changed;
 mod runner;
+mod tmpfs;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use crate::setup::{self, Purpose};
 use crate::tally::Tally;
 use crate::workspace::{self, Package};
 use crate::{dist, layers, lint, mixed, verbs};
+pub use runner::names;
 use runner::{Length, Test};
 
 /// Always the whole workspace: cargo skips what is unchanged, while `-p` would rebuild dependencies with other features.

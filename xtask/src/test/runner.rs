@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::tmpfs::Tmpfs;
 use crate::error::Error;
 use crate::run::{self, Run};
 use crate::tally::Tally;
@@ -18,6 +19,8 @@ const ALONE: &[&str] =
 const ALONE_IF_LONG: &[&str] = &["ssi-tests ", "fabric load::", "fabric storm::"];
 /// The same for tests in virtual time, which no delay can disturb.
 const BACKGROUND: &[&str] = &["ssi-sim ", "replog sim::", "membership sim::", "dlm sim::", "dlm shapes::"];
+/// Cluster tests that keep their state on the disk in the default run too, since they are about storage.
+const ON_DISK: &[&str] = &["ssi-tests files::"];
 /// Only a hung test takes this long, even on a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The timeout of tests that run at full length or at the lowest priority.
@@ -53,22 +56,20 @@ pub enum Length {
     },
 }
 
-/// Lists a binary's tests. Those marked `#[ignore]` belong to the long run.
-pub fn list(package: &str, directory: &Path, program: &Path, length: Length) -> Result<Vec<Test>, Error> {
+/// The names of a binary's tests. Those marked `#[ignore]` belong to the long run.
+pub fn names(directory: &Path, program: &Path, long: bool) -> Result<Vec<String>, Error> {
     let list = Run::new([program]).args(["--list", "--format=terse"]).directory(directory);
     let all = list.checked()?.text();
-    let omitted = match length {
-        Length::Quick => list.args(["--ignored"]).checked()?.text(),
-        Length::Long { .. } => String::new(),
-    };
+    let omitted = if long { String::new() } else { list.args(["--ignored"]).checked()?.text() };
     let lines = all.lines().filter(|line| !omitted.lines().any(|other| other == *line));
-    let test = |name: &str| Test {
-        package: package.into(),
-        name: name.into(),
-        program: program.into(),
-        directory: directory.into(),
-    };
-    Ok(lines.filter_map(|line| line.strip_suffix(": test")).map(test).collect())
+    Ok(lines.filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+}
+
+/// Lists a binary's tests.
+pub fn list(package: &str, directory: &Path, program: &Path, length: Length) -> Result<Vec<Test>, Error> {
+    let test =
+        |name| Test { package: package.into(), name, program: program.into(), directory: directory.into() };
+    Ok(names(directory, program, matches!(length, Length::Long { .. }))?.into_iter().map(test).collect())
 }
 
 impl Test {
@@ -77,20 +78,25 @@ impl Test {
         format!("{} {}", self.package, self.name)
     }
 
-    fn class(&self, length: Length) -> Class {
+    fn is_in(&self, prefixes: &[&str]) -> bool {
         let title = self.title();
-        let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| title.starts_with(prefix));
+        prefixes.iter().any(|prefix| title.starts_with(prefix))
+    }
+
+    fn class(&self, length: Length) -> Class {
         let long = matches!(length, Length::Long { .. });
-        match (is_in(ALONE) || long && is_in(ALONE_IF_LONG), is_in(BACKGROUND)) {
+        match (self.is_in(ALONE) || long && self.is_in(ALONE_IF_LONG), self.is_in(BACKGROUND)) {
             (true, _) => Class::Alone,
             (_, true) => Class::Background,
             _ => Class::Ordinary,
         }
     }
 
-    fn run(&self, length: Length) -> Result<Tally, Error> {
-        let (run, timeout) = match self.class(length) {
-            Class::Background => (Run::line("nice -n 19").args([&self.program]), LONG_TIMEOUT),
+    fn run(&self, length: Length, tmpfs: Option<&Tmpfs>) -> Result<Tally, Error> {
+        let tmpfs = tmpfs.filter(|_| self.package == "ssi-tests" && !self.is_in(ON_DISK));
+        let (run, timeout) = match (self.class(length), tmpfs) {
+            (Class::Background, _) => (Run::line("nice -n 19").args([&self.program]), LONG_TIMEOUT),
+            (_, Some(tmpfs)) => (tmpfs.command(&self.program), TIMEOUT),
             _ => (Run::new([&self.program]), TIMEOUT),
         };
         let run = run.args(["--exact", &self.name, "--include-ignored", "--nocapture", "--quiet"]);
@@ -150,10 +156,11 @@ pub fn run(tests: &[Test], length: Length) -> Result<(Tally, Vec<(Duration, Stri
     let progress =
         Progress { tally: Tally::default(), times: Vec::new(), total: tests.len(), printed: Instant::now() };
     let progress = Mutex::new(progress);
+    let tmpfs = matches!(length, Length::Quick).then(Tmpfs::new).flatten();
     let run_class = |class: Class, workers: usize| {
         in_parallel(tests.iter().filter(|test| test.class(length) == class), workers, |test| {
             let begin = Instant::now();
-            let tally = test.run(length)?;
+            let tally = test.run(length, tmpfs.as_ref())?;
             progress.lock().expect("no worker panics").record(test.title(), begin.elapsed(), tally);
             Ok(())
         })

@@ -10,9 +10,8 @@ use std::time::Duration;
 use super::{ended, main_job, one_test, skipped};
 use crate::error::Error;
 use crate::place::{self, cargo, root};
-use crate::run::Run;
 use crate::tally::Tally;
-use crate::test::{BUILD, test_program};
+use crate::test::{BUILD, names, test_program};
 use crate::vm::{Outcome, Part, quoted};
 
 /// The package, and the test program of which every test is about verbs.
@@ -104,12 +103,7 @@ impl Suite {
         let found = told.lines().filter_map(test_program).filter(|(of, _)| *of == folder);
         let mut programs = Vec::new();
         for (_, path) in found {
-            let list = Run::new([&path]).args(["--list", "--format=terse"]).directory(&folder);
-            let mut tests = chosen(&list.checked()?.text(), is_all_about_verbs(&path), long, filters);
-            if !long {
-                let slow = list.args(["--ignored"]).checked()?.text();
-                tests.retain(|name| !slow.lines().any(|line| line.strip_suffix(": test") == Some(name)));
-            }
+            let tests = chosen(&names(&folder, &path, long)?, is_all_about_verbs(&path), long, filters);
             if !tests.is_empty() {
                 programs.push(Program { path, tests });
             }
@@ -177,11 +171,12 @@ fn is_all_about_verbs(path: &std::path::Path) -> bool {
     name.is_some_and(|(name, _)| name == PROGRAM)
 }
 
-/// The chosen of a list with lines `name: test`.
-fn chosen(list: &str, all: bool, long: bool, filters: &[String]) -> Vec<String> {
+/// Those of the tests that run in the machine.
+fn chosen(names: &[impl AsRef<str>], all: bool, long: bool, filters: &[String]) -> Vec<String> {
     let is_short = |name: &str| name.starts_with(QUICK_SUITE);
-    let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
     names
+        .iter()
+        .map(AsRef::as_ref)
         .filter(|name| all || name.contains(PROGRAM))
         .filter(|name| all || long || !filters.is_empty() || is_short(name))
         .filter(|name| filters.is_empty() || filters.iter().any(|filter| name.contains(filter.as_str())))
@@ -193,7 +188,7 @@ fn chosen(list: &str, all: bool, long: bool, filters: &[String]) -> Vec<String> 
 mod tests {
     use super::*;
 
-    const LIST: &str = "ports::up: test\ncalls::verbs::reads: test\nbench: benchmark\ntcp::reads: test\nload::verbs::storm: test\n";
+    const LIST: &[&str] = &["ports::up", "calls::verbs::reads", "tcp::reads", "load::verbs::storm"];
 
     #[test]
     fn of_other_programs_only_what_names_verbs_is_chosen() {
