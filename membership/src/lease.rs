@@ -47,7 +47,7 @@ impl Lease {
         Time(self.until.load(Ordering::Acquire)).since(self.clock.now())
     }
 
-    /// Waits until the lease is gained or lost, and says which; `None`: membership of this node has ended.
+    /// Waits until the lease is gained, shortened or lost, and says whether it is held; `None`: membership of this node has ended.
     /// It is told by a thread that may be late: before serving ask [`Lease::is_held`].
     pub async fn changed(&mut self) -> Option<bool> {
         self.held.changed().await.ok()?;
@@ -63,7 +63,10 @@ impl Lease {
 impl Lessor {
     /// The lease goes until then; `None`: it is over.
     pub fn set(&self, until: Option<Time>) {
-        self.until.store(until.map_or(0, |until| until.0), Ordering::Release);
-        self.held.send_if_modified(|held| std::mem::replace(held, until.is_some()) != until.is_some());
+        let end = until.map_or(0, |until| until.0);
+        let is_shortened = self.until.swap(end, Ordering::Release) > end;
+        self.held.send_if_modified(|held| {
+            std::mem::replace(held, until.is_some()) != until.is_some() || is_shortened
+        });
     }
 }

@@ -93,7 +93,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     let life = Incarnation(welcome.incarnation);
     tokio::spawn(aim_heartbeats(pm.clone(), membership.clone(), config.node_id(), life));
     if welcome.version >= pm::wire::init::LEASE_VERSION {
-        tokio::spawn(tell_lease(pm.clone(), membership.lease()));
+        tokio::spawn(tell_lease(pm.clone(), membership.clone()));
     }
     let migration = super::migration::start(&pm, &load, &membership, config.node_id());
     load.level(migration.clone());
@@ -180,15 +180,10 @@ async fn aim_heartbeats(pm: pm::Handle, membership: membership::Handle, node: No
     }
 }
 
-/// Tells the supervisor of the lease, for as long as membership lasts. One that is over is not told: it ends by the clock.
-async fn tell_lease(pm: pm::Handle, mut lease: membership::Lease) {
-    while lease.wait().await {
-        let (now, left) = (membership::now(), lease.left());
-        if !left.is_zero() {
-            pm.tell_lease(now + left);
-        }
-        tokio::time::sleep(super::lease::renewal_interval(left)).await;
-    }
+/// Tells the supervisor of the lease, for as long as membership lasts.
+async fn tell_lease(pm: pm::Handle, membership: membership::Handle) {
+    let is_sole_voter = || membership.view().voters.len() <= 1;
+    super::lease::pass_to_supervisor(membership.lease(), is_sole_voter, |until| pm.tell_lease(until)).await;
 }
 
 /// A life that the cluster has given up ends at once: the keeper begins another, unless the node was removed.

@@ -1,4 +1,4 @@
-//! The service `lease` of the admin socket: `ssid` tells `ssid --data` of its node until when the node may serve.
+//! `ssid` passes the node's lease on to `ssi-init` and, through the service `lease` of the admin socket, to `ssid --data`.
 //!
 //! ```text
 //!  0               8
@@ -25,7 +25,7 @@ const TOLD_AHEAD_MAX: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(20);
 
 /// When to pass a lease on again, if the receiver knows that so much of it is left.
-pub fn renewal_interval(left: Duration) -> Duration {
+fn renewal_interval(left: Duration) -> Duration {
     (left / 4).clamp(RENEWAL_MIN, RENEWAL_MAX)
 }
 
@@ -53,6 +53,23 @@ pub async fn tell(mut stream: UnixStream, mut lease: Lease) {
             changed = lease.changed() => if changed.is_none() { return },
             // Nothing is ever sent this way: whatever arrives is the end.
             _ = stream.read(&mut nothing) => return,
+        }
+    }
+}
+
+/// Passes the lease to `ssi-init` until membership ends. A finite one ends there by the clock. A sole voter's is passed on
+/// unlimited, so that its processes outlast any restart of `ssid`, and so must be withdrawn as soon as others vote.
+pub async fn pass_to_supervisor(mut lease: Lease, is_sole_voter: impl Fn() -> bool, tell: impl Fn(Time)) {
+    let mut is_unlimited = false;
+    loop {
+        let (now, left) = (membership::now(), lease.left());
+        if !left.is_zero() || is_unlimited && !is_sole_voter() {
+            tell(now + left);
+            is_unlimited = left > FINITE_MAX;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(renewal_interval(left)) => {}
+            changed = lease.changed() => if changed.is_none() { return },
         }
     }
 }
@@ -87,6 +104,26 @@ mod tests {
         lessor.set(Some(end));
         let passed = until(&lease);
         assert!(passed <= end && end.since(passed) < Duration::from_secs(100), "{passed:?} for {end:?}");
+    }
+
+    #[tokio::test]
+    async fn an_unlimited_lease_is_withdrawn_from_the_supervisor_at_once() {
+        use futures_util::poll;
+        use std::cell::Cell;
+        let end = membership::now() + Duration::from_secs(200);
+        // The finite lease is seen, or has already ended.
+        for (next, is_sole_voter, is_withdrawn) in
+            [(Some(end), false, true), (None, false, true), (None, true, false)]
+        {
+            let ((lessor, lease), told) = (Lease::new(), Cell::new(Time(0)));
+            lessor.set(Some(Time(u64::MAX)));
+            let mut passing =
+                std::pin::pin!(pass_to_supervisor(lease, || is_sole_voter, |until| told.set(until)));
+            assert!(poll!(&mut passing).is_pending() && told.get() > end + FINITE_MAX);
+            lessor.set(next);
+            assert!(poll!(&mut passing).is_pending());
+            assert_eq!(told.get() <= next.unwrap_or_else(membership::now), is_withdrawn, "{next:?}");
+        }
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 //!
 //! | who says so | how | until |
 //! |---|---|---|
-//! | `ssid` | `Request::Lease`, every 100 ms | what it said last |
+//! | `ssid` | `Request::Lease`, four times a lease | what it said last |
 //! | the master, while `ssid` is away | its echoes of our heartbeats, every 50 ms | a lease after the heartbeat was sent |
 //!
 //! What is said of it goes to a log that may be on a full disk: that must not end this process.
