@@ -49,6 +49,8 @@ fn stop_and_start_keep_the_files_and_down_reports_their_size() {
     assert!(ok(&cluster, "cluster start").starts_with("3 nodes are UP"));
     assert_eq!(cluster.ok(3, "md5sum < /ssi/data"), sum);
     assert!(ok(&cluster, "cluster timeouts").contains("failure timeout 20s"));
+    // The copies of a file that was just written may be rebuilt after the restart.
+    cluster.ok(3, "ssi fs status --wait");
     let down = ok(&cluster, "cluster down");
     let mib: f64 = down.split_once("removed ").unwrap().1.split_once('M').unwrap().0.parse().unwrap();
     assert!((18.0..27.0).contains(&mib) && !cluster.dir.exists(), "{down}");

@@ -103,7 +103,10 @@ fn the_target_daemon_dies_at_every_phase() {
 #[test]
 #[ignore = "long"]
 fn the_home_daemon_dies_at_every_phase() {
-    at_each_phase(&[2, 3], &all_phases(), |cluster, _, _| restart_daemon(cluster, 1));
+    // More restarts in a row are a crash loop, in which a client gives up after 5 s.
+    for phases in all_phases().chunks(3) {
+        at_each_phase(&[2, 3], phases, |cluster, _, _| restart_daemon(cluster, 1));
+    }
 }
 
 #[test]
