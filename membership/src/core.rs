@@ -60,6 +60,8 @@ pub struct Core {
     detector: Detector,
     station: Station,
     pace: Pace,
+    /// The first epoch known to record this run of `ssid`.
+    recorded_in: Option<u64>,
     /// The term in which this node leads the tree.
     office: Option<u64>,
     /// Until then leases may be held that some master gave by the tree.
@@ -117,6 +119,7 @@ impl Core {
             detector: Detector::new(config.timings, now),
             station: Station::new(config.row.node_id(), config.row.incarnation(), pace, now),
             pace,
+            recorded_in: None,
             office: None,
             tree_leases: Time(0),
             timeouts: Timeouts::FAST,

@@ -38,6 +38,7 @@ impl Core {
         if let Some(cut) = self.station.cut_mut() {
             cut.delay_verdicts(self.timeouts.grace(), not_before);
         }
+        self.station.tree_mut().accept_leases_from(self.recorded_in.unwrap_or(u64::MAX));
         let mut wanted = Vec::new();
         self.station.handle(now, event, &mut wanted);
         for effect in wanted {
@@ -96,6 +97,9 @@ impl Core {
 
     /// The view is another one, to which `feed` led; `watched`: or one before it was watched.
     pub(super) fn moved(&mut self, now: Time, feed: &Feed, watched: bool) {
+        if self.view().node(self.me()).is_some_and(|row| row.daemon == self.config.daemon) {
+            self.recorded_in = self.recorded_in.or(Some(self.view().epoch));
+        }
         if self.timeouts != self.view().timeouts() {
             (self.timeouts, self.timeouts_since) = (self.view().timeouts(), now);
             self.detector.set_grace(self.timeouts.grace());

@@ -125,6 +125,10 @@ impl Station {
         self.cut.as_ref()
     }
 
+    pub(crate) fn tree_mut(&mut self) -> &mut Tree {
+        &mut self.tree
+    }
+
     pub(crate) fn cut_mut(&mut self) -> Option<&mut Cut> {
         self.cut.as_mut()
     }

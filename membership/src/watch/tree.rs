@@ -44,6 +44,10 @@ pub struct Tree {
     pace: Pace,
     roster: Option<Arc<Roster>>,
     lease: Lease,
+    /// Rounds of earlier epochs renew no lease: see [`Tree::accept_leases_from`].
+    first_epoch: u64,
+    /// The epoch of the last round that this node answered.
+    answered_epoch: u64,
     term: u64,
     /// The newest view, applied or about to be.
     epoch: u64,
@@ -67,6 +71,8 @@ impl Tree {
             pace,
             roster: None,
             lease: Lease::new(pace),
+            first_epoch: 0,
+            answered_epoch: 0,
             term: 0,
             epoch: 0,
             reign: None,
@@ -98,6 +104,12 @@ impl Tree {
                 self.push(now, effects);
             }
         }
+    }
+
+    /// Takes leases only for rounds from this epoch on. The previous `ssid` may have answered an older round too. The master
+    /// would then count the lease from that answer, and this one from its own, later one.
+    pub(crate) fn accept_leases_from(&mut self, epoch: u64) {
+        self.first_epoch = epoch;
     }
 
     /// Until when this node may serve.
@@ -217,7 +229,11 @@ impl Tree {
         }
         // First what is acknowledged: no beat can know of the answer to itself. Who lacks its view may be DOWN in it.
         let acknowledged = beat.heard > 0 && !beat.unheard.contains(&self.me.0) && beat.epoch <= self.epoch;
-        if acknowledged && let Some(until) = self.lease.acknowledged(beat.term, beat.heard) {
+        let is_own_answer = std::mem::replace(&mut self.answered_epoch, beat.epoch) >= self.first_epoch;
+        if acknowledged
+            && is_own_answer
+            && let Some(until) = self.lease.acknowledged(beat.term, beat.heard)
+        {
             effects.push(Effect::Lease(until));
         }
         self.lease.answered(beat.term, beat.round, now);

@@ -257,3 +257,17 @@ mod garbage {
         }
     }
 }
+
+#[test]
+fn a_restarted_daemon_takes_no_lease_for_a_round_that_its_predecessor_may_have_answered() {
+    let mut tree = Tree::new(NodeId(2), Pace::default());
+    tree.accept_leases_from(2);
+    tree.handle(Time(1), Event::Roster(roster(2, 3, &[])), &mut Vec::new());
+    let at = |round: u64| Time(0) + MS * 300 * round as u32;
+    let leases = [(7, 1), (8, 2), (9, 2)].map(|(round, epoch)| {
+        let beat = Beat { term: 1, round, epoch, heard: round - 1, master: MASTER.0, ..Beat::default() };
+        tree.handle(at(round), Event::Beat { from: MASTER, beat }, &mut Vec::new());
+        tree.lease_until()
+    });
+    assert_eq!(leases, [Time(0), Time(0), at(8) + Pace::default().lease]);
+}
