@@ -64,7 +64,9 @@ impl Core {
                 }
                 station::Effect::Behind(_) => {
                     let request = self.request(Ask::Newer(Newer { than: self.view().epoch }));
-                    let to = self.following.informant;
+                    // The parent may have rejoined in a view that this node lacks, and so be unreachable from here.
+                    let parent = self.following.informant.filter(|parent| !self.downs.contains(parent));
+                    let to = parent.or(self.following.master);
                     self.out.extend(to.map(|to| Effect::Ask { to, request }));
                 }
             }

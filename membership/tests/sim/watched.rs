@@ -27,7 +27,8 @@ fn nobody_is_suspected_while_the_cluster_goes_over_and_back() {
 
 #[test]
 fn several_nodes_that_are_cut_off_together_are_one_transition() {
-    for seed in super::seeds(0, 20) {
+    // With the last seed, a node misses the view in which its new parent rejoins.
+    for seed in super::seeds(0, 20).chain([309_725_802]) {
         let mut world = watched(seed, 12);
         let master = world.master().unwrap();
         let gone: Vec<u32> = (1..=12).filter(|&id| id > 3 && id != master).take(3).collect();
