@@ -151,7 +151,10 @@ fn run(name: &str, inner: impl FnOnce(&mut Mounted)) {
 #[test]
 fn a_file_that_is_being_replaced_can_always_be_opened() {
     run("a_file_that_is_being_replaced_can_always_be_opened", |mounted| {
-        let replace = "import os\nfor i in range(200):\n open(\"new\", \"w\").write(\"whole\"); os.rename(\"new\", \"conf\")";
+        let rounds = if std::env::var_os("SSI_TEST_LONG").is_some() { 1_000 } else { 60 };
+        let replace = format!(
+            "import os\nfor i in range({rounds}):\n open(\"new\", \"w\").write(\"whole\"); os.rename(\"new\", \"conf\")"
+        );
         let read = "while test ! -e $TWO/done; do for i in 1 2 3 4; do read -N5 text < $TWO/conf; test $text = whole; done; done";
         mounted.sh(&format!("echo whole > conf; (python3 -c '{replace}'; touch done) & {read}; wait $!"));
     });

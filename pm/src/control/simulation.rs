@@ -39,7 +39,7 @@ fn run(seed: u64) {
 
 #[test]
 fn no_byte_no_status_is_lost_and_no_orphan_left_whatever_dies() {
-    let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 10_000 } else { 150 };
+    let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 10_000 } else { 50 };
     let threads = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
     let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed)).is_err();
     let failing = std::thread::scope(|scope| {

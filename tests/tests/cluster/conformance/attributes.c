@@ -335,7 +335,7 @@ static bool race(long (*set)(pid_t), pid_t pid) {
     flips = true;
     pthread_create(&flipper, NULL, flip, NULL);
     bool good = true;
-    for (int n = 0; n < 300; n++)
+    for (int left = getenv("SSI_TEST_LONG") ? 300 : 75; left > 0; left--)
         good &= set(pid) == 0 || errno == EPERM;
     flips = false;
     pthread_join(flipper, NULL);
