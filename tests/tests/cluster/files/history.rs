@@ -60,14 +60,14 @@ fn record(
     })
 }
 
-fn check(cluster: &Cluster, seed: u64, lines: &[String]) {
+fn check(cluster: &Cluster, seed: u64, lines: &[String], reads_min: usize) {
     let history = cluster.dir.join("history");
     std::fs::write(&history, lines.join("\n")).unwrap();
     let mut check = Command::new("python3");
     let checked = check.args(["-c", PROGRAM, "check"]).stdin(File::open(history).unwrap()).output().unwrap();
     let reads = String::from_utf8_lossy(&checked.stdout).trim().parse::<usize>();
     assert!(
-        reads.is_ok_and(|reads| reads > OPERATIONS / 2),
+        reads.is_ok_and(|reads| reads > reads_min),
         "seed {seed}: {}",
         String::from_utf8_lossy(&checked.stderr)
     );
@@ -103,7 +103,7 @@ fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
         }
     });
     assert!(ended_well, "seed {seed}: a program failed");
-    check(&cluster, seed, &lines);
+    check(&cluster, seed, &lines, OPERATIONS);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_power_cut_of_all_nodes_keeps_what_was_synced_and_leaves_equal_copies() {
         });
         (1..=NODES).for_each(|node| run(node, &["find", &directory, &NODES.to_string()]));
         lines.extend(later);
-        check(&cluster, seed, &lines);
+        check(&cluster, seed, &lines, OPERATIONS / 2);
         cluster.ok(1, "ssi fs status --wait; ssi fs check");
     }
 }
