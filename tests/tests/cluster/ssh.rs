@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
-/// An account `ada` in the group `cluster`, which the host does not learn of, and a client set up to reach it as `site`.
+/// An account `tester` in the group `cluster`, which the host does not learn of, and a client set up to reach it as `site`.
 const SET_UP: &str = r#"
 install -m 755 "$OPENSSH/usr/lib/openssh/sftp-server" "$SSI" .
 install -d -o 61003 -g 61003 home
 ssh-keygen -q -t ed25519 -N '' -f host_key
 ssh-keygen -q -t ed25519 -N '' -f key
-printf '%s\n' "ada:*:61003:61003::$PWD/home:/bin/bash" sshd:*:61004:61004::/:/bin/false > passwd
+printf '%s\n' "tester:*:61003:61003::$PWD/home:/bin/bash" sshd:*:61004:61004::/:/bin/false > passwd
 echo cluster:x:61003: > group
 cat > sshd_config <<END
 HostKey $PWD/host_key
@@ -33,7 +33,7 @@ LD_LIBRARY_PATH=$(echo "$OPENSSH"/usr/lib/*-linux-gnu) exec $OPENSSH/usr/sbin/ss
 END
 echo "site $(cat host_key.pub)" > known_hosts
 cat > config <<END
-User ada
+User tester
 ProxyCommand unshare -m sh $PWD/server
 IdentityFile $PWD/key
 IdentityAgent none
@@ -91,7 +91,7 @@ fn logins_and_file_transfers_land_in_the_view() {
         return println!("skipped: sshd needs root, and the packages that `cargo xtask test` unpacks");
     }
     let cluster = cluster!(2);
-    cluster.ok(1, "install -d -o 61003 /ssi/ada");
+    cluster.ok(1, "install -d -o 61003 /ssi/tester");
     let site = Site::new(&cluster, 2, &openssh);
 
     let command = r#"ssh -F config site 'hostname; id -u; onnode 1 hostname; echo "a  b" ${PWD##*/}; exit 7' || echo $?"#;
@@ -103,21 +103,21 @@ fn logins_and_file_transfers_land_in_the_view() {
 
     site.ok("mkdir tree; head -c 1000000 /dev/urandom > 'tree/a b'; cp 'tree/a b' data");
     for (name, there, back) in [
-        ("scp", "scp -F config data site:/ssi/ada/scp", "scp -F config site:/ssi/ada/scp back"),
-        ("old", "scp -O -F config data site:/ssi/ada/old", "scp -O -F config site:/ssi/ada/old back"),
+        ("scp", "scp -F config data site:/ssi/tester/scp", "scp -F config site:/ssi/tester/scp back"),
+        ("old", "scp -O -F config data site:/ssi/tester/old", "scp -O -F config site:/ssi/tester/old back"),
         (
             "sftp",
-            "echo put data /ssi/ada/sftp | sftp -F config -b - site",
-            "echo get /ssi/ada/sftp back | sftp -F config -b - site",
+            "echo put data /ssi/tester/sftp | sftp -F config -b - site",
+            "echo get /ssi/tester/sftp back | sftp -F config -b - site",
         ),
         (
             "a b",
-            "rsync -a -e 'ssh -F config' tree/ site:/ssi/ada/",
-            "rsync -e 'ssh -F config' 'site:/ssi/ada/a b' back",
+            "rsync -a -e 'ssh -F config' tree/ site:/ssi/tester/",
+            "rsync -e 'ssh -F config' 'site:/ssi/tester/a b' back",
         ),
     ] {
         site.ok(&format!("{there}; {back}; cmp data back; rm back"));
-        let (file, original) = (format!("'/ssi/ada/{name}'"), site.0.path().join("data"));
+        let (file, original) = (format!("'/ssi/tester/{name}'"), site.0.path().join("data"));
         assert_eq!(
             cluster.ok(1, &format!("cmp {} {file} && stat -c %u {file}", original.display())),
             "61003"
