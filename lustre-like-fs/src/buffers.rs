@@ -52,15 +52,15 @@ impl Drop for Registered {
     }
 }
 
-/// A bounded set of buffers, registered on first use.
+/// A bounded set of buffers, registered on first use if there is a fabric.
 pub struct Pool {
-    endpoint: Endpoint,
+    endpoint: Option<Endpoint>,
     idle: Arc<Mutex<Vec<Arc<Registered>>>>,
     permits: Arc<Semaphore>,
 }
 
 impl Pool {
-    pub fn new(endpoint: Endpoint, buffers: usize) -> Pool {
+    pub fn new(endpoint: Option<Endpoint>, buffers: usize) -> Pool {
         Pool { endpoint, idle: Arc::default(), permits: Arc::new(Semaphore::new(buffers)) }
     }
 
@@ -86,8 +86,9 @@ impl Pool {
 
     fn buffer(&self, permit: OwnedSemaphorePermit) -> Option<Buffer> {
         let reused = self.idle.lock().pop();
-        let memory = reused
-            .or_else(|| Registered::new(&self.endpoint, Memory::new(BUFFER_BYTES).ok()?).map(Arc::new))?;
+        let memory = reused.or_else(|| {
+            Registered::new(self.endpoint.as_ref()?, Memory::new(BUFFER_BYTES).ok()?).map(Arc::new)
+        })?;
         Some(Buffer::Pooled(Pooled { memory, idle: self.idle.clone(), reusable: true, _permit: permit }))
     }
 }
@@ -277,7 +278,7 @@ mod tests {
             "test",
         );
         let endpoint = Endpoint::bind(config).await.unwrap();
-        let pool = Pool::new(endpoint.clone(), 2);
+        let pool = Pool::new(Some(endpoint.clone()), 2);
         let (mut client, mut server) = (pool.take().await, pool.take().await);
         assert!(pool.try_take().is_none());
         let exposure = client.expose();

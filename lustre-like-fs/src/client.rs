@@ -9,6 +9,7 @@ mod file;
 pub(crate) mod locks;
 mod read;
 pub mod stripes;
+mod unsynced;
 mod write;
 
 use crate::buffers::Pool;
@@ -19,6 +20,7 @@ use crate::layout::Layout;
 use crate::options::Options;
 use crate::peers::Peers;
 use crate::rpc::{Access, CACHING_HANDLE, MetadataCall, MetadataResponse};
+use crate::transport::Transport;
 use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
 use base::{Incarnation, NodeId};
 use fabric::Endpoint;
@@ -29,8 +31,10 @@ use rustix::io::Errno;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
+use unsynced::Unsynced;
 
 /// The pause between attempts at a release or an unlock, which must not be lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -53,8 +57,11 @@ pub struct Client {
     pub(crate) options: Arc<Options>,
     /// Set for the client of a mount that has a journal.
     pub(crate) cache: Arc<OnceLock<Arc<Cache>>>,
-    /// When each object server last said that it has room.
-    has_room: Arc<Mutex<HashMap<NodeId, Instant>>>,
+    /// When the servers of these copies were last granted room for buffered writes.
+    has_room: Arc<Mutex<HashMap<Vec<NodeId>, Instant>>>,
+    unsynced: Arc<Mutex<Unsynced>>,
+    /// Whether requests wait for a store that is expected back.
+    waits_for_stores: bool,
     sequence: Arc<AtomicU64>,
     files: Arc<FileCache>,
     read_buffers: Arc<Pool>,
@@ -74,18 +81,20 @@ impl Client {
         view: watch::Receiver<Arc<View>>,
         options: &Options,
     ) -> Client {
-        let peers = Peers::new(endpoint, Some(incarnation), view, options.io_timeout);
+        let peers = Peers::new(Transport::Fabric(endpoint), Some(incarnation), view, options);
         tokio::spawn(peers.clone().follow());
         Client::over(peers, options)
     }
 
     pub(crate) fn over(peers: Peers, options: &Options) -> Client {
         Client {
-            read_buffers: Arc::new(Pool::new(peers.endpoint.clone(), options.buffers_per_pool())),
+            read_buffers: Arc::new(Pool::new(peers.transport.fabric().cloned(), options.buffers_per_pool())),
             peers: Arc::new(peers),
             options: Arc::new(options.clone()),
             cache: Arc::default(),
             has_room: Arc::default(),
+            unsynced: Arc::default(),
+            waits_for_stores: true,
             // An earlier daemon of the same incarnation used smaller numbers.
             sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs())),
             files: Arc::default(),
@@ -105,7 +114,7 @@ impl Client {
 
     /// A copy that can be given a cache of its own.
     pub(crate) fn for_mount(&self) -> Client {
-        Client { cache: Arc::default(), ..self.clone() }
+        Client { cache: Arc::default(), unsynced: Arc::default(), ..self.clone() }
     }
 
     pub(crate) fn cache(&self) -> Option<&Arc<Cache>> {
@@ -235,7 +244,7 @@ impl Drop for ReleaseOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(handle) = self.handle.take() {
             let client = self.client.clone();
-            self.client.peers.endpoint.spawn(async move {
+            self.client.peers.transport.spawn(async move {
                 while must_retry(&client.call(MetadataCall::Close(handle.clone())).await).await {}
             });
         }

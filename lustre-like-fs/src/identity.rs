@@ -1,7 +1,7 @@
 //! Store identities: a missing, empty or foreign store is refused, never recreated.
 //!
 //! The node's registry file has one line for each store, `KIND ID STAGE`. The store's `identity` file reads
-//! `KIND ID format 2`. The line is written first and marked `ready` last, so creating or upgrading a store can be killed
+//! `KIND ID format 2`, and `format 3` once that is in effect, which older builds refuse. The line is written first and marked `ready` last, so creating or upgrading a store can be killed
 //! and repeated. An empty registry marks a new node; a node of format 1 has none.
 
 use crate::error::Error;
@@ -68,7 +68,7 @@ enum Refusal {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Entry {
+pub struct Entry {
     kind: Kind,
     id: StoreId,
     stage: Stage,
@@ -91,6 +91,13 @@ impl Entry {
 
     fn line(&self, last: &str) -> String {
         format!("{} {:016x} {last}\n", self.kind.name(), self.id.0)
+    }
+
+    /// Records that the store in `directory`, if it is this one, has format 3. Blocks.
+    pub fn adopt_format(&self, directory: &Path) -> Result<(), Error> {
+        let path = directory.join("identity");
+        let is_due = read_if_present(&path)? == Some(self.line("format 2"));
+        if is_due { write_durably(&path, &self.line("format 3")).map_err(failed(&path)) } else { Ok(()) }
     }
 }
 
@@ -153,8 +160,12 @@ impl Registry {
         self.save().map(|()| true)
     }
 
+    pub fn identity(&self, kind: Kind) -> Option<Entry> {
+        self.entries.iter().copied().find(|entry| entry.kind == kind)
+    }
+
     pub fn id(&self, kind: Kind) -> Option<StoreId> {
-        self.entries.iter().find(|entry| entry.kind == kind).map(|entry| entry.id)
+        self.identity(kind).map(|entry| entry.id)
     }
 
     /// `None` if the node has no such store.
@@ -173,7 +184,8 @@ impl Registry {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.kind == kind) else { return Ok(None) };
         let (path, identity) = (directory.join("identity"), entry.line("format 2"));
         let (found, has_contents) = (read_if_present(&path)?, kind.is_in(directory));
-        if found.as_ref().map_or(has_contents && entry.stage != Stage::Upgrade, |found| *found != identity) {
+        let is_foreign = |found: &String| *found != identity && *found != entry.line("format 3");
+        if found.as_ref().map_or(has_contents && entry.stage != Stage::Upgrade, is_foreign) {
             return Err(refused(directory, Refusal::Foreign(kind)));
         }
         if !has_contents && !matches!(entry.stage, Stage::Create | Stage::Join) {

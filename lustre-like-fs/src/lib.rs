@@ -17,9 +17,8 @@ mod checksum;
 pub mod client;
 mod clock;
 pub mod error;
-#[cfg(test)]
-mod fault_tests;
 mod file_mutex;
+pub mod health;
 mod identity;
 pub mod layout;
 mod leader;
@@ -28,8 +27,12 @@ pub mod mount;
 mod options;
 mod ost;
 mod peers;
+mod racks;
 mod rpc;
 pub mod servers;
+mod suspects;
+mod transport;
+mod waits;
 pub mod wire;
 
 pub use cache::CacheStats;

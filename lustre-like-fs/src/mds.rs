@@ -2,22 +2,28 @@
 //!
 //! [`Namespace`] is the core. It reads and changes records of a [`store::Store`], uses no clock, socket or thread, and makes
 //! each request one atomic batch. `coordinator` adds the clients' cache locks. `server` runs requests one at a time on an
-//! `overlay`, whose batches `replica` replicates. `copies` tells which copies of an object are current, `rebuild` restores
-//! the others, and `background` does the remaining work that involves object servers.
+//! `overlay`, whose batches `replica` replicates. `copies` tells which copies of an object are current, `registration` and `reports`
+//! which stores are in service. `rebuild` restores missing copies, `scrubber` finds damaged ones, `health` sums it all up, and
+//! `background` does the remaining work that involves object servers.
 
-mod background;
+pub(crate) mod background;
 pub(crate) mod change;
 pub(crate) mod coordinator;
 mod copies;
 mod departures;
+mod health;
 mod lock_table;
+pub(crate) mod log;
 pub mod namespace;
 mod overlay;
 mod queue;
 mod rebuild;
 pub mod record;
+mod registration;
 pub(crate) mod replica;
-mod server;
+mod reports;
+mod scrubber;
+pub(crate) mod server;
 pub mod store;
 mod survey;
 mod upgrade;

@@ -189,7 +189,9 @@ impl Filesystem for Mount {
                 }
             }
             Operation::Interrupt { unique } => mount.requests.interrupt(unique),
-            Operation::Flush { fh, .. } if !mount.locks.may_hold(header.nodeid) => {
+            Operation::Flush { fh, .. }
+                if !mount.locks.may_hold(header.nodeid) && !mount.must_settle(header.nodeid, fh) =>
+            {
                 match mount.write_error(header.nodeid, fh) {
                     Ok(()) => reply.empty(),
                     Err(errno) => reply.error(errno),
@@ -275,11 +277,13 @@ impl Task {
                 | Operation::TmpFile { .. }
                 | Operation::SetLock { .. }
         );
+        let (name, ino) = (name_of(&operation), self.header.nodeid);
         let mut work = self.start(operation);
         let answer = tokio::select! {
             biased;
             answer = &mut work => Some(answer),
             () = self.caller_gone(), if !has_no_caller => None,
+            never = self.client().peers.notice_wait(ino, || format!("the end of a program's {}", name.unwrap_or_default())), if name.is_some() => never,
         };
         if matches!(answer, Some(Err(Error::Stopped))) {
             return;
@@ -323,6 +327,21 @@ impl Task {
                 }
             }
             tokio::time::sleep(KILL_CHECK).await;
+        }
+    }
+
+    /// The same for a close, which the kernel also sends when a process exits.
+    async fn caller_exits(&self) {
+        let (processes, pid, started) = (&*self.mount.processes, self.header.pid, Instant::now());
+        loop {
+            tokio::time::sleep(KILL_CHECK).await;
+            let is_ending = processes::is_dying(processes, pid)
+                .map(|is_dying| is_dying || processes::is_exiting(processes, pid));
+            if is_ending.unwrap_or(
+                started.elapsed() >= UNSEEN_CALLER_WAIT && (pid != 0 || self.pending.is_interrupted()),
+            ) {
+                return;
+            }
         }
     }
 
@@ -379,7 +398,7 @@ impl Task {
         };
         let attr = fuse_attr(&self.client().setattr(self.caller, change, set.size).await?);
         if set.size == Some(0) {
-            self.take_write_error().ok();
+            self.client().cache().inspect(|cache| cache.state().set_failure(self.header.nodeid, None));
         }
         // Older kernels would take these attributes even after an invalidation.
         Ok(Box::new(move |reply| reply.attr(&attr, Duration::ZERO)))
@@ -400,6 +419,18 @@ impl Task {
         };
         Ok(Box::new(move |reply| reply.statfs(&statfs)))
     }
+}
+
+/// What a slow request is called; `None` if it may wait for as long as it likes.
+fn name_of(operation: &Operation) -> Option<&'static str> {
+    Some(match operation {
+        Operation::SetLock { wait: true, .. } => return None,
+        Operation::Read { .. } => "read",
+        Operation::Write { .. } => "write",
+        Operation::Fsync { .. } | Operation::FsyncDir { .. } => "fsync",
+        Operation::Flush { .. } | Operation::Release { .. } => "close",
+        _ => "metadata operation",
+    })
 }
 
 /// For an inode that was removed after the kernel looked it up. ESTALE makes the kernel walk the path again.

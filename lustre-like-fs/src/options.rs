@@ -1,7 +1,9 @@
 //! Settings of a node's client and servers.
 
+use crate::waits::Waits;
 use base::Incarnation;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Settings of a node's client and servers. Start from the default and change what differs.
@@ -23,6 +25,8 @@ pub struct Options {
     pub incarnation: Option<Incarnation>,
     /// That node's lease. Without it the object server serves nothing, because its copies may be out of date.
     pub lease: Option<membership::Lease>,
+    /// The clients and servers that are made from clones of one value report their slow requests together.
+    pub(crate) waits: Arc<Waits>,
 }
 
 impl Options {
@@ -52,6 +56,7 @@ impl Default for Options {
             store_registry: None,
             incarnation: None,
             lease: None,
+            waits: Arc::default(),
         }
     }
 }

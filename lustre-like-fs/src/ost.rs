@@ -1,24 +1,34 @@
 //! The object server of a node: file data and its checksums on the node's own disk.
 //!
-//! [`server`] handles RPCs and [`append`] orders appends. [`copies`] replicates changes as the [`placement`] says, and
-//! [`rebuild`] and [`scrub`] restore copies. [`store`] keeps the open [`object`]s, whose [`header`] tells
-//! which checksums a crash may have left behind their data. [`disk`] does the I/O, through [`ring`] where it can.
+//! [`server`] handles RPCs while [`service`] keeps the store in service, and [`append`] orders appends. [`copies`] replicates
+//! changes as the [`placement`] says. [`rebuild`] and [`scrub`] go through an object and [`reconcile`] its copies, by their
+//! [`summary`]. [`store`] keeps the open [`object`]s, whose [`header`] tells how new they are and which checksums a crash may
+//! have left behind their data; its [`superblock`] tells the same of the whole store, and [`grants`] what space is spoken for.
+//! [`disk`] does the I/O on a [`volume`], through [`ring`] where it can, and [`watchdog`] notices when that hangs.
 
 mod append;
 mod copies;
-mod disk;
-mod header;
+pub(crate) mod disk;
+mod grants;
+pub(crate) mod header;
 mod object;
 mod placement;
 mod rebuild;
+mod reconcile;
 mod ring;
 mod scrub;
 mod server;
+mod service;
 pub mod space;
 mod store;
+mod summary;
+mod superblock;
 mod upgrade;
+pub(crate) mod volume;
+pub(crate) mod watchdog;
 
 pub use server::{ObjectServer, Traffic};
+pub use service::Hooks;
 pub use store::Store;
 
 use crate::error::Error;
@@ -39,6 +49,11 @@ pub enum Fault {
     Corrupt(u64),
     #[error("checksum mismatch in data that the server received")]
     CorruptInTransit,
+    #[error("the object has been rolled back: it is older than what was synced")]
+    Outdated,
+    /// With the reason.
+    #[error("{0}")]
+    OutOfService(String),
     #[error("{0}")]
     Other(String),
 }

@@ -4,11 +4,15 @@
 use crate::buffers::Exposure;
 use crate::error::Error;
 use crate::leader::Leader;
+use crate::options::Options;
 use crate::rpc::{
     self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, GROUP, GroupCall,
     GroupRequest, GroupResponse, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall,
     ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, Response, Sender,
 };
+use crate::suspects::Suspects;
+use crate::transport::Transport;
+use crate::waits::Waits;
 use base::{Incarnation, NodeId};
 use bytes::Bytes;
 use fabric::{Endpoint, Message, Peer, Priority, Refusal, Role, ServiceId, service};
@@ -32,7 +36,9 @@ pub const BACKOFF: [Duration; 2] = [Duration::from_millis(5), Duration::from_mil
 /// The filesystem's daemons as one endpoint reaches them.
 #[derive(Clone)]
 pub struct Peers {
-    pub endpoint: Endpoint,
+    pub transport: Transport,
+    pub waits: Arc<Waits>,
+    pub suspects: Arc<Suspects>,
     pub lease: Option<Lease>,
     view: watch::Receiver<Arc<View>>,
     sender: Sender,
@@ -56,18 +62,32 @@ struct Call {
 
 impl Peers {
     pub fn new(
-        endpoint: Endpoint,
+        transport: Transport,
         incarnation: Option<Incarnation>,
         view: watch::Receiver<Arc<View>>,
-        timeout: Duration,
+        options: &Options,
     ) -> Peers {
         let sender =
             Sender { protocol: PROTOCOL, incarnation: incarnation.map_or(0, |incarnation| incarnation.0) };
-        Peers { endpoint, view, sender, timeout, lease: None, leader: Arc::default(), logged: Arc::default() }
+        Peers {
+            transport,
+            waits: options.waits.clone(),
+            suspects: Arc::default(),
+            view,
+            sender,
+            timeout: options.io_timeout,
+            lease: None,
+            leader: Arc::default(),
+            logged: Arc::default(),
+        }
+    }
+
+    pub fn endpoint(&self) -> &Endpoint {
+        self.transport.fabric().expect("only what the simulator leaves out needs the fabric itself")
     }
 
     pub fn local(&self) -> NodeId {
-        self.endpoint.local().node
+        self.transport.local()
     }
 
     pub fn incarnation(&self) -> u64 {
@@ -89,9 +109,9 @@ impl Peers {
             for node in view.nodes.iter().filter(|node| node.node_id() != self.local()) {
                 let peer = Peer { node: node.node_id(), role: Role::Data };
                 if let Some(address) = node.data_addr() {
-                    self.endpoint.set_address(peer, address);
+                    self.endpoint().set_address(peer, address);
                 }
-                self.endpoint.set_down(peer, !node.is_alive());
+                self.endpoint().set_down(peer, !node.is_alive());
             }
             if self.view.changed().await.is_err() {
                 return;
@@ -131,12 +151,22 @@ impl Peers {
         ClientId { node, incarnation }: ClientId,
         call: Callback,
     ) -> Result<(), Error> {
+        let ino = if let Callback::Revoke(revoke) = &call {
+            revoke.locks.first().map_or(0, |lock| lock.ino)
+        } else {
+            0
+        };
         let head =
             CallbackRequest { sender: self.sender, incarnation, call: Some(call) }.encode_to_vec().into();
         let message = Message { head, bulk: Bytes::new() };
         let call =
             Call { node: Some(node), service: CALLBACKS, priority: Priority::Lock, message, slow: true };
-        checked::<CallbackResponse>(self.call(call, &Exposure::default()).await?.0).map(drop)
+        let nothing = Exposure::default();
+        tokio::select! {
+            biased;
+            reply = self.call(call, &nothing) => checked::<CallbackResponse>(reply?.0).map(drop),
+            never = self.notice_wait(ino, || format!("the file cache of node {node}")) => never,
+        }
     }
 
     async fn send_metadata(
@@ -150,13 +180,22 @@ impl Peers {
                 | MetadataCall::Admin(_)
                 | MetadataCall::Register(_)
                 | MetadataCall::Flush(_)
+                | MetadataCall::MakeRoom(_)
+                | MetadataCall::Rebalance(_)
         );
+        let is_watched =
+            !matches!(call, MetadataCall::Admin(_) | MetadataCall::Rebalance(_) | MetadataCall::Path(_));
+        let ino =
+            if let MetadataCall::Placement(request) = &call { request.object.ino } else { call.subject() };
         // Waiters must not use up the slots that an unlock or a flush needs.
         let priority = match &call {
             MetadataCall::Lock(request) if request.action() == LockAction::Wait => Priority::Lock,
             MetadataCall::Flush(_) | MetadataCall::Resume(_) => Priority::Data,
             // Requests that wait for a revocation may be waiting for this.
-            MetadataCall::Placement(_) => Priority::Lock,
+            MetadataCall::Placement(_) | MetadataCall::Register(_) | MetadataCall::Accuse(_) => {
+                Priority::Lock
+            }
+            MetadataCall::Report(_) | MetadataCall::Health(()) | MetadataCall::Path(_) => Priority::Control,
             _ => Priority::Meta,
         };
         let head = MetadataRequest { sender: self.sender, call: Some(call), cache }.encode_to_vec().into();
@@ -167,7 +206,16 @@ impl Peers {
             message: Message { head, bulk: Bytes::new() },
             slow,
         };
-        Ok(self.call(call, &Exposure::default()).await?.0)
+        let nothing = Exposure::default();
+        let what = || match self.lacks_lease() {
+            true => "this node's lease".into(),
+            false => format!("the metadata server, last seen on node {}", self.leader.node(self)),
+        };
+        tokio::select! {
+            biased;
+            reply = self.call(call, &nothing) => Ok(reply?.0),
+            never = self.notice_wait(ino, what), if is_watched => never,
+        }
     }
 
     pub async fn placement(&self, request: PlacementRequest) -> Result<Placement, Error> {
@@ -232,8 +280,30 @@ impl Peers {
         };
         request.sender = self.sender;
         let message = Message { head: request.encode_to_vec().into(), bulk };
-        self.call(Call { node: Some(node), service: service::OBJECTS, priority, message, slow }, exposure)
-            .await
+        let call = Call { node: Some(node), service: service::OBJECTS, priority, message, slow };
+        // Nothing may go on without an invalidation.
+        let may_give_up = priority != Priority::Control && node != self.local();
+        tokio::select! {
+            biased;
+            error = self.give_up_on(node), if may_give_up => Err(error),
+            reply = self.call(call, exposure) => reply,
+            never = self.notice_wait(request.object.ino, || format!("the object server on node {node}")) => never,
+        }
+    }
+
+    /// One attempt. Any answer is a success.
+    pub async fn object_once(
+        &self,
+        node: NodeId,
+        request: ObjectRequest,
+        bulk: Bytes,
+        priority: Priority,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let message =
+            Message { head: ObjectRequest { sender: self.sender, ..request }.encode_to_vec().into(), bulk };
+        let call = Call { node: Some(node), service: service::OBJECTS, priority, message, slow: false };
+        self.attempt::<ObjectResponse>(node, &call, timeout, &Exposure::default()).await?.map(drop)
     }
 
     async fn call<R: Response>(&self, call: Call, exposure: &Exposure<'_>) -> Result<(R, Bytes), Error> {
@@ -295,19 +365,16 @@ impl Peers {
             return Ok(Err(Error::Down { node, service }));
         }
         exposure.request_sent();
-        let peer = Peer { node, role: Role::Data };
-        let reply = match self
-            .endpoint
-            .call(peer, call.service, call.priority, call.message.clone(), timeout)
-            .await
-        {
-            Ok(reply) => reply,
-            Err(fabric::Error::Closed) => return Err(Error::Stopped),
-            Err(source) if is_transient(&source) => {
-                return Ok(Err(Error::Unreachable { node, service, source }));
-            }
-            Err(source) => return Err(Error::Unreachable { node, service, source }),
-        };
+        let reply =
+            match self.transport.call(node, call.service, call.priority, call.message.clone(), timeout).await
+            {
+                Ok(reply) => reply,
+                Err(fabric::Error::Closed) => return Err(Error::Stopped),
+                Err(source) if is_transient(&source) => {
+                    return Ok(Err(Error::Unreachable { node, service, source }));
+                }
+                Err(source) => return Err(Error::Unreachable { node, service, source }),
+            };
         let malformed =
             |error: prost::DecodeError| Error::Malformed { node, service, what: error.to_string() };
         let response = R::decode(reply.head).map_err(malformed)?;
@@ -331,7 +398,7 @@ impl Peers {
     }
 
     /// The I/O timeout, if there is one.
-    fn limit(&self) -> Option<Duration> {
+    pub fn limit(&self) -> Option<Duration> {
         let of_cluster = Duration::from_millis(self.view.borrow().timeouts().io_ms.into());
         [self.timeout, of_cluster].into_iter().find(|timeout| !timeout.is_zero())
     }

@@ -8,17 +8,21 @@ mod cache;
 mod group;
 mod metadata;
 mod objects;
+mod repair;
+mod stores;
 
 pub use cache::*;
 pub use group::*;
 pub use metadata::*;
 pub use objects::*;
+pub use repair::*;
+pub use stores::*;
 
 use crate::error::Error;
 use base::NodeId;
 use rustix::io::Errno;
 
-/// The protocol of this build. It goes with on-disk format 2.
+/// The protocol of this build. It goes with on-disk formats 2 and 3, whose new calls and fields an older daemon refuses or ignores.
 pub const PROTOCOL: u32 = 2;
 
 /// In every request.

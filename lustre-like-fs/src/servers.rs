@@ -4,9 +4,10 @@ use crate::error::Error;
 use crate::identity::{Kind, Registry, Stage};
 use crate::mds::replica::Replica;
 use crate::options::Options;
-use crate::ost::{ObjectServer, Store, Traffic};
+use crate::ost::{Hooks, ObjectServer, Store, Traffic};
 use crate::peers::Peers;
-use crate::rpc::{MetadataCall, Registration};
+use crate::rpc::{FORMAT, Registration};
+use crate::transport::Transport;
 use base::NodeId;
 use fabric::{Endpoint, service};
 use membership::View;
@@ -19,7 +20,6 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 /// How long the first start waits until the metadata server knows the new store.
 const REGISTER_WAIT: Duration = Duration::from_secs(5);
-const REGISTER_RETRY: Duration = Duration::from_secs(1);
 
 /// What the servers of a node are and where they keep things.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub struct Config {
 pub struct Servers {
     metadata: Arc<Replica>,
     metadata_task: JoinHandle<()>,
-    pub(crate) objects: Arc<ObjectServer>,
+    objects: Arc<ObjectServer>,
     /// Why the object store was refused.
     refused: Option<Error>,
     replaced: Arc<Notify>,
@@ -83,7 +83,8 @@ impl Servers {
         view: watch::Receiver<Arc<View>>,
     ) -> Result<(Servers, Result<(), Error>), Error> {
         let in_view = view.borrow().node(config.node).map(membership::Node::incarnation);
-        let peers = Peers::new(endpoint.clone(), options.incarnation.or(in_view), view, options.io_timeout);
+        let peers =
+            Peers::new(Transport::Fabric(endpoint.clone()), options.incarnation.or(in_view), view, &options);
         let mut tasks = vec![tokio::spawn(peers.clone().follow())];
         let opening = (config.clone(), options.clone());
         let mut registry = blocking(move || load_registry(&opening.0, &opening.1)).await?;
@@ -100,29 +101,34 @@ impl Servers {
             accepts_objects: options.storage && store.is_ok(),
             has_failed: store.is_err(),
             incarnation: peers.incarnation(),
+            format: FORMAT,
+            ..Registration::default()
         };
         let (registry, replaced) = (Arc::new(Mutex::new(registry)), Arc::new(Notify::new()));
         let (metadata, opened) =
             Replica::start(peers.clone(), config.mdt_dir.clone(), registry.clone()).await;
-        let notify = replaced.clone();
-        let replace = Box::new(move || replace_missing(&mut registry.lock(), &config, &notify));
+        let hooks = hooks(registry, config, replaced.clone());
         let objects =
-            ObjectServer::new(store.as_ref().cloned(), registration, replace, peers.clone(), &options);
-        let objects = Arc::new(objects);
+            Arc::new(ObjectServer::new(store.as_ref().cloned(), registration, hooks, peers, &options));
         endpoint.serve(service::OBJECTS, objects.clone());
-        tasks.extend(store.iter().flatten().map(|store| tokio::spawn(store.clone().sync_periodically())));
-        tasks.push(tokio::spawn(register(peers, objects.clone())));
+        let served = objects.clone();
+        tasks.push(tokio::spawn(async move { served.run().await }));
         let refused = store.err().inspect(|error| tracing::error!("{error}"));
         let metadata_task = tokio::spawn(metadata.clone().run());
         if is_first_start && refused.is_none() && opened.is_ok() {
-            let _ = tokio::time::timeout(REGISTER_WAIT, objects.registered.wait()).await;
+            let _ = tokio::time::timeout(REGISTER_WAIT, objects.registered()).await;
         }
         Ok((Servers { metadata, metadata_task, objects, refused, replaced, tasks }, opened))
     }
 
     /// Why stores of this node are out of service.
     pub fn problems(&self) -> Vec<String> {
-        self.metadata.problem().into_iter().chain(self.refused.iter().map(Error::to_string)).collect()
+        self.metadata
+            .problem()
+            .into_iter()
+            .chain(self.refused.iter().map(Error::to_string))
+            .chain(self.objects.trouble())
+            .collect()
     }
 
     /// Returns once [`crate::Client::replace_stores`] has taken effect here. The next start creates the new stores.
@@ -193,13 +199,21 @@ fn replace_missing(registry: &mut Registry, config: &Config, replaced: &Notify) 
     Ok(was_missing)
 }
 
-async fn register(peers: Peers, objects: Arc<ObjectServer>) {
-    let mut views = peers.watch();
-    while peers.metadata(MetadataCall::Register(objects.registration)).await.is_err() {
-        tokio::select! {
-            () = tokio::time::sleep(REGISTER_RETRY) => {}
-            Ok(()) = views.changed() => {}
+fn hooks(registry: Arc<Mutex<Registry>>, config: Config, replaced: Arc<Notify>) -> Hooks {
+    let adopting = (registry.clone(), config.clone());
+    let adopt = move |(registry, config): (Arc<Mutex<Registry>>, Config)| {
+        for (kind, directory) in [(Kind::Metadata, &config.mdt_dir), (Kind::Objects, &config.ost_dir)] {
+            let entry = registry.lock().identity(kind);
+            if let Err(error) = entry.map_or(Ok(()), |identity| identity.adopt_format(directory)) {
+                tracing::warn!(%error, "cannot record the store's format; do not run an older build on it");
+            }
         }
+    };
+    Hooks {
+        replace_stores: Box::new(move || replace_missing(&mut registry.lock(), &config, &replaced)),
+        adopt_format: Box::new(move || {
+            let adopting = adopting.clone();
+            spawn_blocking(move || adopt(adopting));
+        }),
     }
-    let _ = objects.registered.set(());
 }

@@ -21,7 +21,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 impl Cache {
     /// Takes over from the last daemon, then works until it is dropped.
     pub async fn run(self: Arc<Self>, client: Client, writes: Vec<RetainedWrite>) {
-        self.peers.endpoint.serve(CALLBACKS, Arc::new(Callbacks(client.clone(), self.clone())));
+        self.peers.endpoint().serve(CALLBACKS, Arc::new(Callbacks(client.clone(), self.clone())));
+        let unsynced = self.state().log.contents.unsynced.clone();
+        client.resume_unsynced(unsynced);
         let started = now().steady.as_nanos() as RequestNumber;
         let has_predecessor =
             !self.state().log.is_unused() || !self.inherited_until.is_zero() || !writes.is_empty();

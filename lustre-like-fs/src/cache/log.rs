@@ -1,5 +1,5 @@
 //! What the next daemon must know, in memory that outlives this one: unflushed changes, recent replies, the locks under which
-//! the kernel has pages, and write errors that were not reported yet.
+//! the kernel has pages, and write errors with the descriptors that have heard of them, and unsynced writes.
 //!
 //! ```text
 //!  | half and length:8 | valid until:8 | first half: records ... | second half |
@@ -8,7 +8,7 @@
 //! A record counts once the first word covers it. When a half is full, the other gets a summary.
 
 use crate::mds::store::Batch;
-use crate::rpc::Row;
+use crate::rpc::{ObjectId, Row};
 use crate::wire::MetaReply;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -39,6 +39,32 @@ pub struct Record {
     /// Error numbers by inode number; 0 removes one.
     #[prost(btree_map = "uint64, uint32", tag = "7")]
     pub failures: BTreeMap<u64, u32>,
+    /// By inode number. A change of its failure removes one.
+    #[prost(btree_map = "uint64, message", tag = "8")]
+    pub reported: BTreeMap<u64, Reported>,
+    #[prost(message, repeated, tag = "9")]
+    pub unsynced: Vec<UnsyncedObject>,
+}
+
+/// Who has been told of a file's failure by fsync.
+#[derive(Clone, PartialEq, Message)]
+pub struct Reported {
+    /// The number of the FUSE request that was told first. Files that were opened later have nothing to do with it.
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub handles: Vec<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct UnsyncedObject {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(uint32, tag = "2")]
+    pub stripe: u32,
+    /// Of its verifier; `None` removes it.
+    #[prost(uint64, optional, tag = "3")]
+    pub losses: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -59,6 +85,8 @@ pub struct Contents {
     pub replies: VecDeque<StoredReply>,
     pub page_locks: BTreeMap<u64, u32>,
     pub failures: BTreeMap<u64, u32>,
+    pub reported: BTreeMap<u64, Reported>,
+    pub unsynced: BTreeMap<ObjectId, u64>,
 }
 
 impl Contents {
@@ -72,6 +100,14 @@ impl Contents {
         }
         self.replies.extend(record.replies);
         self.replies.drain(..self.replies.len().saturating_sub(REPLIES_MAX));
+        record.failures.keys().for_each(|ino| _ = self.reported.remove(ino));
+        self.reported.extend(record.reported);
+        for UnsyncedObject { ino, stripe, losses } in record.unsynced {
+            match losses {
+                Some(losses) => self.unsynced.insert(ObjectId { ino, stripe }, losses),
+                None => self.unsynced.remove(&ObjectId { ino, stripe }),
+            };
+        }
         for (table, changes) in
             [(&mut self.page_locks, record.page_locks), (&mut self.failures, record.failures)]
         {
@@ -84,7 +120,10 @@ impl Contents {
             }
         }
         if self.failures.len() > FAILURES_MAX {
-            self.failures.pop_first();
+            match self.reported.pop_first() {
+                Some((ino, _)) => self.failures.remove(&ino),
+                None => self.failures.pop_first().map(|(_, errno)| errno),
+            };
         }
     }
 
@@ -96,6 +135,16 @@ impl Contents {
                 replies: self.replies.iter().cloned().collect(),
                 page_locks: self.page_locks.clone(),
                 failures: self.failures.clone(),
+                reported: self.reported.clone(),
+                unsynced: self
+                    .unsynced
+                    .iter()
+                    .map(|(&ObjectId { ino, stripe }, &losses)| UnsyncedObject {
+                        ino,
+                        stripe,
+                        losses: Some(losses),
+                    })
+                    .collect(),
                 ..Record::default()
             },
         ]
@@ -194,6 +243,7 @@ mod tests {
                 record.rows.extend((kind > 3).then(|| Row { key: vec![key], value: value.map(|byte| vec![byte]) }));
                 record.page_locks.extend((kind == 2).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
                 record.failures.extend((kind == 3).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
+                record.unsynced.extend((kind == 2).then_some(UnsyncedObject { ino: key.into(), stripe: 0, losses: value.map(u64::from) }));
                 log.append(record);
                 prop_assert_eq!(Log::open(log.copy_area()).contents.summary(), log.contents.summary());
             }

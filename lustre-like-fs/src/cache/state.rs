@@ -3,6 +3,7 @@
 //! Invariants: a change is in the log before it is answered; a lock is given up only when its changes are flushed, nothing
 //! uses it and the kernel has nothing that depends on it; a grant that a revocation has overtaken is ignored.
 
+mod failures;
 mod kernel;
 mod revocation;
 
@@ -16,6 +17,7 @@ use crate::mds::change::Change;
 use crate::mds::coordinator::Now;
 use crate::mds::record::{self, Counters};
 use crate::mds::store::Batch;
+use crate::racks::Racks;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Flush, Grant, LockRef, MetadataCall, MetadataResponse, RequestNumber,
     Row,
@@ -68,6 +70,7 @@ pub struct State {
     unborn: HashSet<Vec<u8>>,
     credit: u64,
     pub servers: Vec<NodeId>,
+    racks: Racks,
     /// The default number of copies.
     copies: u32,
     requests: BTreeMap<RequestNumber, Voided>,
@@ -83,6 +86,7 @@ impl State {
         State {
             node,
             records: Records::default(),
+            racks: Racks::default(),
             copies: 1,
             log,
             names: Names::default(),
@@ -111,7 +115,7 @@ impl State {
             return Attempt::Miss;
         }
         let mut change = Change::new(&self.records, now.wall, (0, 0), &self.servers);
-        (change.keeps_replaced, change.copies) = (true, self.copies);
+        (change.keeps_replaced, change.copies, change.racks) = (true, self.copies, &self.racks);
         let (result, mut writes) = (change.execute(call), change.into_batch());
         let response = match result {
             Ok(response) => response,
@@ -208,16 +212,6 @@ impl State {
         });
     }
 
-    /// Records the error of a buffered write, or with `None` forgets it.
-    pub fn set_failure(&mut self, ino: u64, errno: Option<Errno>) {
-        let code = errno.map_or(0, |errno| errno.raw_os_error().unsigned_abs());
-        self.log.append(Record { failures: [(ino, code)].into(), ..Record::default() });
-    }
-
-    pub fn failure(&self, ino: u64) -> Option<Errno> {
-        self.log.contents.failures.get(&ino).copied().map(rpc::errno_of)
-    }
-
     pub fn has_changes(&self) -> bool {
         !(self.log.contents.dirty.is_empty() && self.log.contents.flushing.is_empty())
     }
@@ -279,7 +273,7 @@ impl State {
             return Vec::new();
         };
         if !voided.all && response.copies != 0 {
-            self.copies = response.copies;
+            (self.copies, self.racks) = (response.copies, response.racks.unwrap_or_default());
             self.servers = response.servers.into_iter().map(NodeId).collect();
         }
         self.credit = response.credit;

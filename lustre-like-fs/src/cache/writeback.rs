@@ -5,6 +5,7 @@ use super::{Cache, Io, now};
 use crate::buffers::Payload;
 use crate::client::Client;
 use crate::error::Error;
+use crate::rpc::{GrantRequest, TRANSFER_BYTES_MAX};
 use fuse::RetainedWrite;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -213,8 +214,11 @@ impl Cache {
         files.by_ino.entry(ino).or_default().sending.push((number, range.clone()));
         tokio::spawn(async move {
             let (slot, bytes) = buffer.write.data();
-            let payload = Payload::in_slot(&client.peers.endpoint, &slot, bytes);
-            let result = client.write_at_time(ino, range.start, &payload, buffer.write.time()).await;
+            let payload = Payload::in_slot(client.peers.endpoint(), &slot, bytes);
+            let bytes = (client.options.writeback_buffers() * TRANSFER_BYTES_MAX) as u64;
+            let grant = GrantRequest { node: client.peers.local().0, bytes, is_buffered: !waits };
+            let result =
+                client.write_at_time(ino, range.start, &payload, buffer.write.time(), Some(grant)).await;
             let errno = match &result {
                 // The next daemon sends it.
                 Err(Error::Stopped) => return result,

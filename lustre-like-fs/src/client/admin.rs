@@ -1,8 +1,9 @@
 //! What an administrator does. The caller checks who may.
 
 use super::{Client, ReleaseOnDrop, once};
-use crate::admin::{Request, Response};
+use crate::admin::{Call, Findings, Request, Response, Survey};
 use crate::error::Error;
+use crate::health::{CauseKind, Health, Rebalanced};
 use crate::layout::Pattern;
 use crate::mds::record::REGULAR;
 use crate::rpc::{Make, MetadataCall, ObjectCall, SetCopies, Substitute, TRANSFER_BYTES_MAX};
@@ -10,14 +11,62 @@ use crate::wire::{Create, MetaVerb, Place};
 use base::NodeId;
 use bytes::Bytes;
 use rustix::io::Errno;
+use std::time::Duration;
 
 impl Client {
     /// Sends a request to the metadata server.
     ///
     /// # Errors
-    /// EINVAL for a setting that is out of range, ENOENT for an unknown node; the server cannot be reached.
+    /// EINVAL for a setting that is out of range, ENOENT for an unknown node, ENOSPC for a drain that the other stores
+    /// have no room for; the server cannot be reached.
     pub async fn administer(&self, request: Request) -> Result<Response, Error> {
         Ok(self.call(MetadataCall::Admin(request)).await?.admin.unwrap_or_default())
+    }
+
+    /// The filesystem's health. If the metadata server has not answered within `timeout`, that is what is wrong.
+    pub async fn health(&self, timeout: Duration) -> Health {
+        let ask = async {
+            match self.peers.metadata(MetadataCall::Health(())).await {
+                Err(Error::Errno(Errno::NOSYS)) => self.health_of_format_2().await,
+                response => Ok(*response?.health.unwrap_or_default()),
+            }
+        };
+        tokio::time::timeout(timeout, ask).await.ok().and_then(Result::ok).unwrap_or_else(|| {
+            let (mut health, remedy) = (Health::default(), "a majority of its nodes must be UP and have working disks; see `ssi nodes` and their ssid-data.log");
+            health.add(CauseKind::NoMetadata, 0, "the metadata server does not answer".into(), remedy);
+            health.add_slow(self.peers.local().0, &self.peers.waits.slow());
+            health
+        })
+    }
+
+    async fn health_of_format_2(&self) -> Result<Health, Error> {
+        let mut findings = Findings { next: Some(Default::default()), ..Findings::default() };
+        while let Some(from) = findings.next {
+            findings.add(
+                self.administer(Request { call: Some(Call::Survey(Survey { from, ..Survey::default() })) })
+                    .await?
+                    .findings,
+            );
+        }
+        let overview = self.administer(Request { call: Some(Call::Overview(())) }).await?.overview;
+        Ok(Health::of_older_build(findings, overview.has_metadata_copies))
+    }
+
+    /// Moves some copies from fuller stores to emptier ones, and to other racks. Begin with `from` 0, and go on with
+    /// [`Rebalanced::next`]. Files stay in use.
+    ///
+    /// # Errors
+    /// ENOSYS if the metadata's leader runs an older build; it cannot be reached.
+    pub async fn rebalance(&self, from: u64) -> Result<Rebalanced, Error> {
+        Ok(self.peers.metadata(MetadataCall::Rebalance(from)).await?.rebalanced.unwrap_or_default())
+    }
+
+    /// Sets the time from the start of one background scrub to that of the next; zero: never.
+    ///
+    /// # Errors
+    /// As [`Client::rebalance`].
+    pub async fn set_scrub_interval(&self, interval: Duration) -> Result<(), Error> {
+        self.peers.metadata(MetadataCall::SetScrubInterval(interval.as_secs())).await.map(drop)
     }
 
     /// Sets the number of copies of a file, or of new files in a directory; 0: the filesystem's default. Copies are added

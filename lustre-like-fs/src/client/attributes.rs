@@ -31,7 +31,14 @@ impl Client {
     /// The attributes after `call`. A file on a lost server has its last known size, so that it can be renamed and removed.
     pub(crate) async fn entry(&self, call: MetadataCall) -> Result<Attr, Error> {
         let response = self.call(call).await?;
-        self.attributes(&response).await.or_else(|error| response.reply.attr.ok_or(error))
+        let is_written = response.objects.as_ref().is_some_and(|map| map.stale);
+        let hasty = is_written.then(|| Client { waits_for_stores: false, ..self.clone() });
+        hasty
+            .as_ref()
+            .unwrap_or(self)
+            .attributes(&response)
+            .await
+            .or_else(|error| response.reply.attr.ok_or(error))
     }
 
     pub(crate) async fn attributes(&self, response: &MetadataResponse) -> Result<Attr, Error> {
@@ -77,9 +84,8 @@ impl Client {
     }
 
     async fn stat_objects(&self, mut file: File) -> Result<File, Error> {
-        let responses = self
-            .call_objects(&file, |object| Some(ObjectCall::Stat(ObjectList { objects: vec![object] })))
-            .await?;
+        let responses =
+            self.call_objects(&file, |object| Some(ObjectCall::Stat(ObjectList::of([object])))).await?;
         let stats: Vec<_> = responses.into_iter().flat_map(|(_, response)| response.stats).collect();
         if let Some(written) = file.map.update(&stats) {
             (file.attr.mtime, file.attr.ctime) = (written, file.attr.ctime.max(written));

@@ -2,12 +2,13 @@
 
 use super::Client;
 use crate::buffers::Exposure;
+use crate::checksum::BLOCK;
 use crate::error::Error;
 use crate::layout::{Layout, Piece};
 use crate::peers::BACKOFF;
 use crate::rpc::{
     self, Extent, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectId, ObjectMap, ObjectRef,
-    ObjectRequest, ObjectResponse, PlacementRequest, Scrub,
+    ObjectRequest, ObjectResponse, Placement, PlacementRequest, Scrub,
 };
 use crate::wire::Attr;
 use base::NodeId;
@@ -18,7 +19,7 @@ use rustix::io::Errno;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
+use tokio::time::Instant;
 
 const CACHED_MAX: usize = 16_384;
 
@@ -92,9 +93,25 @@ pub(super) struct ObjectIo<'a> {
     pub skip: usize,
 }
 
+/// The node that has served a request, and its reply.
+pub(super) type Served = (NodeId, ObjectResponse, Bytes);
+
+/// One attempt at each of the `known` copies.
+struct Round {
+    known: Vec<NodeId>,
+    failures: Vec<Failure>,
+}
+
+impl Round {
+    fn has_damage(&self) -> bool {
+        self.failures.iter().any(|failure| matches!(failure, Failure::Damage(..)))
+    }
+}
+
 /// Why no copy has served a request.
 enum Failure {
     Down(Error),
+    OutOfService(NodeId, String),
     Damage(NodeId, String),
     Misdirected,
 }
@@ -108,57 +125,104 @@ impl Client {
     }
 
     /// Calls the servers of one object until one serves. An errno in the response is an error.
-    pub(super) async fn call_object(
-        &self,
-        file: &File,
-        io: ObjectIo<'_>,
-    ) -> Result<(NodeId, ObjectResponse, Bytes), Error> {
-        let (object, local, mut backoff) = (io.request.object, self.peers.local(), BACKOFF[0]);
-        let is_read = io.request.call.as_ref().is_some_and(ObjectCall::is_read_only);
-        loop {
-            let known = self.copies_of(file, object.stripe);
-            let mut nodes = known.clone();
-            // While the file is written, only the primary shows the writes in order.
-            if is_read && !file.map.stale {
-                nodes.sort_by_key(|node| *node != local);
-            }
-            nodes.rotate_left(io.skip % known.len());
-            let mut failures = Vec::new();
-            for node in nodes {
-                match self.call_copy(node, &io).await {
-                    Ok((response, bulk)) if response.errno == 0 => {
-                        if failures.iter().any(|failure| matches!(failure, Failure::Damage(..))) {
-                            Box::pin(self.repair(file, &io.request)).await;
-                        }
-                        return Ok((node, response, bulk));
+    pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<Served, Error> {
+        match self.call_copies(file, &io).await? {
+            Ok(reply) => Ok(reply),
+            Err(round) => tokio::select! {
+                biased;
+                reply = Box::pin(self.call_again(file, &io, round)) => reply,
+                never = self.notice_unavailable(file, io.request.object) => never,
+            },
+        }
+    }
+
+    /// Tries the copies that are known. The outer error is final.
+    async fn call_copies(&self, file: &File, io: &ObjectIo<'_>) -> Result<Result<Served, Round>, Error> {
+        let (object, call) = (io.request.object, io.request.call.as_ref().ok_or(Errno::INVAL)?);
+        let mut round = Round { known: self.copies_of(file, object.stripe), failures: Vec::new() };
+        let mut nodes = round.known.clone();
+        // While the file is written, only the primary shows the writes in order.
+        if call.is_read_only() && !file.map.stale {
+            nodes.sort_by_key(|node| *node != self.peers.local());
+        }
+        nodes.rotate_left(io.skip % round.known.len());
+        for node in nodes {
+            match self.call_copy(node, io).await {
+                Ok((response, bulk)) if response.errno == 0 => {
+                    if !response.verifiers.is_empty() {
+                        self.verify(
+                            object.ino,
+                            &response.verifiers,
+                            !call.is_read_only() && *call != ObjectCall::Sync(()),
+                        );
                     }
-                    Ok((response, _)) if !response.cause.is_empty() => {
-                        failures.push(Failure::Damage(node, response.cause))
+                    if round.has_damage() {
+                        Box::pin(self.repair(file, &io.request)).await;
                     }
-                    Ok((response, _)) if rpc::errno_of(response.errno) == MISDIRECTED => {
-                        failures.push(Failure::Misdirected);
-                        break;
-                    }
-                    Ok((response, _)) => return Err(rpc::errno_of(response.errno).into()),
-                    Err(down @ Error::Down { .. }) => failures.push(Failure::Down(down)),
-                    Err(error) => return Err(error),
+                    return Ok(Ok((node, response, bulk)));
                 }
+                Ok((response, _)) if response.is_out_of_service => {
+                    round.failures.push(Failure::OutOfService(node, response.cause))
+                }
+                Ok((response, _)) if !response.cause.is_empty() => {
+                    round.failures.push(Failure::Damage(node, response.cause))
+                }
+                Ok((response, _)) if rpc::errno_of(response.errno) == MISDIRECTED => {
+                    round.failures.push(Failure::Misdirected);
+                    break;
+                }
+                Ok((response, _)) => return Err(rpc::errno_of(response.errno).into()),
+                Err(error @ Error::Down { .. }) => round.failures.push(Failure::Down(error)),
+                Err(error @ Error::Unreachable { .. }) if self.peers.has_given_up_on(node) => {
+                    round.failures.push(Failure::Down(error))
+                }
+                Err(error) => return Err(error),
             }
-            let current = Box::pin(self.locate(object)).await?;
-            if current.is_empty() {
+        }
+        Ok(Err(round))
+    }
+
+    /// After a round in vain: follows the copies, has damage repaired, and waits for stores that are expected back.
+    async fn call_again(&self, file: &File, io: &ObjectIo<'_>, mut round: Round) -> Result<Served, Error> {
+        let (object, mut backoff, started, mut has_repaired) =
+            (io.request.object, BACKOFF[0], Instant::now(), false);
+        loop {
+            let placement = self.locate(object).await?;
+            if placement.current.is_empty() {
                 // It was never written, and has been dropped.
-                let is_hole = is_read || io.request.call == Some(ObjectCall::Sync(()));
+                let is_hole = io
+                    .request
+                    .call
+                    .as_ref()
+                    .is_some_and(|call| call.is_read_only() || *call == ObjectCall::Sync(()));
                 return if is_hole {
-                    Ok((local, ObjectResponse::default(), Bytes::new()))
+                    Ok((self.peers.local(), ObjectResponse::default(), Bytes::new()))
                 } else {
                     Err(Errno::IO.into())
                 };
             }
-            if current == known {
-                Box::pin(self.give_up(file, object.stripe, failures)).await?;
-                Box::pin(self.peers.pause(&mut backoff)).await;
+            if placement.nodes().eq(round.known.iter().copied()) {
+                let has_time = self.peers.limit().is_none_or(|limit| started.elapsed() < limit);
+                if round.has_damage() && !std::mem::replace(&mut has_repaired, true) {
+                    self.repair(file, &io.request).await;
+                } else if round.has_damage() || !(placement.is_expected && self.waits_for_stores && has_time)
+                {
+                    self.give_up(file, object.stripe, round.failures).await?;
+                }
+                self.peers.pause(&mut backoff).await;
             }
+            round = match self.call_copies(file, io).await? {
+                Ok(reply) => return Ok(reply),
+                Err(round) => round,
+            };
         }
+    }
+
+    async fn notice_unavailable<T>(&self, file: &File, object: ObjectRef) -> T {
+        let nodes = || {
+            self.copies_of(file, object.stripe).iter().map(NodeId::to_string).collect::<Vec<_>>().join(" or ")
+        };
+        self.peers.notice_wait(object.ino, || format!("the store of node {}", nodes())).await
     }
 
     async fn call_copy(&self, node: NodeId, io: &ObjectIo<'_>) -> Result<(ObjectResponse, Bytes), Error> {
@@ -175,7 +239,7 @@ impl Client {
     }
 
     /// Asks the metadata server for an object's current copies, and remembers them.
-    async fn locate(&self, object: ObjectRef) -> Result<Vec<NodeId>, Error> {
+    async fn locate(&self, object: ObjectRef) -> Result<Placement, Error> {
         let ask = || self.peers.placement(PlacementRequest { object, ..PlacementRequest::default() });
         let mut placement = ask().await?;
         // Another request of this node may have assigned it a moment ago.
@@ -187,8 +251,8 @@ impl Client {
         if moved.len() >= CACHED_MAX {
             moved.clear();
         }
-        moved.extend((!current.is_empty()).then(|| (object.into(), current.clone())));
-        Ok(current)
+        moved.extend((!current.is_empty()).then(|| (object.into(), current)));
+        Ok(placement)
     }
 
     /// The error of a request that the current copies have not served; none if one of them is about to.
@@ -200,6 +264,10 @@ impl Client {
                     return Err(self.report_damage(file, stripe, node, &cause).await);
                 }
                 Failure::Down(error) => Err(error),
+                Failure::OutOfService(node, cause) => Err(Error::Directory {
+                    path: format!("node {node}"),
+                    source: std::io::Error::other(cause),
+                }),
                 Failure::Misdirected => Ok(()),
             };
         }
@@ -210,14 +278,15 @@ impl Client {
     pub(super) async fn repair(&self, file: &File, failed: &ObjectRequest) {
         let extent = match failed.call {
             Some(ObjectCall::Read(extent)) => extent,
+            // A write reads the blocks at its ends.
+            Some(ObjectCall::Write(offset)) => {
+                Extent { offset, length: failed.checksums.len() as u64 * BLOCK }
+            }
+            Some(ObjectCall::Truncate(offset)) => Extent { offset, length: 1 },
             _ => Extent { offset: 0, length: 1 },
         };
-        if let [primary, _, ..] = self.copies_of(file, failed.object.stripe)[..] {
-            let _ = self
-                .peers
-                .copy(primary, failed.object, ObjectCall::Scrub(Scrub { extent, repairs: true }))
-                .await;
-        }
+        let scrub = ObjectCall::Scrub(Scrub { extent, repairs: true, primary_wins: false });
+        let _ = self.peers.copy(self.copies_of(file, failed.object.stripe)[0], failed.object, scrub).await;
     }
 
     /// Calls the servers of all objects for which `call` has something, at once. All calls have ended when it returns.
@@ -242,6 +311,12 @@ impl Client {
     /// Logs which file is damaged on which node, and returns EIO.
     pub(super) async fn report_damage(&self, file: &File, stripe: u32, node: NodeId, cause: &str) -> Error {
         let ino = file.attr.ino;
+        let suspect = PlacementRequest {
+            object: ObjectId { ino, stripe }.into(),
+            is_suspect: true,
+            ..PlacementRequest::default()
+        };
+        let _ = self.peers.placement(suspect).await;
         let path =
             Box::pin(self.peers.metadata(MetadataCall::Path(ino))).await.unwrap_or_default().reply.data;
         tracing::error!(

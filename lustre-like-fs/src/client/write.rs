@@ -9,8 +9,8 @@ use crate::checksum;
 use crate::error::Error;
 use crate::layout::{FILE_BYTES_MAX, Piece};
 use crate::rpc::{
-    Allocate, AllocateMode, Callback, ClientId, Extent, InlineIo, MetadataCall, ObjectCall, ObjectRef,
-    ObjectRequest, TRANSFER_BYTES_MAX,
+    Allocate, AllocateMode, Callback, ClientId, Extent, GrantRequest, InlineIo, MetadataCall, ObjectCall,
+    ObjectRef, ObjectRequest, TRANSFER_BYTES_MAX,
 };
 use crate::wire::MetaVerb;
 use base::NodeId;
@@ -19,10 +19,12 @@ use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
-/// For how long an object server's word that it has room is trusted.
+/// For how long a grant of room is trusted.
 const ROOM_VALID: Duration = Duration::from_secs(5);
+const MOVES_MAX: usize = 2;
 /// How long a writer waits for a reader's node to take note of a new size.
 const READERS_WAIT: Duration = Duration::from_secs(2);
 
@@ -32,11 +34,32 @@ impl Client {
     /// # Errors
     /// Nothing was written: a server's errno, or it cannot be reached.
     pub async fn write(&self, ino: u64, offset: u64, bytes: Bytes) -> Result<u64, Error> {
-        self.while_open(self.caller(0, 0), ino, Box::pin(self.write_open(ino, offset, &bytes.into()))).await
+        let payload = bytes.into();
+        self.making_room(ino, || {
+            self.while_open(self.caller(0, 0), ino, Box::pin(self.write_open(ino, offset, &payload)))
+        })
+        .await
+    }
+
+    /// Repeats a write that has found a store full, if the file's copies can be moved off it. That changes the inode, so the
+    /// caller must hold no lock on it between the attempts.
+    pub(crate) async fn making_room<T, Write: Future<Output = Result<T, Error>>>(
+        &self,
+        ino: u64,
+        write: impl Fn() -> Write,
+    ) -> Result<T, Error> {
+        for _ in 0..MOVES_MAX {
+            match write().await {
+                Err(Error::Errno(Errno::NOSPC))
+                    if Box::pin(self.peers.metadata(MetadataCall::MakeRoom(ino))).await.is_ok() => {}
+                result => return result,
+            }
+        }
+        write().await
     }
 
     pub(crate) async fn write_open(&self, ino: u64, offset: u64, payload: &Payload) -> Result<u64, Error> {
-        self.write_at_time(ino, offset, payload, 0).await
+        self.write_at_time(ino, offset, payload, 0, None).await
     }
 
     /// `time` is when a buffered write happened, or 0.
@@ -46,6 +69,7 @@ impl Client {
         offset: u64,
         payload: &Payload,
         time: i64,
+        grant: Option<GrantRequest>,
     ) -> Result<u64, Error> {
         let end = end_of(offset, payload.bytes.len() as u64)?;
         let (mut file, mut pieces) = (self.file(ino).await?, Vec::<Piece>::new());
@@ -66,7 +90,7 @@ impl Client {
             writes.push(self.send(
                 &file,
                 piece.stripe,
-                (call, time),
+                ObjectRequest { time, grant, call: Some(call), ..ObjectRequest::default() },
                 payload,
                 start..start + piece.length as usize,
                 &exposure,
@@ -105,15 +129,12 @@ impl Client {
         Ok(response.length)
     }
 
-    /// Whether a write to `range` is unlikely to fail, so that it may be answered before it is stored.
+    /// Whether the servers keep room for a write to `range`, so that it may be answered before it is stored.
     pub(crate) async fn has_room_for(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
         let file = self.file(ino).await?;
         let has_room = |piece: &Piece| {
-            let server =
-                self.copies_of(&file, piece.stripe).into_iter().find(|node| self.peers.is_alive(*node));
-            server.is_some_and(|server| {
-                self.has_room.lock().get(&server).is_some_and(|said| said.elapsed() < ROOM_VALID)
-            })
+            let granted = self.has_room.lock().get(&self.copies_of(&file, piece.stripe)).copied();
+            file.object(piece.stripe).is_some() && granted.is_some_and(|asked| asked.elapsed() < ROOM_VALID)
         };
         Ok(file.layout.pieces(range.start, range.end - range.start).iter().all(has_room))
     }
@@ -123,7 +144,11 @@ impl Client {
     /// # Errors
     /// Nothing was written: a server's errno, or it cannot be reached.
     pub async fn append(&self, caller: Caller, ino: u64, bytes: Bytes) -> Result<u64, Error> {
-        self.while_open(caller, ino, Box::pin(self.append_open(caller, ino, &bytes.into()))).await
+        let payload = bytes.into();
+        self.making_room(ino, || {
+            self.while_open(caller, ino, Box::pin(self.append_open(caller, ino, &payload)))
+        })
+        .await
     }
 
     pub(crate) async fn append_open(
@@ -140,7 +165,7 @@ impl Client {
         self.send(
             &file,
             0,
-            (ObjectCall::Append(caller.operation), 0),
+            ObjectRequest { call: Some(ObjectCall::Append(caller.operation)), ..ObjectRequest::default() },
             payload,
             0..payload.bytes.len(),
             &payload.expose(),
@@ -164,28 +189,28 @@ impl Client {
         &self,
         file: &File,
         stripe: u32,
-        (call, time): (ObjectCall, i64),
+        mut request: ObjectRequest,
         payload: &Payload,
         range: Range<usize>,
         exposure: &Exposure<'_>,
     ) -> Result<u64, Error> {
         let bulk = payload.bytes.slice(range.clone());
-        let checksums =
-            checksum::of_range(if let ObjectCall::Write(offset) = call { offset } else { 0 }, &bulk);
-        let request = ObjectRequest {
-            checksums,
-            time,
-            ..ObjectRequest::new(file.object(stripe).ok_or(Errno::IO)?, call)
-        };
-        let io = ObjectIo { request, bulk, buffer: Some(range), exposure, skip: 0 };
-        let (node, response, _) = self.call_object(file, io).await?;
-        let mut has_room = self.has_room.lock();
-        if response.has_room {
-            has_room.insert(node, Instant::now())
-        } else {
-            has_room.remove(&node)
-        };
-        Ok(response.length)
+        request.checksums = checksum::of_range(
+            if let Some(ObjectCall::Write(offset)) = request.call { offset } else { 0 },
+            &bulk,
+        );
+        request.object = file.object(stripe).ok_or(Errno::IO)?;
+        let asked = request.grant.map(|_| Instant::now());
+        let result =
+            self.call_object(file, ObjectIo { request, bulk, buffer: Some(range), exposure, skip: 0 }).await;
+        if let Some(asked) = asked {
+            let (nodes, mut has_room) = (self.copies_of(file, stripe), self.has_room.lock());
+            match &result {
+                Ok((_, response, _)) if response.has_room => drop(has_room.insert(nodes, asked)),
+                _ => has_room.retain(|others, _| !others.iter().any(|other| nodes.contains(other))),
+            }
+        }
+        Ok(result?.1.length)
     }
 
     /// Makes sure that the metadata server knows of an object before it is created.
@@ -209,6 +234,9 @@ impl Client {
         if let Some(last) = end_of(0, size)?.checked_sub(1) {
             let stripe = file.layout.pieces(last, 1)[0].stripe;
             self.assign(&mut file, stripe).await?;
+        }
+        if size == 0 {
+            self.take_unsynced(file.attr.ino);
         }
         self.call_objects(&file, |object| {
             Some(ObjectCall::Truncate(file.layout.object_length(object.stripe, size)))
@@ -257,21 +285,27 @@ impl Client {
     /// Returns when all that was written to the file, by anybody, and all metadata are on disk, in all current copies.
     ///
     /// # Errors
-    /// Nothing is promised then.
+    /// Nothing is promised then. EIO, once, if the servers may have lost a write of this client since its last sync.
     pub async fn sync(&self, ino: u64) -> Result<(), Error> {
         self.drain(ino).await;
-        let known = self.file(ino).await?;
+        let (ticket, known) = (self.unsynced_ticket(), self.file(ino).await?);
         let (objects, metadata) = tokio::join!(
             self.call_objects(&known, |_| Some(ObjectCall::Sync(()))),
             self.call(MetadataCall::SyncFile(ino))
         );
-        let response = objects.and(metadata)?;
+        let (mut synced, response) = (objects?, metadata?);
         let current = File::of(&response)?;
         self.announce_size(ino, &response.servers).await;
         // Other nodes may have added objects.
         let is_new =
             |object: ObjectRef| known.object(object.stripe).is_none_or(|old| old.assigned != object.assigned);
-        self.call_objects(&current, |object| is_new(object).then_some(ObjectCall::Sync(()))).await.map(drop)
+        synced.extend(
+            self.call_objects(&current, |object| is_new(object).then_some(ObjectCall::Sync(()))).await?,
+        );
+        // No server answers for a hole.
+        let stripes: Vec<u32> =
+            synced.iter().filter(|(_, response)| response.protocol != 0).map(|(stripe, _)| *stripe).collect();
+        self.conclude_sync(ino, ticket, &stripes)
     }
 
     /// Tells the nodes that read a file to look at its size. Their kernels do not, before sendfile(2) or a page fault.

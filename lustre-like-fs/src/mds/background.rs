@@ -1,15 +1,15 @@
 //! The metadata server's background work. Its queues are in the store, so a new leader forgets nothing.
 
+use super::copies::{Answers, Failure, Seen};
 use super::namespace::Copies;
 use super::record::Inode;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{self, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectStat, ObjectState};
+use crate::rpc::{self, FORMAT, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState};
 use base::NodeId;
-use futures_util::future::join_all;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -31,6 +31,8 @@ pub async fn run(server: &MetadataServer) {
         expire_clients(server),
         close_handles(server),
         super::rebuild::run(server),
+        super::scrubber::run(server),
+        super::health::count_files(server),
         purge(server),
         record_sizes(server),
         confirm_objects(server)
@@ -50,7 +52,7 @@ async fn follow_views(server: &MetadataServer) {
     let mut views = server.peers.watch();
     loop {
         tokio::select! {
-            Ok(()) = views.changed() => logged(server.apply_view()),
+            Ok(()) = views.changed() => logged(server.apply_view().and_then(|()| server.adopt_format())),
             () = sleep(RETRY_INTERVAL) => {
                 logged(server.namespace(|namespace| {
                     namespace.retry_background_work();
@@ -120,9 +122,9 @@ async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
         let copies = purge.copies().filter(|(_, node)| view.node(*node).is_some());
         objects.extend(copies.map(|(stripe, node)| (node, ObjectId { ino: *ino, stripe }.into())));
     }
-    let results = call_servers(server, objects, ObjectCall::Destroy).await;
-    let failed = results.iter().filter(|(_, result)| result.is_err());
-    let failed: HashSet<u64> = failed.map(|((object, _), _)| object.ino).collect();
+    let answers = server.ask_stores(objects.clone(), None, ObjectCall::Destroy).await?;
+    let failed = objects.iter().filter(|(node, object)| !answers.has((*object).into(), *node));
+    let failed: HashSet<u64> = failed.map(|(_, object)| object.ino).collect();
     let gone: Vec<u64> = files.iter().map(|(ino, _)| *ino).filter(|ino| !failed.contains(ino)).collect();
     server.namespace(|namespace| {
         gone.iter().filter(|ino| namespace.has_stale_copies(**ino)).for_each(|ino| server.backlog.add(*ino));
@@ -149,7 +151,8 @@ async fn record_sizes(server: &MetadataServer) {
     }
 }
 
-/// The same after the objects were synced. From then on their absence is an error, and not the result of a power cut.
+/// The same after the objects were synced and given a new version. From then on their absence is an error, and not the result
+/// of a power cut, and so is an older copy. Files that stay open come up again at every retry.
 async fn confirm_objects(server: &MetadataServer) {
     loop {
         let due = logged(server.namespace(|namespace| Ok(namespace.index.unsynced.len())));
@@ -163,29 +166,74 @@ async fn confirm_objects(server: &MetadataServer) {
     }
 }
 
-async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<(), Error> {
-    let mut inodes = server.namespace(|namespace| namespace.inodes(inos))?;
-    inodes.retain(|inode| inode.writers == 0 || inode.placed_objects().any(|(object, _)| !object.must_exist));
-    let copies_in = |inode| server.namespace(|namespace| Ok(namespace.copies_in(inode).collect::<Vec<_>>()));
+fn copies_in(server: &MetadataServer, inode: &Inode) -> Result<Vec<Copies>, Error> {
+    server.namespace(|namespace| Ok(namespace.copies_in(inode).collect()))
+}
+
+/// Calls the stores in service about their current copies in these files.
+async fn ask(
+    server: &MetadataServer,
+    inodes: &[Inode],
+    call: impl Fn(ObjectList) -> ObjectCall,
+) -> Result<Answers, Error> {
     let mut asked = Vec::new();
-    for inode in &inodes {
-        for Copies { object, current, .. } in copies_in(inode)? {
+    for inode in inodes {
+        for Copies { object, current, .. } in copies_in(server, inode)? {
             let serving = current.into_iter().filter(|node| server.store_state(*node) == StoreState::Up);
             asked.extend(serving.map(|node| (node, object)));
         }
     }
-    let results =
-        call_servers(server, asked, if sync { ObjectCall::SyncAndStat } else { ObjectCall::Stat }).await;
+    server.ask_stores(asked, None, call).await
+}
+
+/// Of files that are open and were seen on disk, those that have changed since their versions.
+async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Result<Vec<Inode>, Error> {
+    let answers = ask(server, &inodes, ObjectCall::Stat).await?;
+    let is_changed = |copies: &Copies| {
+        let mut seen =
+            copies.current.iter().filter_map(|node| answers.get(copies.object.into(), *node)?.ok());
+        copies.current != copies.listed || seen.any(|seen| seen.stamp.is_changed)
+    };
+    inodes.retain(|inode| logged(copies_in(server, inode)).iter().any(is_changed));
+    Ok(inodes)
+}
+
+async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<(), Error> {
+    let is_due =
+        |inode: &Inode| inode.writers == 0 || inode.placed_objects().any(|(object, _)| !object.must_exist);
+    let (mut inodes, open): (Vec<_>, Vec<_>) =
+        server.namespace(|namespace| namespace.inodes(inos))?.into_iter().partition(is_due);
+    let mut new_version = 0;
+    if sync && server.format()? >= FORMAT {
+        inodes.extend(changed_among(server, open).await?);
+        new_version = server.namespace(|namespace| {
+            let mut objects = inodes.iter().flat_map(Inode::placed_objects);
+            objects.try_fold(now_ns().unsigned_abs(), |least, (object, _)| {
+                Ok(least.max(namespace.history(object.into())?.version + 1))
+            })
+        })?;
+    }
+    let call = |list| {
+        if sync {
+            ObjectCall::SyncAndStat(ObjectList { new_version, ..list })
+        } else {
+            ObjectCall::Stat(list)
+        }
+    };
+    let answers = ask(server, &inodes, call).await?;
     let mut seen: Vec<(&Inode, Vec<ObjectStat>)> = Vec::new();
     for inode in &inodes {
-        let copies = copies_in(inode)?;
-        let verdicts = copies.iter().map(|copies| judge(copies, &results));
+        let copies = copies_in(server, inode)?;
+        let verdicts = copies.iter().map(|copies| judge(copies, &answers));
         let Some(verdicts) = verdicts.collect::<Option<Vec<_>>>() else { continue };
         let (stats, differing): (Vec<_>, Vec<_>) = verdicts.into_iter().unzip();
-        // From here on nothing tells that the file was written, so its current copies must be the same.
-        let mut agrees = true;
-        for (copies, differing) in copies.iter().zip(differing).filter(|_| sync && inode.writers == 0) {
-            agrees &= differing.is_empty() || server.mark_stale(copies.object.into(), &differing).await?;
+        let (is_final, mut agrees) = (sync && inode.writers == 0, true);
+        for (object, differing) in copies.iter().map(|copies| ObjectId::from(copies.object)).zip(differing) {
+            // From here on nothing tells that the file was written, so its current copies must be the same.
+            agrees &= !is_final || differing.is_empty() || server.mark_stale(object, &differing).await?;
+            agrees &= new_version == 0
+                || record_version(server, object, &answers, new_version, is_final)?
+                || !is_final;
         }
         let wanted = server.namespace(|namespace| Ok(namespace.wanted_copies(inode)))?;
         let is_in_place = |copies: &Copies| {
@@ -208,12 +256,47 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
         });
         recorded.await?;
     }
-    Ok(())
+    server.namespace(|namespace| {
+        let closed = seen.iter().filter(|(inode, _)| sync && inode.writers == 0);
+        for object in
+            closed.flat_map(|(inode, _)| inode.placed_objects()).map(|(object, _)| ObjectId::from(object))
+        {
+            if namespace.history(object)?.may_differ || namespace.index.damaged.contains_key(&object) {
+                server.scrubs.suspect(object);
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Requires `version` of an object from now on, if all current copies have taken it. False if one of them has not been seen.
+fn record_version(
+    server: &MetadataServer,
+    object: ObjectId,
+    answers: &Answers,
+    version: u64,
+    is_final: bool,
+) -> Result<bool, Error> {
+    server.namespace(|namespace| {
+        let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
+        let seen: Option<Vec<Seen>> = current.iter().map(|node| answers.get(object, *node)?.ok()).collect();
+        let Some(seen) = seen else { return Ok(false) };
+        if seen.iter().all(|seen| seen.stamp.version >= version) {
+            namespace.update_history(object, |history| {
+                (history.version, history.former_version) = (history.version.max(version), None);
+                history.is_contested &= !is_final;
+                history.may_differ |=
+                    is_final && seen.iter().any(|other| other.stamp.sequence != seen[0].stamp.sequence);
+            })?;
+        }
+        Ok(true)
+    })
 }
 
 /// The stat of the best current copy, and the nodes whose copies differ or were not seen. `None`: it has to wait.
-fn judge(copies: &Copies, results: &Results) -> Option<(ObjectStat, Vec<NodeId>)> {
-    let result = |node: &NodeId| results.get(&(copies.object.into(), *node)).copied();
+fn judge(copies: &Copies, answers: &Answers) -> Option<(ObjectStat, Vec<NodeId>)> {
+    let result =
+        |node: &NodeId| answers.get(copies.object.into(), *node).map(|seen| seen.map(|seen| seen.stat));
     let stats = || copies.current.iter().filter_map(|node| result(node)?.ok());
     let best = stats().find(|stat| stat.state() == ObjectState::Present).or_else(|| stats().next())?;
     let differs =
@@ -223,40 +306,4 @@ fn judge(copies: &Copies, results: &Results) -> Option<(ObjectStat, Vec<NodeId>)
     let must_wait =
         |node: &NodeId| best.state() == ObjectState::Lost || result(node) == Some(Err(Failure::NoAnswer));
     (!differing.iter().any(must_wait)).then_some((best, differing))
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Failure {
-    NoAnswer,
-    OutOfService,
-}
-
-type Results = HashMap<(ObjectId, NodeId), Result<ObjectStat, Failure>>;
-
-/// One RPC to each object server.
-async fn call_servers(
-    server: &MetadataServer,
-    objects: Vec<(NodeId, ObjectRef)>,
-    call: fn(ObjectList) -> ObjectCall,
-) -> Results {
-    let mut lists: BTreeMap<NodeId, ObjectList> = BTreeMap::new();
-    for (node, object) in objects {
-        lists.entry(node).or_default().objects.push(object);
-    }
-    let calls: Vec<_> =
-        lists.iter().map(|(node, list)| server.peers.store(*node, call(list.clone()))).collect();
-    let mut results = Results::default();
-    for (response, (node, list)) in join_all(calls).await.into_iter().zip(lists) {
-        let copies = list.objects.into_iter().map(|object| (object.into(), node));
-        match response {
-            Ok(response) => results.extend(copies.zip(response.stats.into_iter().map(Ok))),
-            Err(error) => {
-                tracing::debug!(%node, %error, "background work on objects failed");
-                let is_final = matches!(error, Error::Down { .. } | Error::Directory { .. });
-                let failure = if is_final { Failure::OutOfService } else { Failure::NoAnswer };
-                results.extend(copies.map(|copy| (copy, Err(failure))));
-            }
-        }
-    }
-    results
 }

@@ -4,6 +4,7 @@ use super::record::{self, COUNTERS, Counters, Inode, Link, Listed, Purge};
 use super::store::{Batch, Row, Store};
 use crate::error::Error;
 use crate::layout::Layout;
+use crate::racks::Racks;
 use crate::wire::{MetaReply, Place};
 use base::NodeId;
 use prost::Message;
@@ -36,6 +37,7 @@ pub struct Change<'a, S> {
     pub gid: u32,
     /// Where objects of new files may go.
     pub servers: &'a [NodeId],
+    pub(crate) racks: &'a Racks,
     /// The default number of their copies.
     pub(crate) copies: u32,
     /// See [`super::Namespace::keep_replaced_files`].
@@ -53,6 +55,7 @@ impl<'a, S: Store> Change<'a, S> {
             uid: caller.0,
             gid: caller.1,
             servers,
+            racks: &crate::racks::NONE,
             copies: 1,
             keeps_replaced: false,
         }

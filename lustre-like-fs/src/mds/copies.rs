@@ -3,32 +3,57 @@
 //! A server uses its copy only while it has the object's placement from here. So a placement changes like a cached record:
 //! it is first invalidated on the live servers that may have it, and a dead one has lost its lease.
 
-use super::namespace::Copies;
-use super::record::{Inode, NodeRecord};
 use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::rpc::{
-    ClientId, ObjectCall, ObjectId, ObjectList, Placement, PlacementRequest, Rebuild, Registration,
+    ClientId, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectStat, ObjectState, Placement,
+    PlacementRequest, Rebuild, Stamp,
 };
 use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
-
-const FILES_PER_PAGE: usize = 1_024;
+use rustix::io::Errno;
+use std::collections::{BTreeMap, HashMap};
 
 #[derive(Default)]
 pub struct Placements {
     /// Held from an invalidation to the change, and while a placement is given out.
     files: FileMutex,
     /// Any change of an object's placement ends its rebuild.
-    rebuilds: Mutex<HashMap<ObjectId, Rebuild>>,
-    /// Of two servers that have crashed, the second must see the first as running.
-    registering: tokio::sync::Mutex<()>,
+    pub(super) rebuilds: Mutex<HashMap<ObjectId, Rebuild>>,
+    pub(super) registering: tokio::sync::Mutex<()>,
+}
+
+/// What a store has said of its copy.
+#[derive(Clone, Copy)]
+pub struct Seen {
+    pub stat: ObjectStat,
+    pub stamp: Stamp,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Failure {
+    NoAnswer,
+    OutOfService,
+}
+
+#[derive(Default)]
+pub struct Answers(HashMap<(ObjectId, NodeId), Result<Seen, Failure>>);
+
+impl Answers {
+    /// `None` if it was not asked.
+    pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<Seen, Failure>> {
+        self.0.get(&(object, node)).copied()
+    }
+
+    /// Whether the copy can be read.
+    pub fn has(&self, object: ObjectId, node: NodeId) -> bool {
+        self.get(object, node)
+            .is_some_and(|seen| seen.is_ok_and(|seen| seen.stat.state() != ObjectState::Lost))
+    }
 }
 
 impl MetadataServer {
@@ -44,7 +69,7 @@ impl MetadataServer {
     }
 
     /// A node that this view takes for dead is not told of changes, so it is given no placement.
-    fn require_alive(&self, ClientId { node, incarnation }: ClientId) -> Result<(), Error> {
+    pub(super) fn require_alive(&self, ClientId { node, incarnation }: ClientId) -> Result<(), Error> {
         let is_alive =
             self.peers.view().node(node).is_some_and(|row| row.is_alive() && row.incarnation == incarnation);
         if is_alive { Ok(()) } else { Err(Error::Stopped) }
@@ -54,9 +79,21 @@ impl MetadataServer {
         let Some(copies) = self.namespace(|namespace| namespace.copies_of(object))? else {
             return Ok(Placement::default());
         };
-        let current = copies.current.iter().map(|node| node.0).collect();
-        let rebuild = self.placements.rebuilds.lock().get(&object).copied();
-        Ok(Placement { current, rebuild, assigned: copies.object.assigned })
+        let history = self.namespace(|namespace| namespace.history(object))?;
+        Ok(Placement {
+            current: copies.current.iter().map(|node| node.0).collect(),
+            rebuild: self.placements.rebuilds.lock().get(&object).copied(),
+            assigned: copies.object.assigned,
+            version: history.version,
+            losses: history.losses,
+            stale: copies
+                .listed
+                .iter()
+                .filter(|node| !copies.current.contains(node))
+                .map(|node| node.0)
+                .collect(),
+            is_expected: copies.current.iter().any(|node| self.is_expected(*node)),
+        })
     }
 
     pub(super) async fn placement_for(
@@ -67,6 +104,9 @@ impl MetadataServer {
         let object = ObjectId::from(request.object);
         let _file = self.placements.files.lock(object.ino).await;
         self.require_alive(from)?;
+        if request.is_suspect {
+            self.scrubs.suspect(object);
+        }
         let placement = self.placement(object)?;
         let mut failed: Vec<NodeId> = request.failed.into_iter().map(NodeId).collect();
         if request.takes_over {
@@ -77,6 +117,11 @@ impl MetadataServer {
         }
         if failed.is_empty() || !placement.has(from.node) {
             return Ok(placement);
+        }
+        // A store that is out of service is not believed against one that is in it.
+        let is_up = |node: &NodeId| self.store_state(*node) == StoreState::Up;
+        if !is_up(&from.node) && failed.iter().any(|node| placement.has(*node) && is_up(node)) {
+            failed = vec![from.node];
         }
         self.mark_locked(object, &failed).await?;
         self.placement(object)
@@ -98,8 +143,9 @@ impl MetadataServer {
     }
 
     async fn invalidate(&self, object: ObjectId) -> Result<(), Error> {
-        let call = || ObjectCall::Invalidate(ObjectList { objects: vec![object.into()] });
-        let nodes: Vec<NodeId> = self.placement(object)?.nodes().collect();
+        let call = || ObjectCall::Invalidate(ObjectList::of([object.into()]));
+        let placement = self.placement(object)?;
+        let nodes: Vec<NodeId> = placement.nodes().chain(placement.target()).collect();
         let results = join_all(nodes.into_iter().map(|node| self.peers.store(node, call()))).await;
         results
             .into_iter()
@@ -121,106 +167,81 @@ impl MetadataServer {
         Ok((self.placement(object)?, rebuild))
     }
 
-    /// Makes the copy current if it `is_complete` and nothing has come between. True if it is.
+    /// Makes the copy current if it `is_complete` and nothing has come between.
     pub(super) async fn end_rebuild(
         &self,
         object: ObjectId,
         rebuild: Rebuild,
         is_complete: bool,
-    ) -> Result<bool, Error> {
-        let _file = self.placements.files.lock(object.ino).await;
-        let invalidated = self.invalidate(object).await;
-        let stands = self.placements.rebuilds.lock().remove(&object) == Some(rebuild) && is_complete;
-        invalidated?;
-        if stands {
-            self.namespace(|namespace| namespace.unmark(object, NodeId(rebuild.target)))?;
-        }
-        Ok(stands)
-    }
-
-    /// Admits an object server. If its node has restarted, its copies of the files that were being written are stale;
-    /// if its store is new, all are.
-    pub(super) async fn register(&self, from: ClientId, new: Registration) -> Result<(), Error> {
-        self.require_alive(from)?;
-        let record = || self.namespace(|namespace| Ok(namespace.node(from.node)));
-        let old = record()?;
-        let is_replaced = ![0, new.store].contains(&old.store) && new.store != 0;
-        let mut turn = None;
-        if is_replaced || (old.store != 0 && old.registered != from.incarnation) {
-            turn = Some(self.placements.registering.lock().await);
-            self.placements.rebuilds.lock().clear();
-            match is_replaced {
-                true => self.mark_all_on(from.node).await?,
-                false => self.mark_unsynced_on(from.node).await?,
-            }
-        }
-        self.namespace(|namespace| {
-            let Registration { accepts_objects, has_failed, store, .. } = new;
-            let (old, registered) = (namespace.node(from.node), from.incarnation);
-            let store = if store == 0 { old.store } else { store };
-            if old.registered != registered {
-                // Its copies of these may have become shorter than their recorded sizes.
-                namespace.index.closed.extend(namespace.index.unsynced.all());
-            }
-            namespace
-                .put_node(from.node, NodeRecord { accepts_objects, has_failed, store, registered, ..old })
-        })?;
-        drop(turn);
-        self.servers_changed.notify_one();
-        self.backlog.add_all();
-        self.apply_view()
-    }
-
-    /// The objects in these files of which `node` has a current copy.
-    fn copies_on(&self, node: NodeId, inodes: &[Inode]) -> Result<Vec<Copies>, Error> {
-        self.namespace(|namespace| {
-            let copies = inodes.iter().flat_map(|inode| namespace.copies_in(inode));
-            Ok(copies.filter(|copies| copies.current.contains(&node)).collect())
-        })
-    }
-
-    /// The node has no placement yet, and one that names too many copies does the others no harm.
-    async fn mark_all_on(&self, node: NodeId) -> Result<(), Error> {
-        let mut next = 0;
+    ) -> Result<(), Error> {
+        let target = NodeId(rebuild.target);
+        let stands = || self.placements.rebuilds.lock().get(&object) == Some(&rebuild);
+        let version = || Ok::<_, Error>(self.namespace(|namespace| namespace.history(object))?.version);
         loop {
-            let inodes = self.namespace(|namespace| namespace.inodes_from(next))?;
-            let Some(last) = inodes.last() else { return Ok(()) };
-            next = last.ino + 1;
-            for copies in self.copies_on(node, &inodes)? {
-                self.namespace(|namespace| namespace.mark_stale(copies.object.into(), &[node]))?;
+            // While the rebuild stands the target has every acknowledged change, so it may have the object's version.
+            let (new_version, mut is_stamped) = (version()?, is_complete && stands());
+            if is_stamped && new_version != 0 {
+                let run = self.namespace(|namespace| Ok(namespace.node(target).run))?;
+                let list = ObjectList { run, new_version, ..ObjectList::of([object.into()]) };
+                let stamped =
+                    self.peers.store(target, ObjectCall::SyncAndStat(list)).await.unwrap_or_default();
+                is_stamped = stamped.stamps.iter().any(|stamp| stamp.version >= new_version);
+                self.note_generation(target, run, stamped.generation)?;
             }
-            self.sync().await?;
-            tokio::task::yield_now().await;
+            let _file = self.placements.files.lock(object.ino).await;
+            let invalidated = self.invalidate(object).await;
+            let is_done = is_stamped && invalidated.is_ok() && stands();
+            if is_done && version()? != new_version {
+                continue;
+            }
+            self.placements.rebuilds.lock().remove(&object);
+            is_done.then_some(()).ok_or(Errno::AGAIN)?;
+            return self.namespace(|namespace| {
+                namespace.update_history(object, |history| history.is_contested = false)?;
+                namespace.unmark(object, target)
+            });
         }
     }
 
-    /// Every copy has all synced data, so one stays current if no other is running. That other is marked when it returns.
-    async fn mark_unsynced_on(&self, node: NodeId) -> Result<(), Error> {
-        let (inos, mut running) =
-            (self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, HashMap::new());
-        for inos in inos.chunks(FILES_PER_PAGE) {
-            for copies in self.copies_on(node, &self.namespace(|namespace| namespace.inodes(inos))?)? {
-                for other in copies.current.into_iter().filter(|other| *other != node) {
-                    if let Entry::Vacant(unknown) = running.entry(other) {
-                        unknown.insert(self.runs_as_registered(other).await?);
-                    }
-                    if running[&other] {
-                        self.namespace(|namespace| namespace.mark_stale(copies.object.into(), &[node]))?;
-                    }
+    /// One RPC to each store, about copies that should have their objects' versions. `registering`: a node and its new run.
+    pub(super) async fn ask_stores(
+        &self,
+        copies: Vec<(NodeId, ObjectRef)>,
+        registering: Option<(NodeId, u64)>,
+        call: impl Fn(ObjectList) -> ObjectCall,
+    ) -> Result<Answers, Error> {
+        let mut lists: BTreeMap<NodeId, ObjectList> = BTreeMap::new();
+        self.namespace(|namespace| {
+            for (node, object) in copies {
+                let list = lists.entry(node).or_default();
+                list.run = registering
+                    .filter(|(new, _)| *new == node)
+                    .map_or(namespace.node(node).run, |(_, run)| run);
+                list.objects.push(ObjectRef { version: namespace.history(object.into())?.version, ..object });
+            }
+            Ok(())
+        })?;
+        let calls: Vec<_> =
+            lists.iter().map(|(node, list)| self.peers.store(*node, call(list.clone()))).collect();
+        let mut answers = Answers::default();
+        for (response, (node, list)) in join_all(calls).await.into_iter().zip(lists) {
+            let copies = list.objects.into_iter().map(|object| (object.into(), node));
+            match response {
+                Ok(response) => {
+                    self.note_generation(node, list.run, response.generation)?;
+                    let stamps = response.stamps.into_iter().chain(std::iter::repeat(Stamp::default()));
+                    answers.0.extend(copies.zip(
+                        response.stats.into_iter().zip(stamps).map(|(stat, stamp)| Ok(Seen { stat, stamp })),
+                    ));
+                }
+                Err(error) => {
+                    tracing::debug!(%node, %error, "background work on objects failed");
+                    let is_final = matches!(error, Error::Down { .. } | Error::Directory { .. });
+                    let failure = if is_final { Failure::OutOfService } else { Failure::NoAnswer };
+                    answers.0.extend(copies.map(|copy| (copy, Err(failure))));
                 }
             }
-            self.sync().await?;
         }
-        Ok(())
-    }
-
-    /// It asks, because after a power cut the view shows nodes as UP that are not.
-    async fn runs_as_registered(&self, node: NodeId) -> Result<bool, Error> {
-        let found = match self.peers.store(node, ObjectCall::Identify(())).await {
-            Err(Error::Down { .. }) => return Ok(false),
-            response => response?.registration.unwrap_or_default(),
-        };
-        let record = self.namespace(|namespace| Ok(namespace.node(node)))?;
-        Ok((found.incarnation, found.store) == (record.registered, record.store))
+        Ok(answers)
     }
 }

@@ -3,9 +3,11 @@
 //! Invariants: each request is one batch, so a crash leaves all of it or nothing; a change that carries an
 //! [`Operation`] happens once, however often it is asked, because its reply is kept in the same batch.
 
+mod census;
 mod copies;
 mod index;
 
+pub(crate) use census::Basis;
 pub(crate) use copies::Copies;
 
 use super::change::{Change, Reads};
@@ -13,7 +15,8 @@ use super::record::{self, DIRECTORY, Inode, NodeRecord, Purge, ROOT};
 use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::layout::Layout;
-use crate::rpc::{Extent, FileLock, MetadataCall, MetadataResponse};
+use crate::racks::Racks;
+use crate::rpc::{Extent, FileLock, MetadataCall, MetadataResponse, ObjectId};
 use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
 use base::NodeId;
 use index::Index;
@@ -31,6 +34,9 @@ const REPLACED_KEPT_NS: u64 = 3_000_000_000;
 pub struct Namespace<S> {
     store: S,
     servers: Vec<NodeId>,
+    pub(super) racks: Racks,
+    /// From the first [`Namespace::count`] on.
+    pub(super) census: Option<census::Census>,
     /// The kept replies of each source, oldest first.
     kept: HashMap<(u32, u64), VecDeque<u64>>,
     pub(super) index: Index,
@@ -71,7 +77,15 @@ impl<S: Store> Namespace<S> {
                 .iter()
                 .for_each(|(key, value)| index.follow(key, Some(value)));
         }
-        let mut namespace = Namespace { store, servers: Vec::new(), kept, index, keeps_replaced: false };
+        let mut namespace = Namespace {
+            store,
+            servers: Vec::new(),
+            racks: Racks::default(),
+            census: None,
+            kept,
+            index,
+            keeps_replaced: false,
+        };
         namespace.reserve_inos()?;
         Ok(namespace)
     }
@@ -191,7 +205,7 @@ impl<S: Store> Namespace<S> {
     ) -> (Result<T, Error>, Reads, Batch) {
         let mut change = Change::new(&self.store, now, (0, 0), &self.servers);
         (change.keeps_replaced, change.reads) = (self.keeps_replaced, Some(Default::default()));
-        change.copies = self.index.settings.copies();
+        (change.copies, change.racks) = (self.index.settings.copies(), &self.racks);
         let result = work(&mut change);
         let reads = change.reads.take().unwrap_or_default().into_inner();
         let writes = if result.is_ok() { change.into_batch() } else { Batch::new() };
@@ -245,8 +259,10 @@ impl<S: Store> Namespace<S> {
         }
         let indexed = batch.iter().filter(|(key, _)| Index::PREFIXES.contains(&&key[..1]));
         let indexed: Vec<_> = indexed.map(|(key, value)| (key.clone(), value.clone())).collect();
+        let counted = self.counted_in(&batch);
         self.store.commit(batch)?;
         indexed.iter().for_each(|(key, value)| self.index.follow(key, value.as_deref()));
+        self.recount(counted);
         Ok(())
     }
 
@@ -371,7 +387,22 @@ impl<S: Store> Namespace<S> {
     /// # Errors
     /// The store cannot be written.
     pub fn purged(&mut self, inos: &[u64]) -> Result<(), Error> {
-        self.commit(inos.iter().map(|&ino| (record::purge_key(ino), None)).collect())
+        self.change(0, |change| {
+            for &ino in inos {
+                let purge: Purge = change.record(&record::purge_key(ino))?.unwrap_or_default();
+                change.erase(record::purge_key(ino));
+                for (stripe, _) in (0..).zip(purge.osts).filter(|(_, node)| *node != 0) {
+                    for key in [record::HISTORIES, record::DAMAGE]
+                        .map(|prefix| record::object_key(prefix, ObjectId { ino, stripe }))
+                    {
+                        if change.read(&key)?.is_some() {
+                            change.erase(key);
+                        }
+                    }
+                }
+            }
+            Ok(())
+        })
     }
 }
 

@@ -25,6 +25,10 @@ impl Queue {
         self.due.len()
     }
 
+    pub fn contains(&self, ino: u64) -> bool {
+        self.due.contains(&ino) || self.taken.contains(&ino)
+    }
+
     /// Taken or not.
     pub fn all(&self) -> Vec<u64> {
         self.due.union(&self.taken).copied().collect()

@@ -1,6 +1,8 @@
 //! Brings every object to its number of copies, in the background and at a limited rate: after a failure, for a drain, and
 //! when the number has changed. Files stay in use meanwhile.
 
+mod balance;
+mod moves;
 pub mod plan;
 
 use super::background::logged;
@@ -9,7 +11,9 @@ use super::record::Inode;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::error::Error;
-use crate::rpc::{ObjectCall, ObjectId, ObjectList, RebuildStep};
+use crate::file_mutex::FileMutex;
+use crate::racks::Racks;
+use crate::rpc::{Damage, ObjectCall, ObjectId, ObjectList, RebuildStep};
 use base::NodeId;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
@@ -18,7 +22,7 @@ use rustix::io::Errno;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep_until, timeout};
 
 const OBJECTS_AT_ONCE: usize = 8;
@@ -38,6 +42,10 @@ pub struct Backlog {
     changed: Notify,
     /// Since when stores have been out of service, as far as this leader knows.
     away: Mutex<HashMap<NodeId, Instant>>,
+    /// The files that wait for the next retry.
+    failed: Mutex<Files>,
+    next_transfer: Mutex<Option<Instant>>,
+    busy: FileMutex,
 }
 
 #[derive(Default)]
@@ -68,6 +76,11 @@ impl Backlog {
         self.wake();
     }
 
+    /// Held while an object's copies are added or removed. The top bits of an inode number are free for the stripe.
+    async fn lock(&self, object: ObjectId) -> OwnedMutexGuard<()> {
+        self.busy.lock(object.ino ^ u64::from(object.stripe) << 48).await
+    }
+
     pub fn wake(&self) {
         self.changed.notify_one();
     }
@@ -75,62 +88,49 @@ impl Backlog {
 
 impl MetadataServer {
     pub(super) fn stores(&self) -> Result<Stores, Error> {
-        let delay = self.namespace(|namespace| Ok(namespace.index.settings.rebuild_delay_s()))?;
-        let mut stores = Stores::default();
-        for node in self.peers.view().nodes.iter().map(membership::Node::node_id) {
-            let (record, state) =
-                (self.namespace(|namespace| Ok(namespace.node(node)))?, self.store_state(node));
-            let mut away = self.backlog.away.lock();
-            let health = if state == StoreState::Up {
-                away.remove(&node);
-                if record.draining { Health::Draining } else { Health::Good }
-            } else {
-                let is_late =
-                    away.entry(node).or_insert_with(Instant::now).elapsed().as_secs() >= delay.into();
-                if is_late || record.draining { Health::Lost } else { Health::Away }
-            };
-            stores.health.insert(node, health);
+        let view = self.peers.view();
+        let mut stores = Stores { racks: Racks::of(&view), ..Stores::default() };
+        for node in view.nodes.iter().map(membership::Node::node_id) {
+            let record = self.namespace(|namespace| Ok(namespace.node(node)))?;
+            stores.health.insert(node, self.store_health(node)?.0);
             stores.eligible.extend((record.accepts_objects && !record.draining).then_some(node));
+            stores.full.extend(self.reports.is_full(node).then_some(node));
         }
         Ok(stores)
     }
-}
 
-/// Runs until it is dropped.
-pub async fn run(server: &MetadataServer) {
-    let rebuilder = Rebuilder { server, next_transfer: Mutex::new(Instant::now()), failed: Mutex::default() };
-    let (mut stores, mut retry_at, mut pause) = (Stores::default(), Instant::now(), RETRY[0]);
-    loop {
-        let mut due = std::mem::take(&mut *server.backlog.due.lock());
-        let before = std::mem::replace(&mut stores, logged(server.stores()));
-        if before != stores {
-            (due.all, pause) = (true, RETRY[0]);
+    /// With the time for which it has been out of service.
+    fn store_health(&self, node: NodeId) -> Result<(Health, Duration), Error> {
+        let (record, delay) = self
+            .namespace(|namespace| Ok((namespace.node(node), namespace.index.settings.rebuild_delay_s())))?;
+        if self.store_state(node) == StoreState::Up {
+            self.backlog.away.lock().remove(&node);
+            return Ok((if record.draining { Health::Draining } else { Health::Good }, Duration::ZERO));
         }
-        if Instant::now() >= retry_at && !rebuilder.failed.lock().is_empty() {
-            let failed = std::mem::take(&mut *rebuilder.failed.lock());
-            due.all |= failed.all;
-            due.inos.extend(failed.inos);
-            (retry_at, pause) = (Instant::now() + pause, (pause * 2).min(RETRY[1]));
-        }
-        if !due.is_empty() {
-            logged(rebuilder.pass(due).await);
-        }
-        let _ = timeout(IDLE_CHECK, server.backlog.changed.notified()).await;
+        let away = self.backlog.away.lock().entry(node).or_insert_with(Instant::now).elapsed();
+        Ok((
+            if away.as_secs() >= delay.into() || record.draining { Health::Lost } else { Health::Away },
+            away,
+        ))
     }
-}
 
-struct Rebuilder<'a> {
-    server: &'a MetadataServer,
-    next_transfer: Mutex<Instant>,
-    failed: Mutex<Files>,
-}
+    /// Whether I/O should wait for this store. One that does not open, or whose disk keeps failing, is not worth it.
+    pub(super) fn is_expected(&self, node: NodeId) -> bool {
+        let record = self.namespace(|namespace| Ok(namespace.node(node))).unwrap_or_default();
+        match self.peers.view().node(node).and_then(|_| self.store_health(node).ok()) {
+            None | Some((Health::Lost, _)) => false,
+            Some((_, away)) if self.store_state(node) == StoreState::Failed => {
+                record.is_stalled || (record.has_lost_writes && away < self.peers.hang_limit())
+            }
+            Some(_) => true,
+        }
+    }
 
-impl Rebuilder<'_> {
     async fn pass(&self, due: Files) -> Result<(), Error> {
         if !due.all {
             let inos: Vec<u64> = due.inos.into_iter().collect();
             for inos in inos.chunks(MARKS_PER_PAGE) {
-                self.rebuild_files(self.server.namespace(|namespace| namespace.inodes(inos))?).await?;
+                self.rebuild_files(self.namespace(|namespace| namespace.inodes(inos))?).await?;
             }
             for ino in inos {
                 self.remove_garbage(ino, ino).await?;
@@ -138,18 +138,15 @@ impl Rebuilder<'_> {
             return Ok(());
         }
         let mut next = 0;
-        loop {
-            let inodes = self.server.namespace(|namespace| namespace.inodes_from(next))?;
-            let Some(last) = inodes.last() else { return self.remove_garbage(0, u64::MAX).await };
-            next = last.ino + 1;
+        while let Some(inodes) = self.next_inodes(&mut next).await? {
             self.rebuild_files(inodes).await?;
-            tokio::task::yield_now().await;
         }
+        self.remove_garbage(0, u64::MAX).await
     }
 
     async fn rebuild_files(&self, inodes: Vec<Inode>) -> Result<(), Error> {
-        let (stores, mut objects) = (self.server.stores()?, Vec::new());
-        self.server.namespace(|namespace| {
+        let (stores, mut objects) = (self.stores()?, Vec::new());
+        self.namespace(|namespace| {
             for inode in &inodes {
                 let wanted = namespace.wanted_copies(inode);
                 let is_due = |copies: &Copies| {
@@ -167,23 +164,25 @@ impl Rebuilder<'_> {
     }
 
     async fn rebuild(&self, object: ObjectId, wanted: usize) -> Result<(), Error> {
-        let (server, mut failed) = (self.server, Vec::new());
+        let (_turn, mut failed, mut compared) = (self.backlog.lock(object).await, Vec::new(), None);
         while failed.len() < FAILURES_MAX
-            && let Some(copies) = server.namespace(|namespace| namespace.copies_of(object))?
+            && let Some(copies) = self.namespace(|namespace| namespace.copies_of(object))?
         {
-            let (stores, spread) = (server.stores()?, object.ino as usize + object.stripe as usize);
+            let (stores, spread) = (self.stores()?, object.ino as usize + object.stripe as usize);
             let (node, result) =
                 match stores.next_step(&copies.listed, &copies.current, wanted, &failed, spread) {
                     None => break,
-                    Some(Step::CopyTo(node)) => (node, self.copy(&copies, node, &stores).await),
-                    Some(Step::Remove(node)) => (node, self.unlist(object, node).await),
+                    Some(Step::CopyTo(node)) => {
+                        (node, self.copy(&copies, node, true).await.map(|damage| compared = Some(damage)))
+                    }
+                    Some(Step::Remove(node)) => (node, self.unlist(object, node, compared.clone()).await),
                 };
             match result {
                 Ok(()) | Err(Error::Errno(Errno::NOENT)) => {}
                 Err(Error::Stopped) => return Ok(()),
                 Err(error) => {
                     tracing::warn!(object.ino, object.stripe, %node, %error, "cannot rebuild a copy; it is tried again later");
-                    self.failed.lock().add(object.ino);
+                    self.backlog.failed.lock().add(object.ino);
                     failed.push(node);
                 }
             }
@@ -191,29 +190,62 @@ impl Rebuilder<'_> {
         Ok(())
     }
 
-    async fn unlist(&self, object: ObjectId, node: NodeId) -> Result<(), Error> {
-        if !self.server.mark_stale(object, &[node]).await? {
+    /// Gives a copy up, once the others are known not to need it. `compared`: the damage that a comparison has just left.
+    async fn unlist(
+        &self,
+        object: ObjectId,
+        node: NodeId,
+        compared: Option<Vec<Damage>>,
+    ) -> Result<(), Error> {
+        let damage = match compared {
+            Some(damage) => damage,
+            None => self.scrub_object(object).await?,
+        };
+        let (copies, stores) =
+            (self.namespace(|namespace| namespace.copies_of(object))?.ok_or(Errno::NOENT)?, self.stores()?);
+        let may_return = !stores.serves(node)
+            && stores.health.contains_key(&node)
+            && !self.namespace(|namespace| Ok(namespace.node(node).draining))?;
+        if damage.iter().any(|damage| damage.is_conflict || may_return) {
+            return Err(Errno::UCLEAN.into());
+        }
+        let is_spare = copies.current.iter().any(|other| *other != node && stores.serves(*other));
+        if !is_spare || !self.mark_stale(object, &[node]).await? {
             return Err(Errno::AGAIN.into());
         }
-        self.server.run(|change| change.move_stale_copy(object, node, false)).await
+        self.run(|change| change.move_stale_copy(object, node, false)).await
     }
 
-    async fn copy(&self, copies: &Copies, target: NodeId, stores: &Stores) -> Result<(), Error> {
-        let (server, object) = (self.server, ObjectId::from(copies.object));
-        let lost: Vec<NodeId> =
-            copies.current.iter().copied().take_while(|node| !stores.serves(*node)).collect();
-        let has_source = lost.is_empty() || server.mark_stale(object, &lost).await?;
-        if !has_source || !server.namespace(|namespace| namespace.mark_stale(object, &[target]))? {
+    /// Returns the damage that no copy could repair.
+    async fn copy(&self, copies: &Copies, target: NodeId, is_throttled: bool) -> Result<Vec<Damage>, Error> {
+        let (object, stores) = (ObjectId::from(copies.object), self.stores()?);
+        let (lost, rest) =
+            copies.current.split_at(copies.current.iter().take_while(|node| !stores.serves(**node)).count());
+        if !lost.is_empty() {
+            let source = *rest.first().ok_or(Errno::AGAIN)?;
+            let is_readable = self
+                .ask_stores(vec![(source, copies.object)], None, ObjectCall::Stat)
+                .await?
+                .has(object, source);
+            if !is_readable || !self.mark_stale(object, lost).await? {
+                return Err(Errno::AGAIN.into());
+            }
+        }
+        if !self.namespace(|namespace| namespace.mark_stale(object, &[target]))? {
             return Err(Errno::AGAIN.into());
         }
-        server.run(|change| change.move_stale_copy(object, target, true)).await?;
-        let (placement, rebuild) = server.begin_rebuild(object, target).await?;
-        let mut step = RebuildStep { rebuild, offset: None };
+        self.run(|change| change.move_stale_copy(object, target, true)).await?;
+        let (placement, rebuild) = self.begin_rebuild(object, target).await?;
+        let (mut step, mut damage) = (RebuildStep { rebuild, offset: None }, Vec::new());
         let copied = async {
             let source = placement.primary().ok_or(Errno::NOENT)?;
             loop {
-                let response = server.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;
-                self.throttle(response.length).await?;
+                let response = self.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;
+                self.note_damage(object, step.offset.unwrap_or(0), &response)?;
+                damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
+                if is_throttled {
+                    self.throttle(response.length).await?;
+                }
                 step.offset = response.offset;
                 if step.offset.is_none() {
                     return Ok::<(), Error>(());
@@ -221,19 +253,22 @@ impl Rebuilder<'_> {
             }
         };
         let copied = copied.await;
-        match server.end_rebuild(object, rebuild, copied.is_ok()).await? {
-            true => Ok(()),
-            false => copied.and(Err(Errno::AGAIN.into())),
+        let ended = self.end_rebuild(object, rebuild, copied.is_ok()).await;
+        // The source may be what is wrong.
+        if let Err(Error::Directory { .. }) = copied {
+            self.scrubs.suspect(object);
         }
+        copied.and(ended).map(|()| damage)
     }
 
-    async fn throttle(&self, bytes: u64) -> Result<(), Error> {
-        let mib_s = self.server.namespace(|namespace| Ok(namespace.index.settings.rebuild_mib_s()))?;
+    /// Rebuilds and scrubs share the rebuild rate.
+    pub(super) async fn throttle(&self, bytes: u64) -> Result<(), Error> {
+        let mib_s = self.namespace(|namespace| Ok(namespace.index.settings.rebuild_mib_s()))?;
+        let time = Duration::from_secs_f64(bytes as f64 / f64::from(1 << 20) / f64::from(mib_s));
         let until = {
-            let mut next = self.next_transfer.lock();
-            *next = Instant::now()
-                .max(*next + Duration::from_secs_f64(bytes as f64 / f64::from(1 << 20) / f64::from(mib_s)));
-            *next
+            let (mut next, now) = (self.backlog.next_transfer.lock(), Instant::now());
+            let until = now.max(next.unwrap_or(now) + time);
+            *next.insert(until)
         };
         sleep_until(until).await;
         Ok(())
@@ -241,32 +276,64 @@ impl Rebuilder<'_> {
 
     /// Destroys the stale copies of these files that no inode lists.
     async fn remove_garbage(&self, first: u64, last: u64) -> Result<(), Error> {
-        let (server, view) = (self.server, self.server.peers.view());
+        let view = self.peers.view();
         let end = Bound::Included((ObjectId { ino: last, stripe: u32::MAX }, NodeId(u32::MAX)));
         let mut start = Bound::Included((ObjectId { ino: first, stripe: 0 }, NodeId(0)));
         loop {
-            let marks: Vec<(ObjectId, NodeId)> = server.namespace(|namespace| {
+            let marks: Vec<(ObjectId, NodeId)> = self.namespace(|namespace| {
                 Ok(namespace.index.stale.range((start, end)).take(MARKS_PER_PAGE).copied().collect())
             })?;
             let Some(&mark) = marks.last() else { return Ok(()) };
             start = Bound::Excluded(mark);
             for (object, node) in marks {
                 let is_removed = view.node(node).is_none();
-                if !is_removed && server.store_state(node) != StoreState::Up {
+                if !is_removed && self.store_state(node) != StoreState::Up {
                     continue;
                 }
-                let copies = server.namespace(|namespace| namespace.copies_of(object))?;
-                if copies.is_some_and(|copies| copies.listed.contains(&node)) {
+                let is_garbage = || {
+                    self.namespace(|namespace| {
+                        let is_listed =
+                            namespace.copies_of(object)?.is_some_and(|copies| copies.listed.contains(&node));
+                        Ok(!is_listed && namespace.index.stale.contains(&(object, node)))
+                    })
+                };
+                if !is_garbage()? {
                     continue;
                 }
-                server.sync().await?;
-                let destroy = ObjectCall::Destroy(ObjectList { objects: vec![object.into()] });
-                match is_removed || server.peers.store(node, destroy).await.is_ok() {
-                    true => server.namespace(|namespace| namespace.unmark(object, node))?,
-                    false => self.failed.lock().add(object.ino),
+                let _turn = self.backlog.lock(object).await;
+                if !is_garbage()? {
+                    continue;
+                }
+                self.sync().await?;
+                let destroy = ObjectCall::Destroy(ObjectList::of([object.into()]));
+                match is_removed || self.peers.store(node, destroy).await.is_ok() {
+                    true => self.namespace(|namespace| namespace.unmark(object, node))?,
+                    false => self.backlog.failed.lock().add(object.ino),
                 }
             }
             tokio::task::yield_now().await;
         }
+    }
+}
+
+/// Runs until it is dropped.
+pub async fn run(server: &MetadataServer) {
+    let (mut stores, mut retry_at, mut pause) = (Stores::default(), Instant::now(), RETRY[0]);
+    loop {
+        let mut due = std::mem::take(&mut *server.backlog.due.lock());
+        let before = std::mem::replace(&mut stores, logged(server.stores()));
+        if before != stores {
+            (due.all, pause) = (true, RETRY[0]);
+        }
+        if Instant::now() >= retry_at && !server.backlog.failed.lock().is_empty() {
+            let failed = std::mem::take(&mut *server.backlog.failed.lock());
+            due.all |= failed.all;
+            due.inos.extend(failed.inos);
+            (retry_at, pause) = (Instant::now() + pause, (pause * 2).min(RETRY[1]));
+        }
+        if !due.is_empty() {
+            logged(server.pass(due).await);
+        }
+        let _ = timeout(IDLE_CHECK, server.backlog.changed.notified()).await;
     }
 }

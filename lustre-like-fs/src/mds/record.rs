@@ -9,12 +9,16 @@
 //!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty   an open file; node 0: replaced at time `handle`
 //!  'q' ino:8                                          -> Purge          objects of a file that is gone, to be destroyed
 //!  's' ino:8 stripe:4 node:4                          -> empty          a stale copy
+//!  'v' ino:8 stripe:4                                 -> ObjectHistory
+//!  'e' ino:8 stripe:4                                 -> DamageRecord   damage that could not be repaired
 //!  'u' ino:8                                          -> "c" or empty   written and not yet seen on disk; c: closed
 //!  'l' ino:8                                          -> Locks
 //!  'n' node:8                                         -> NodeRecord
 //!  'r' node:4 source:8 sequence:8                     -> MetaReply      what a change was answered with
 //!  'm'                                                -> Counters
 //!  'g'                                                -> Settings
+//!  'f'                                                -> varint         the format in effect; absent: 2
+//!  'w'                                                -> ScrubRecord
 //!  'a'                                                -> Applied        this member's place in the Raft log
 //! ```
 
@@ -158,6 +162,69 @@ pub(crate) struct NodeRecord {
     pub has_failed: bool,
     #[prost(bool, tag = "9")]
     pub draining: bool,
+    /// These four as in its [`crate::rpc::Registration`].
+    #[prost(uint32, tag = "10")]
+    pub format: u32,
+    #[prost(uint64, tag = "11")]
+    pub run: u64,
+    #[prost(bool, tag = "12")]
+    pub has_lost_writes: bool,
+    #[prost(bool, tag = "13")]
+    pub is_stalled: bool,
+    /// The greatest that the store has reported.
+    #[prost(uint64, tag = "14")]
+    pub generation: u64,
+    /// It has been rolled back, and its old copies are not all marked yet.
+    #[prost(bool, tag = "15")]
+    pub is_unverified: bool,
+    /// The generation that it had before, and the time. A generation in between is that of the original.
+    #[prost(uint64, tag = "16")]
+    pub rolled_back_from: u64,
+    #[prost(uint64, tag = "17")]
+    pub rolled_back_at: u64,
+}
+
+/// What is known of an object besides its inode. No cache lock covers it, so it can change while the file is written.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct ObjectHistory {
+    /// These two as in [`crate::rpc::Placement`].
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(uint64, tag = "2")]
+    pub losses: u64,
+    /// A copy that had restarted has stayed current without being compared to the others.
+    #[prost(bool, tag = "3")]
+    pub is_contested: bool,
+    /// Its current copies may differ by changes that were never acknowledged.
+    #[prost(bool, tag = "4")]
+    pub may_differ: bool,
+    /// The version before it was raised to keep a rolled-back copy from serving.
+    #[prost(uint64, optional, tag = "5")]
+    pub former_version: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct DamageRecord {
+    /// Where the step of the scrub began that found it.
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(string, tag = "2")]
+    pub what: String,
+}
+
+/// The background scrub. Times are seconds since 1970.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct ScrubRecord {
+    /// 0: never.
+    #[prost(uint64, optional, tag = "1", default = "604800")]
+    pub interval_s: Option<u64>,
+    #[prost(uint64, tag = "2")]
+    pub started_s: u64,
+    #[prost(uint64, tag = "3")]
+    pub finished_s: u64,
+    /// Where the one under way goes on.
+    #[prost(message, optional, tag = "4")]
+    pub next: Option<crate::admin::Cursor>,
 }
 
 /// What a name stands for.
@@ -285,6 +352,10 @@ pub(crate) const INLINE: &[u8] = b"b";
 pub(crate) const APPLIED: &[u8] = b"a";
 pub(crate) const SETTINGS: &[u8] = b"g";
 pub(crate) const STALE: &[u8] = b"s";
+pub(crate) const HISTORIES: &[u8] = b"v";
+pub(crate) const DAMAGE: &[u8] = b"e";
+pub(crate) const FORMAT: &[u8] = b"f";
+pub(crate) const SCRUB: &[u8] = b"w";
 pub(crate) const LOCKS: &[u8] = b"l";
 pub(crate) const NODES: &[u8] = b"n";
 pub(crate) const REFRESHES: &[u8] = b"u";
@@ -322,8 +393,12 @@ pub(crate) fn refresh_key(ino: u64) -> Vec<u8> {
     key(REFRESHES[0], ino, &[])
 }
 
+pub(crate) fn object_key(prefix: &[u8], object: ObjectId) -> Vec<u8> {
+    key(prefix[0], object.ino, &object.stripe.to_be_bytes())
+}
+
 pub(crate) fn stale_prefix(object: ObjectId) -> Vec<u8> {
-    key(STALE[0], object.ino, &object.stripe.to_be_bytes())
+    object_key(STALE, object)
 }
 
 pub(crate) fn stale_key(object: ObjectId, node: NodeId) -> Vec<u8> {

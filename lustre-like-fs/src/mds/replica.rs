@@ -82,7 +82,7 @@ impl Replica {
         registry: Arc<Mutex<Registry>>,
     ) -> (Arc<Replica>, Result<(), Error>) {
         let replica = Arc::new(Replica {
-            exchange: Exchange::new(peers.endpoint.clone()),
+            exchange: Exchange::new(peers.endpoint().clone()),
             peers,
             directory,
             registry,
@@ -93,8 +93,8 @@ impl Replica {
             is_stopping: watch::Sender::new(false),
         });
         let opened = replica.open().await;
-        replica.peers.endpoint.serve(fabric::service::METADATA, replica.clone());
-        replica.peers.endpoint.serve(rpc::GROUP, Arc::new(GroupService(replica.clone())));
+        replica.peers.endpoint().serve(fabric::service::METADATA, replica.clone());
+        replica.peers.endpoint().serve(rpc::GROUP, Arc::new(GroupService(replica.clone())));
         (replica, opened)
     }
 
@@ -226,11 +226,17 @@ impl Replica {
         if term.0 > 1 {
             sleep(server::TAKEOVER_DELAY).await;
         }
-        let server =
-            match MetadataServer::open(member, term, self.peers.clone(), self.departures.clone()).await {
-                Ok(server) => server,
-                Err(error) => return error,
-            };
+        let (peers, departures) = (self.peers.clone(), self.departures.clone());
+        let opened = async {
+            let term = super::log::Term::begin(member, term).await?;
+            spawn_blocking(|| MetadataServer::open(term, peers, departures))
+                .await
+                .map_err(|_| Error::Stopped)?
+        };
+        let server = match opened.await {
+            Ok(server) => server,
+            Err(error) => return error,
+        };
         tracing::info!(%term, "this node leads the metadata's group");
         *self.server.lock() = Some(server.clone());
         tokio::select! {

@@ -5,18 +5,22 @@ use super::change::Change;
 use super::coordinator::{Coordinator, Now};
 use super::copies::Placements;
 use super::departures::Departures;
+use super::log::{Log, Term};
 use super::namespace::Namespace;
 use super::overlay::{BatchNumber, Overlay};
 use super::rebuild::Backlog;
-use super::replica::Member;
+use super::record::Inode;
 use super::replica::group::GroupStatus;
-use super::replica::machine::{ACCEPTED, Entry, Machine};
-use super::store::Disk;
+use super::replica::machine::Entry;
+use super::reports::Reports;
+use super::scrubber::Scrubs;
+use super::store::Store;
 use super::waiters::Waiters;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::ost::space;
 use crate::peers::Peers;
+use crate::racks::Racks;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, LockAction, LockRequest, MetadataCall,
     MetadataRequest, MetadataResponse, Row,
@@ -25,8 +29,8 @@ use crate::wire::MetaVerb;
 use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use prost::Message as _;
 use rustix::io::Errno;
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -45,7 +49,7 @@ const CALLBACK_RETRY: Duration = Duration::from_millis(100);
 const LEADERSHIP_VALID: Duration = Duration::from_millis(150);
 pub const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
 
-pub type LeaderStore = Overlay<Disk>;
+pub type LeaderStore = Overlay<Box<dyn Store>>;
 
 pub struct MetadataServer {
     this: Weak<MetadataServer>,
@@ -54,8 +58,7 @@ pub struct MetadataServer {
     pub(super) view_changed: Notify,
     /// `None` once stopped.
     core: Mutex<Option<Core>>,
-    log: replog::Handle<Machine>,
-    term: replog::Term,
+    log: Box<dyn Log>,
     /// The index of the log at the start.
     base: u64,
     commit_due: Notify,
@@ -72,6 +75,8 @@ pub struct MetadataServer {
     pub(super) group: Mutex<GroupStatus>,
     pub(super) placements: Placements,
     pub(super) backlog: Backlog,
+    pub(super) reports: Reports,
+    pub(super) scrubs: Scrubs,
 }
 
 pub(super) struct Core {
@@ -91,20 +96,11 @@ impl Core {
 }
 
 impl MetadataServer {
-    /// Waits until the member has applied all entries of earlier leaders.
-    pub async fn open(
-        member: &Member,
-        term: replog::Term,
-        peers: Peers,
-        departures: Arc<Departures>,
-    ) -> Result<Arc<MetadataServer>, Error> {
-        let base = member.log.read(Machine::index).await.ok().flatten().ok_or(Error::Stopped)?;
-        let store = Overlay::new(member.disk.clone());
-        let opened = tokio::task::spawn_blocking(move || {
-            let mut namespace = Namespace::open(store, now_ns())?;
-            namespace.forget_unsynced_sizes(now_ns()).map(|()| namespace)
-        });
-        let mut namespace = opened.await.map_err(|_| Error::Stopped)??;
+    /// Blocks.
+    pub fn open(term: Term, peers: Peers, departures: Arc<Departures>) -> Result<Arc<MetadataServer>, Error> {
+        let Term { log, applied, base, directory } = term;
+        let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
+        namespace.forget_unsynced_sizes(now_ns())?;
         namespace.keep_replaced_files();
         let core = Core {
             coordinator: Coordinator::new(namespace),
@@ -116,21 +112,22 @@ impl MetadataServer {
             locks_freed: Notify::new(),
             view_changed: Notify::new(),
             core: Mutex::new(Some(core)),
-            log: member.log.clone(),
-            term,
+            log,
             base,
             commit_due: Notify::new(),
             committed: watch::Sender::new(Some(0)),
             leads_until: Mutex::default(),
             peers,
             departures,
-            directory: member.directory.clone(),
+            directory,
             purges_due: Notify::new(),
             files_closed: Notify::new(),
             servers_changed: Notify::new(),
             group: Mutex::default(),
             placements: Placements::default(),
             backlog: Backlog::default(),
+            reports: Reports::default(),
+            scrubs: Scrubs::default(),
         });
         server.apply_view().map(|()| server)
     }
@@ -141,6 +138,7 @@ impl MetadataServer {
         self.committed.send_replace(None);
         self.locks_freed.notify_waiters();
     }
+
 
     /// Proposes the batches, all that have gathered as one entry, until the log refuses one.
     pub async fn commit(&self) {
@@ -156,10 +154,8 @@ impl MetadataServer {
                 self.commit_due.notified().await;
                 continue;
             };
-            match self.log.propose(None, entry.encode_to_vec().into()).await {
-                Ok(outcome) if outcome.bytes == ACCEPTED => previous = outcome.index.0,
-                _ => return,
-            }
+            let Some(index) = self.log.append(entry).await else { return };
+            previous = index;
             self.core.lock().iter_mut().for_each(|core| core.coordinator.namespace.store_mut().applied());
             self.committed.send_modify(|committed| *committed = committed.and(Some(last)));
         }
@@ -173,9 +169,7 @@ impl MetadataServer {
         reached.await.ok().and_then(|committed| *committed).ok_or(Error::Stopped)?;
         let now = steady_now();
         if now >= *self.leads_until.lock() {
-            let leads =
-                self.log.read(|_| ()).await.is_ok() && self.log.leadership().borrow().term == self.term;
-            leads.then_some(()).ok_or(Error::Stopped)?;
+            self.log.confirm().await.then_some(()).ok_or(Error::Stopped)?;
             *self.leads_until.lock() = now + LEADERSHIP_VALID;
         }
         Ok(())
@@ -204,6 +198,15 @@ impl MetadataServer {
         work: impl FnOnce(&mut Namespace<LeaderStore>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.with(|core| work(&mut core.coordinator.namespace))
+    }
+
+    /// The next page of a walk over all inodes.
+    pub(super) async fn next_inodes(&self, next: &mut u64) -> Result<Option<Vec<Inode>>, Error> {
+        tokio::task::yield_now().await;
+        let inodes = self.namespace(|namespace| namespace.inodes_from(*next))?;
+        let Some(last) = inodes.last() else { return Ok(None) };
+        *next = last.ino + 1;
+        Ok(Some(inodes))
     }
 
     fn now(&self) -> Now {
@@ -278,19 +281,44 @@ impl MetadataServer {
 
     /// Applies the membership view: new objects go to live nodes, and ended nodes lose their file locks.
     pub(super) fn apply_view(&self) -> Result<(), Error> {
+        self.choose_servers()?;
         self.with(|Core { coordinator: Coordinator { namespace, .. }, waiters, .. }| {
             let view = self.peers.view();
-            let accepts =
-                |node: &NodeId| namespace.node(*node).accepts_objects && !namespace.node(*node).draining;
-            let mut servers: Vec<NodeId> = view.lives().map(|(node, ..)| node).filter(accepts).collect();
-            servers.sort_unstable();
-            namespace.set_servers(servers);
             namespace.retry_background_work();
             *waiters = Waiters::default();
             self.view_changed.notify_one();
-            self.backlog.wake();
             namespace.forget_ended(|node, incarnation| rpc::has_ended(&view, node, incarnation))
         })
+    }
+
+    /// New objects go to the stores that work and have room; if those are too few for their copies, to the least full too.
+    pub(super) fn choose_servers(&self) -> Result<(), Error> {
+        let view = self.peers.view();
+        self.namespace(|namespace| {
+            let accepts = |node: &NodeId| {
+                let record = namespace.node(*node);
+                record.accepts_objects && !record.draining
+            };
+            let mut servers: Vec<NodeId> = view.lives().map(|(node, ..)| node).filter(accepts).collect();
+            // A file gets a layout even while no store works.
+            if servers.iter().any(|node| !namespace.node(*node).has_failed) {
+                servers.retain(|node| !namespace.node(*node).has_failed);
+            }
+            servers.sort_by_key(|node| {
+                Reverse((
+                    !self.reports.is_full(*node),
+                    self.reports.space(*node).map(|space| space.available),
+                ))
+            });
+            let with_room = servers.iter().filter(|node| !self.reports.is_full(**node)).count();
+            servers.truncate(with_room.max(namespace.index.settings.copies() as usize));
+            servers.sort_unstable();
+            namespace.set_servers(servers);
+            namespace.racks = Racks::of(&view);
+            Ok(())
+        })?;
+        self.backlog.wake();
+        Ok(())
     }
 
     pub async fn request(&self, from: NodeId, request: MetadataRequest) -> Result<MetadataResponse, Error> {
@@ -322,7 +350,15 @@ impl MetadataServer {
             MetadataCall::HeldLocks(()) => {
                 response.held = self.namespace(|namespace| namespace.locks_of(from))?
             }
-            MetadataCall::Register(registration) => Box::pin(self.register(client, registration)).await?,
+            MetadataCall::Register(registration) => {
+                response.standing = Some(Box::pin(self.register(client, registration)).await?)
+            }
+            MetadataCall::Report(report) => response.standing = Some(self.report(client, report)?),
+            MetadataCall::Accuse(node) => Box::pin(self.accuse(client, NodeId(node))).await?,
+            MetadataCall::Health(()) => response.health = Some(Box::pin(self.health()).await?.into()),
+            MetadataCall::MakeRoom(ino) => Box::pin(self.make_room(ino)).await?,
+            MetadataCall::Rebalance(ino) => response.rebalanced = Some(Box::pin(self.rebalance(ino)).await?),
+            MetadataCall::SetScrubInterval(seconds) => self.set_scrub_interval(seconds)?,
             MetadataCall::Placement(request) => {
                 response.placement = Some(Box::pin(self.placement_for(client, request)).await?)
             }
@@ -389,6 +425,7 @@ impl MetadataServer {
                 MetadataCall::Leave(()) => coordinator.remove(client)?,
                 _ => coordinator.release_all(client, request.number),
             }
+            coordinator.add_servers(&mut response);
             self.add_credit(coordinator, &mut response);
             Ok(response)
         });

@@ -1,5 +1,6 @@
 //! The server's side of [`crate::admin`].
 
+use super::copies::Answers;
 use super::namespace::Copies;
 use super::rebuild::plan::Stores;
 use super::record::{self, Inode, NodeRecord};
@@ -10,24 +11,29 @@ use crate::admin::{
     Survey,
 };
 use crate::error::Error;
-use crate::rpc::{Extent, InlineIo, ObjectCall, Scrub};
+use crate::rpc::{InlineIo, ObjectCall};
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A step of a survey ends after this time, or with so many problems.
 const STEP_TIME: Duration = Duration::from_secs(1);
 const STEP_PROBLEMS: usize = 256;
-const SCRUB_BYTES: u64 = 16 << 20;
 
 impl MetadataServer {
     pub(super) async fn administer(&self, request: Request) -> Result<Response, Error> {
         match request.call.ok_or(Errno::NOSYS)? {
             Call::Overview(()) => {}
             Call::Configure(changes) => self.configure(&changes)?,
-            Call::Drain(node) => self.set_draining(NodeId(node), true)?,
+            Call::Drain(node) => {
+                if !self.namespace(|namespace| Ok(namespace.node(NodeId(node)).draining))? {
+                    self.require_room_without(NodeId(node)).await?;
+                }
+                self.set_draining(NodeId(node), true)?
+            }
             Call::Undrain(node) => self.set_draining(NodeId(node), false)?,
             Call::Survey(survey) => {
                 return Ok(Response { findings: self.survey(survey).await?, ..Response::default() });
@@ -59,7 +65,7 @@ impl MetadataServer {
         self.apply_view()
     }
 
-    fn overview(&self) -> Result<Overview, Error> {
+    pub(super) fn overview(&self) -> Result<Overview, Error> {
         let (group, view) = (self.group.lock().clone(), self.peers.view());
         let mut stale: HashMap<NodeId, u64> = HashMap::new();
         let (settings, inodes) = self.namespace(|namespace| {
@@ -90,7 +96,7 @@ impl MetadataServer {
         Ok(Overview { settings, nodes, inodes, has_metadata_copies, settled_epoch })
     }
 
-    async fn survey(&self, survey: Survey) -> Result<Findings, Error> {
+    pub(super) async fn survey(&self, survey: Survey) -> Result<Findings, Error> {
         let (started, stores, mut findings, mut at) =
             (Instant::now(), self.stores()?, Findings::default(), survey.from);
         loop {
@@ -98,15 +104,18 @@ impl MetadataServer {
                 true => namespace.inodes(&[survey.from.ino]),
                 false => namespace.inodes_from(at.ino),
             })?;
+            let others = self.copies_beside(NodeId(survey.node), &inodes, &stores).await?;
             for inode in &inodes {
                 if inode.ino != at.ino {
                     at = Cursor { ino: inode.ino, ..Cursor::default() };
                 }
                 while at.ino == inode.ino {
-                    if started.elapsed() >= STEP_TIME || findings.problems.len() >= STEP_PROBLEMS {
+                    if at != survey.from
+                        && (started.elapsed() >= STEP_TIME || findings.problems.len() >= STEP_PROBLEMS)
+                    {
                         return Ok(Findings { next: Some(at), ..findings });
                     }
-                    at = self.survey_file(inode, at, &survey, &stores, &mut findings).await?;
+                    at = self.survey_file(inode, at, &survey, (&stores, &others), &mut findings).await?;
                 }
             }
             if inodes.is_empty() || survey.single {
@@ -116,13 +125,32 @@ impl MetadataServer {
         }
     }
 
+    /// Asks the other stores whether they can really open their copies of what `node` has.
+    async fn copies_beside(&self, node: NodeId, inodes: &[Inode], stores: &Stores) -> Result<Answers, Error> {
+        let mut asked = Vec::new();
+        for copies in self.copies_on(node, inodes)? {
+            let others = copies.current.into_iter().filter(|other| *other != node && stores.serves(*other));
+            asked.extend(others.map(|other| (other, copies.object)));
+        }
+        self.ask_stores(asked, None, ObjectCall::Stat).await
+    }
+
+    /// `None` if every object has a copy in service.
+    pub(super) fn why_unavailable(&self, inode: &Inode, stores: &Stores) -> Result<Option<String>, Error> {
+        let lacks = |copies: &Copies| !copies.current.iter().any(|node| stores.serves(*node));
+        Ok(self.namespace(|namespace| Ok(namespace.copies_in(inode).find(lacks)))?.map(|copies| {
+            let nodes: Vec<String> = copies.current.iter().map(|node| format!("node {node}")).collect();
+            format!("no copy is in service; it needs {}", nodes.join(" or "))
+        }))
+    }
+
     /// Returns where to go on.
     async fn survey_file(
         &self,
         inode: &Inode,
         at: Cursor,
         survey: &Survey,
-        stores: &Stores,
+        (stores, others): (&Stores, &Answers),
         findings: &mut Findings,
     ) -> Result<Cursor, Error> {
         let (objects, wanted): (Vec<Copies>, _) = self.namespace(|namespace| {
@@ -132,22 +160,16 @@ impl MetadataServer {
         if (at.stripe, at.offset) == (0, 0) {
             let node = NodeId(survey.node);
             let is_only = |copies: &Copies| {
-                let mut members = copies.current.iter().filter(|other| stores.health.contains_key(other));
-                copies.current.contains(&node) && members.all(|other| *other == node)
+                copies.current.contains(&node)
+                    && !copies.current.iter().any(|other| others.has(copies.object.into(), *other))
             };
             findings.inodes += 1;
             findings.files += u64::from(inode.is_regular());
             findings.on_node += u64::from(objects.iter().any(|copies| copies.listed.contains(&node)));
             findings.only_on_node += u64::from(inode.nlink > 0 && objects.iter().any(is_only));
-            if let Some(copies) = objects.iter().find(|copies| serving(copies) == 0) {
+            if let Some(why) = self.why_unavailable(inode, stores)? {
                 findings.unavailable += 1;
-                let nodes: Vec<String> = copies.current.iter().map(|node| format!("node {node}")).collect();
-                self.note(
-                    findings,
-                    inode.ino,
-                    format!("no copy is in service; it needs {}", nodes.join(" or ")),
-                    false,
-                );
+                self.note(findings, inode.ino, why, false);
             } else if objects.iter().any(|copies| serving(copies) < stores.possible(wanted)) {
                 findings.degraded += 1;
             }
@@ -165,18 +187,13 @@ impl MetadataServer {
             objects.iter().filter(|copies| copies.object.stripe >= at.stripe && serving(copies) > 0);
         let next =
             remaining.min_by_key(|copies| copies.object.stripe).filter(|_| survey.depth() != Depth::Count);
-        let Some(Copies { object, current, .. }) = next else {
+        let Some(Copies { object, .. }) = next else {
             return Ok(Cursor { ino: at.ino + 1, ..Cursor::default() });
         };
         let offset = if object.stripe == at.stripe { at.offset } else { 0 };
-        let scrub = Scrub {
-            extent: Extent { offset, length: SCRUB_BYTES },
-            repairs: survey.depth() == Depth::Repair,
-        };
-        let source = current.iter().copied().find(|node| stores.serves(*node)).ok_or(Errno::IO)?;
         let mut next = Cursor { ino: at.ino, stripe: object.stripe + 1, offset: 0 };
-        match self.peers.copy(source, *object, ObjectCall::Scrub(scrub)).await {
-            Ok(response) => {
+        match self.scrub_step((*object).into(), offset, survey.depth() == Depth::Repair).await {
+            Ok(Some(response)) => {
                 findings.bytes += response.length;
                 for damage in response.damage {
                     let what = format!("stripe {} on node {}: {}", object.stripe, damage.node, damage.what);
@@ -186,7 +203,8 @@ impl MetadataServer {
                     response.offset.map_or(next, |offset| Cursor { stripe: object.stripe, offset, ..next });
             }
             // It has been removed or moved since.
-            Err(Error::Errno(crate::rpc::MISDIRECTED)) => {}
+            Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => {}
+            Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => self.note(
                 findings,
                 inode.ino,
@@ -198,7 +216,7 @@ impl MetadataServer {
     }
 
     /// A file that is gone has no problem.
-    fn note(&self, findings: &mut Findings, ino: u64, what: String, repaired: bool) {
+    pub(super) fn note(&self, findings: &mut Findings, ino: u64, what: String, repaired: bool) {
         let path = self.namespace(|namespace| {
             let exists = namespace.inode(ino)?.is_some();
             Ok(exists.then(|| namespace.change(0, |change| change.path(ino)).unwrap_or_default().data))

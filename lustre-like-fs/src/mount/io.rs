@@ -1,6 +1,6 @@
 //! Reads and writes, under the file's cache lock, and keeping the kernel's pages right.
 
-use super::open::BUFFERED;
+use super::open::{BUFFERED, opened_by};
 use super::{Answer, Task};
 use crate::buffers::Payload;
 use crate::cache::{Cache, Io, Write, now};
@@ -49,33 +49,60 @@ impl Task {
 
     /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
     pub(super) async fn write(&self, handle: u64, offset: u64, data: Bytes, flags: Option<i32>) -> Answer {
-        let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
+        let (client, ino) = (self.client(), self.header.nodeid);
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
         if self.clears_set_id {
             Box::pin(client.clear_set_id(ino)).await?;
         }
-        let lock = self.lock(Access::Write, is_write_back).await?;
-        let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.is_exclusive()) {
-            _ if client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence)) => {
-                offset..offset + length
-            }
-            Some((cache, lock)) => self.write_exclusively(cache, lock, offset, &data, flags).await?,
-            None => offset..offset + Box::pin(self.write_shared(offset, data, flags)).await?,
-        };
+        let attempt = || self.write_locked(handle, offset, &data, flags, is_write_back);
+        // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
+        let (lock, written) =
+            if is_write_back { attempt().await? } else { client.making_room(ino, attempt).await? };
         if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
             let is_paged = handle & BUFFERED != 0 && flags & libc::O_DIRECT == 0;
             update_pages(cache, lock, written.clone(), is_paged).await;
         }
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {
-            Box::pin(client.sync(ino)).await?;
+            Box::pin(self.sync(handle)).await?;
         }
         Ok(Box::new(move |reply| reply.written((written.end - written.start) as u32)))
     }
 
+    /// Returns the lock, and where the data went.
+    async fn write_locked(
+        &self,
+        handle: u64,
+        offset: u64,
+        data: &Bytes,
+        flags: i32,
+        urgent: bool,
+    ) -> Result<(Option<Io>, Range<u64>), Error> {
+        let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
+        let lock = self.lock(Access::Write, urgent).await?;
+        let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.is_exclusive()) {
+            _ if client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence)) => {
+                offset..offset + length
+            }
+            Some((cache, lock)) => {
+                let has_failed = cache.state().failure(ino, opened_by(handle)).is_some();
+                self.write_exclusively(
+                    cache,
+                    lock,
+                    offset,
+                    data,
+                    flags | if has_failed { libc::O_DIRECT } else { 0 },
+                )
+                .await?
+            }
+            None => offset..offset + Box::pin(self.write_shared(offset, data.clone(), flags)).await?,
+        };
+        Ok((lock, written))
+    }
+
     async fn write_shared(&self, offset: u64, data: Bytes, flags: i32) -> Result<u64, Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let payload = Payload::in_slot(&client.peers.endpoint, &self.slot, data);
+        let payload = Payload::in_slot(client.peers.endpoint(), &self.slot, data);
         match flags & libc::O_APPEND {
             0 => client.write_open(ino, offset, &payload).await,
             _ => Box::pin(client.append_open(self.caller, ino, &payload)).await,
@@ -131,9 +158,7 @@ impl Task {
         flags: i32,
     ) -> Result<u64, Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let has_failed = cache.state().failure(ino).is_some();
         let through = flags & (libc::O_DIRECT | libc::O_DSYNC) != 0
-            || has_failed
             || !client.has_room_for(ino, &(offset..offset + data.len() as u64)).await?;
         let (unique, is_append) = (self.caller.operation.sequence, flags & libc::O_APPEND != 0);
         cache.write(client, lock, Write { unique, slot: &self.slot, offset, data, is_append, through }).await

@@ -59,12 +59,14 @@ impl Task {
             fuse::Lock { start: 0, end: u64::MAX, kind: UNLOCK, pid: 0 },
             false,
         );
-        let locks = self.mount.locks.clone();
-        let unlock = tokio::spawn(async move { locks.unlock(LockAction::Close, all).await });
-        if let Ok(ended) = tokio::time::timeout(CLOSE_WAIT, unlock).await {
-            ended.map_err(|_| Error::Stopped)??;
+        if self.mount.locks.may_hold(self.header.nodeid) {
+            let locks = self.mount.locks.clone();
+            let unlock = tokio::spawn(async move { locks.unlock(LockAction::Close, all).await });
+            if let Ok(ended) = tokio::time::timeout(CLOSE_WAIT, unlock).await {
+                ended.map_err(|_| Error::Stopped)??;
+            }
         }
-        self.mount.write_error(self.header.nodeid, handle)?;
+        self.settle(handle).await?;
         empty_answer()
     }
 }

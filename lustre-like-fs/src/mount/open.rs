@@ -1,22 +1,35 @@
 //! Open files: open, release, fsync, fallocate, lseek.
 
 use super::{Answer, Shared, Task, empty_answer, stale_if_gone, unknown};
+use crate::cache::Cache;
 use crate::client::idempotent;
-use crate::rpc::{Access, MetadataCall, WRITING_HANDLE};
+use crate::error::Error;
+use crate::rpc::{Access, CACHING_HANDLE, MetadataCall, WRITING_HANDLE};
 use crate::wire::MetaVerb;
 use fuse::{Operation, open_flags};
 use rustix::io::Errno;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Set in the number of a handle whose reads and writes go through the page cache, also while other nodes use the file.
 pub(super) const BUFFERED: u64 = 1 << 62;
 
 impl Shared {
-    /// What close(2) reports: the error of a buffered write, if one is known.
+    /// What close(2) reports: the loss of a write, if one is known.
     pub(super) fn write_error(&self, ino: u64, handle: u64) -> Result<(), Errno> {
         let cache = self.client.cache().filter(|_| handle & WRITING_HANDLE != 0);
-        cache.and_then(|cache| cache.state().failure(ino)).map_or(Ok(()), Err)
+        cache.and_then(|cache| cache.state().failure(ino, opened_by(handle))).map_or(Ok(()), Err)
     }
+
+    /// Whether a close has to wait before it can tell that.
+    pub(super) fn must_settle(&self, ino: u64, handle: u64) -> bool {
+        handle & WRITING_HANDLE != 0 && self.client.has_unsettled_writes(ino)
+    }
+}
+
+/// The number of the request that has opened a handle.
+pub(super) fn opened_by(handle: u64) -> u64 {
+    handle & !(BUFFERED | WRITING_HANDLE | CACHING_HANDLE)
 }
 
 impl Task {
@@ -28,10 +41,7 @@ impl Task {
                 return Box::pin(self.seek(offset, whence.cast_signed())).await;
             }
             Operation::Release { fh, .. } => self.mount.locks.release(ino, fh).await?,
-            Operation::Fsync { .. } => {
-                Box::pin(client.sync(ino)).await?;
-                self.take_write_error()?;
-            }
+            Operation::Fsync { fh, .. } => Box::pin(self.sync(fh)).await?,
             Operation::FsyncDir { .. } => Box::pin(client.sync_metadata()).await?,
             Operation::Fallocate { offset, length, mode, .. } => {
                 let _lock = client.io(ino, Access::Write).await?;
@@ -42,12 +52,26 @@ impl Task {
         empty_answer()
     }
 
-    /// Reports the error of a buffered write for the last time.
-    pub(super) fn take_write_error(&self) -> Result<(), Errno> {
-        let Some(mut state) = self.client().cache().map(|cache| cache.state()) else { return Ok(()) };
-        let Some(errno) = state.failure(self.header.nodeid) else { return Ok(()) };
-        state.set_failure(self.header.nodeid, None);
-        Err(errno)
+    /// Reports the loss of a write to this handle for the last time.
+    pub(super) async fn sync(&self, handle: u64) -> Result<(), Error> {
+        let ino = self.header.nodeid;
+        self.client().sync(ino).await?;
+        let take = |cache: &Arc<Cache>| {
+            cache.state().take_failure(ino, opened_by(handle), self.caller.operation.sequence)
+        };
+        Ok(self.client().cache().and_then(take).map_or(Ok(()), Err)?)
+    }
+
+    /// Waits until a close knows what became of the file's writes, unless the process is exiting and would never hear it.
+    pub(super) async fn settle(&self, handle: u64) -> Result<(), Error> {
+        if self.mount.must_settle(self.header.nodeid, handle) {
+            tokio::select! {
+                biased;
+                settled = self.client().settle_writes(self.header.nodeid) => settled?,
+                () = self.caller_exits() => {}
+            }
+        }
+        Ok(self.mount.write_error(self.header.nodeid, handle)?)
     }
 
     /// Before Linux 6.6 only a file that uses the page cache can have shared mappings.

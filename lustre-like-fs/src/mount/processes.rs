@@ -47,3 +47,13 @@ pub(super) fn is_dying(processes: &dyn Processes, thread: u32) -> Option<bool> {
     ];
     Some(harmless.iter().fold(unhandled, |fatal, signal| fatal & !(1 << (signal - 1))) != 0)
 }
+
+/// Whether the thread has begun to exit.
+pub(super) fn is_exiting(processes: &dyn Processes, thread: u32) -> bool {
+    let stat = std::fs::read(processes.procfs().join(format!("{thread}/stat"))).unwrap_or_default();
+    let flags = String::from_utf8_lossy(&stat)
+        .rsplit(')')
+        .next()
+        .and_then(|rest| rest.split_whitespace().nth(6)?.parse().ok());
+    flags.is_some_and(|flags: i64| flags & i64::from(libc::PF_EXITING) != 0)
+}

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use prost::Message;
 use rustix::io::Errno;
 
-const ATTRIBUTE: &str = "user.ssi.appends";
 /// A node's kernel sends one append to a file at a time, so other nodes' appends must not push its record out.
 const RECORDS_PER_NODE: usize = 2;
 /// So many fit into the 4 KiB that ext4 has for attributes.
@@ -72,27 +71,13 @@ impl History {
 
 pub async fn load_history(store: &Store, first: &Open) -> Result<Vec<u8>, Fault> {
     let file = first.data.clone();
-    let load = move || {
-        let mut value = [0; 4_096];
-        match rustix::fs::fgetxattr(file, ATTRIBUTE, &mut value) {
-            Err(Errno::NODATA | Errno::NOTSUP) => Ok(Vec::new()),
-            length => Ok(value[..length?].to_vec()),
-        }
-    };
-    store.disk.run(load).await
+    store.disk.run(move || Ok(file.attribute()?)).await
 }
 
 /// On a filesystem without extended attributes nothing is saved, and a resent append is written twice.
 pub async fn save_history(store: &Store, first: &Open, value: Vec<u8>) -> Result<(), Fault> {
     let file = first.data.clone();
-    let save = move || {
-        let result = match value.is_empty() {
-            true => rustix::fs::fremovexattr(file, ATTRIBUTE),
-            false => rustix::fs::fsetxattr(file, ATTRIBUTE, &value, rustix::fs::XattrFlags::empty()),
-        };
-        if matches!(result, Err(Errno::NODATA | Errno::NOTSUP)) { Ok(()) } else { Ok(result?) }
-    };
-    store.disk.run(save).await
+    store.disk.run(move || Ok(file.set_attribute(&value)?)).await
 }
 
 pub async fn recorded_offset(
@@ -113,17 +98,16 @@ impl Appends {
         Appends { client, files: FileMutex::default() }
     }
 
-    /// Returns how many bytes were written.
     pub async fn append(
         &self,
         copies: &Copies,
         object: ObjectRef,
         operation: Operation,
         payload: &Payload,
-    ) -> Result<u64, Fault> {
+    ) -> Result<ObjectResponse, Fault> {
         let _turn = self.files.lock(object.ino).await;
-        copies.require_primary(&copies.placements.entry(object.into()), object).await?;
-        let mut history = match copies.store.get(object).await {
+        let known = copies.require_primary(&copies.placements.entry(object.into()), object).await?;
+        let mut history = match copies.store.get(known.placement.reference(object)).await {
             Ok(Some(first)) => History::load(&copies.store, &first).await?,
             Ok(None) => History::default(),
             // Another copy has the history, and takes over.
@@ -138,13 +122,18 @@ impl Appends {
         history.record(operation, offset, length);
         history.save(copies, object).await?;
         let result = self.client.write_open(object.ino, offset, payload).await;
+        let verifiers = self.client.take_unsynced(object.ino);
         let written = *result.as_ref().unwrap_or(&0);
         // After a stop the next daemon finds the record and writes all of it.
         if written < length && !matches!(result, Err(Error::Stopped)) {
             history.record(operation, offset, written);
             history.save(copies, object).await?;
         }
-        Ok(result.map_err(|error| error.errno())?)
+        Ok(ObjectResponse {
+            length: result.map_err(|error| error.errno())?,
+            verifiers,
+            ..ObjectResponse::default()
+        })
     }
 
     /// Truncates an object between two appends, and forgets the earlier ones.

@@ -1,6 +1,7 @@
 //! Keeps the copies of an object the same. Its primary orders each change, applies it to all current copies, and has those
 //! that missed it marked stale before the client hears of success.
 
+use super::object::Mark;
 use super::placement::{Entry, Known, Placements};
 use super::store::Store;
 use super::{Fault, append};
@@ -8,8 +9,8 @@ use crate::buffers::{Payload, Pool};
 use crate::layout::FILE_BYTES_MAX;
 use crate::peers::Peers;
 use crate::rpc::{
-    self, AllocateMode, Extent, MISDIRECTED, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse, Placement,
-    PlacementRequest,
+    self, AllocateMode, Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectRef, ObjectRequest, ObjectResponse,
+    Placement, PlacementRequest,
 };
 use base::NodeId;
 use bytes::Bytes;
@@ -18,8 +19,6 @@ use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// With less space than this, clients wait for their writes, so that `write` itself reports ENOSPC.
-const ROOM_BYTES: u64 = 1 << 30;
 pub const WHOLE: Range<u64> = 0..u64::MAX;
 
 type Outcome = (NodeId, Result<ObjectResponse, Fault>);
@@ -30,16 +29,13 @@ pub struct Copies {
     pub placements: Placements,
     /// Those of the server.
     pub buffers: Arc<Pool>,
-    /// The canary of the fault tests: changes are acknowledged before the other copies have them.
-    #[cfg(test)]
-    pub acknowledges_early: std::sync::atomic::AtomicBool,
 }
 
 impl Copies {
     /// Fails unless this server's copy is current.
     pub async fn require_current(&self, object: ObjectRef) -> Result<Arc<Placement>, Fault> {
-        let known =
-            self.placements.entry(object.into()).placement(&self.peers, object, false, |_| true).await?;
+        let (entry, local) = (self.placements.entry(object.into()), self.peers.local());
+        let known = entry.placement(&self.peers, object, false, |placement| placement.has(local)).await?;
         self.peers.lease().await;
         if known.placement.has(self.peers.local()) { Ok(known.placement) } else { Err(MISDIRECTED.into()) }
     }
@@ -49,7 +45,7 @@ impl Copies {
         let is_primary = |placement: &Placement| placement.primary() == Some(self.peers.local());
         let mut known = entry.placement(&self.peers, object, false, is_primary).await?;
         if !is_primary(&known.placement) && known.placement.has(self.peers.local()) {
-            self.store.get(object).await?;
+            self.store.get(known.placement.reference(object)).await?;
             known = entry.placement(&self.peers, object, true, is_primary).await?;
         }
         self.peers.lease().await;
@@ -67,34 +63,35 @@ impl Copies {
         let (range, needs_space) = affected(&request, &payload)?;
         let _lock = entry.lock(range.clone()).await;
         let known = self.require_primary(&entry, object).await?;
-        let is_sync = request.call == Some(ObjectCall::Sync(()));
-        if !is_sync {
+        let placement = &*known.placement;
+        let own = self.store.get(placement.reference(object)).await.ok().flatten();
+        if !matches!(request.call, Some(ObjectCall::Sync(()) | ObjectCall::RecordAppends(_))) {
             request.time = entry.next_time(request.time);
+            request.sequence = entry.next_sequence(own.map_or(0, |own| own.stamp().sequence));
         }
-        let others: Vec<NodeId> = known.placement.nodes().skip(1).collect();
-        #[cfg(test)]
-        let others = if self.acknowledges_early.load(std::sync::atomic::Ordering::Relaxed) {
-            Vec::new()
-        } else {
-            others
-        };
+        let others: Vec<NodeId> = placement.nodes().skip(1).collect();
         if !others.is_empty() && !payload.is_registered() {
             payload = self.buffers.share(payload.bytes);
         }
-        let (request, payload, placement) = (&request, &payload, &*known.placement);
+        let (request, payload) = (&request, &payload);
         let on = |node| async move {
             // The target of a rebuild may have nothing yet.
-            let must_exist = object.must_exist && placement.has(node);
-            let request = ObjectRequest { object: ObjectRef { must_exist, ..object }, ..request.clone() };
-            (node, self.apply_on(node, request, payload).await)
+            let object = ObjectRef {
+                must_exist: object.must_exist && placement.has(node),
+                ..placement.reference(object)
+            };
+            (node, self.apply_on(node, ObjectRequest { object, ..request.clone() }, payload).await)
         };
         let mut outcomes: Vec<Outcome> = Vec::new();
         // A full disk should refuse a write, and not cost a copy. So this copy changes only after the others.
         if needs_space && !others.is_empty() {
-            if let Ok(open) = self.store.get_or_create(object).await
-                && let Err(full @ Fault::System(Errno::NOSPC)) = open.check_space(range).await
-            {
-                return Err(full);
+            let is_buffered = request.grant.is_some_and(|grant| grant.is_buffered);
+            let claim = match self.store.get_or_create(placement.reference(object)).await {
+                Ok(open) => self.store.claim(&open, range, is_buffered).await,
+                Err(fault) => Err(fault),
+            };
+            if let Err(Fault::System(Errno::NOSPC)) = claim {
+                return Err(Errno::NOSPC.into());
             }
             outcomes = join_all(others.iter().copied().map(on)).await;
             if outcomes.iter().all(|(_, result)| *result == Err(Errno::NOSPC.into())) {
@@ -105,7 +102,31 @@ impl Copies {
         outcomes.extend(join_all(rest.map(on)).await);
         let response = Box::pin(self.conclude(object, &known.placement, outcomes)).await?;
         // A new copy may have missed it, or another primary may have ordered it differently.
-        if entry.is_valid(&known) { Ok(response) } else { Err(MISDIRECTED.into()) }
+        entry.is_valid(&known).then_some(()).ok_or(MISDIRECTED)?;
+        Ok(ObjectResponse { verifiers: placement.verifiers(object), ..response })
+    }
+
+    /// A change of this copy alone, if it comes from the primary. One that is late must not overwrite its successor's.
+    pub async fn follow(
+        &self,
+        from: NodeId,
+        mut request: ObjectRequest,
+        payload: Payload,
+    ) -> Result<ObjectResponse, Fault> {
+        let (object, entry, local) =
+            (request.object, self.placements.entry(request.object.into()), self.peers.local());
+        let is_follower = |placement: &Placement| {
+            placement.primary() == Some(from) && (placement.has(local) || placement.target() == Some(local))
+        };
+        let known = entry.placement(&self.peers, object, false, is_follower).await?;
+        is_follower(&known.placement).then_some(()).ok_or(MISDIRECTED)?;
+        request.object = if known.placement.has(local) {
+            known.placement.reference(object)
+        } else {
+            ObjectId::from(object).into()
+        };
+        let _lock = entry.lock_under(&known, affected(&request, &payload)?.0).await?;
+        self.apply(request, payload.bytes).await
     }
 
     /// If only some copies have the change, the others become stale, and the client has to send it again.
@@ -142,7 +163,8 @@ impl Copies {
     /// False if one of them is still current.
     pub async fn mark_stale(&self, object: ObjectRef, nodes: &[NodeId]) -> Result<bool, Fault> {
         let failed = nodes.iter().map(|node| node.0).collect();
-        let placement = self.peers.placement(PlacementRequest { object, failed, takes_over: false }).await?;
+        let placement =
+            self.peers.placement(PlacementRequest { object, failed, ..PlacementRequest::default() }).await?;
         Ok(!placement.has(self.peers.local()) || !nodes.iter().any(|node| placement.has(*node)))
     }
 
@@ -169,32 +191,48 @@ impl Copies {
     }
 
     /// A change of this server's copy alone.
-    pub async fn apply(&self, request: ObjectRequest, bytes: Bytes) -> Result<ObjectResponse, Fault> {
-        let ObjectRequest { object, checksums, time, call, .. } = request;
-        let (store, mut response) = (&*self.store, ObjectResponse::default());
+    async fn apply(&self, request: ObjectRequest, bytes: Bytes) -> Result<ObjectResponse, Fault> {
+        let ObjectRequest { object, checksums, time, sequence, grant, is_repair, call, .. } = request;
+        let (store, grant, mut response) =
+            (&*self.store, grant.unwrap_or_default(), ObjectResponse::default());
         match call.ok_or(Errno::NOSYS)? {
+            ObjectCall::Sync(()) => {
+                Box::pin(store.sync(store.get(object).await?.as_slice(), |_| false)).await?
+            }
             ObjectCall::Write(offset) => {
                 response.length = bytes.len() as u64;
-                range_of(Extent { offset, length: response.length })?;
-                let usable = store.get_or_create(object).await?.write(offset, bytes, checksums, time).await?;
-                response.has_room = usable >= ROOM_BYTES;
+                let range = range_of(Extent { offset, length: response.length })?;
+                let _changing = store.superblock.begin_change().await?;
+                let open = store.get_or_create(object).await?;
+                let claim = store.claim(&open, range, grant.is_buffered).await?;
+                match is_repair {
+                    true => Box::pin(open.restore(offset, bytes, checksums, time)).await?,
+                    false => open.write(offset, bytes, checksums, Mark { time, sequence }).await?,
+                }
+                response.has_room = claim.renew(grant);
             }
-            call => Box::pin(self.apply_rare(object, call, time)).await?,
+            call => Box::pin(self.apply_rare(object, call, Mark { time, sequence })).await?,
         }
         Ok(response)
     }
 
-    async fn apply_rare(&self, object: ObjectRef, call: ObjectCall, time: i64) -> Result<(), Fault> {
+    async fn apply_rare(&self, object: ObjectRef, call: ObjectCall, mark: Mark) -> Result<(), Fault> {
         let store = &*self.store;
+        let _changing = store.superblock.begin_change().await?;
         let changed = match call {
-            ObjectCall::Sync(()) => return store.sync(store.get(object).await?.as_slice(), |_| false).await,
             ObjectCall::RecordAppends(history) => {
                 return append::save_history(store, &*store.get_or_create(object).await?, history).await;
             }
+            ObjectCall::Prepare(length) => return store.salvage(object.into()).await?.resize(length).await,
+            ObjectCall::MarkLost(lost) => {
+                return store.get_or_create(object).await?.mark_lost(lost.first_block, &lost.checksums).await;
+            }
             ObjectCall::Allocate(allocate) => {
                 let mode = AllocateMode::try_from(allocate.mode).map_err(|_| Errno::OPNOTSUPP)?;
-                let open = store.get_or_create(object).await?;
-                open.allocate(mode, range_of(allocate.extent)?).await.map(|()| open)?
+                let (open, range) = (store.get_or_create(object).await?, range_of(allocate.extent)?);
+                let needed = if mode == AllocateMode::PunchHole { 0..0 } else { range.clone() };
+                let _claim = store.claim(&open, needed, false).await?;
+                open.allocate(mode, range).await.map(|()| open)?
             }
             ObjectCall::Truncate(length) => {
                 let open = match store.get(object).await {
@@ -202,9 +240,10 @@ impl Copies {
                     Ok(None) if length == 0 => return Ok(()),
                     Ok(None) => store.get_or_create(object).await?,
                     // Nothing of a lost object is wanted, so the file can be written again.
-                    Err(Fault::Missing | Fault::BadHeader) if length == 0 => {
+                    Err(Fault::Missing | Fault::BadHeader | Fault::Outdated) if length == 0 => {
                         store.destroy(object).await?;
-                        store.get_or_create(ObjectRef { must_exist: false, ..object }).await?
+                        let open = store.get_or_create(ObjectId::from(object).into()).await?;
+                        store.confirm(std::slice::from_ref(&open), object.version).await.map(|()| open)?
                     }
                     Err(fault) => return Err(fault),
                 };
@@ -213,7 +252,7 @@ impl Copies {
             }
             _ => return Err(Errno::NOSYS.into()),
         };
-        changed.set_time(time).await;
+        changed.mark(mark).await;
         Ok(())
     }
 }
@@ -228,6 +267,8 @@ fn affected(request: &ObjectRequest, payload: &Payload) -> Result<(Range<u64>, b
             (range_of(allocate.extent)?, allocate.mode() != AllocateMode::PunchHole)
         }
         Some(ObjectCall::Sync(())) => (0..0, false),
+        // The sender's lock on the piece keeps other changes of it away.
+        Some(ObjectCall::MarkLost(_)) => (0..0, false),
         _ => (WHOLE, false),
     })
 }
@@ -237,6 +278,7 @@ pub fn checked(response: ObjectResponse) -> Result<ObjectResponse, Fault> {
     match response.errno {
         0 => Ok(response),
         code if response.cause.is_empty() => Err(rpc::errno_of(code).into()),
+        _ if response.is_out_of_service => Err(Fault::OutOfService(response.cause)),
         _ => Err(Fault::Other(response.cause)),
     }
 }

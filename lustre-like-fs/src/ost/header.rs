@@ -1,18 +1,24 @@
 //! The layout of an object's checksum file. Pure.
 //!
 //! ```text
-//!  0               8              16           24              28         32   64
-//!  | stable length | intent start | intent end | tail checksum | checksum | 0 | 4 bytes for each block ...    little-endian
+//!  0               8              16           24              28
+//!  | stable length | intent start | intent end | tail checksum | checksum |                               little-endian
+//!  32              40             48           56              60         64
+//!  | version       | sequence     | mtime      | is changed    | checksum | 4 bytes for each block ...
 //! ```
 //!
 //! Data and checksums reach the disk in any order. So the header, like a RAID write-intent bitmap, names the blocks where
 //! they may differ after a crash: those past the stable length, and those in the intent range. It is widened durably before
 //! such a write and narrowed after a sync. An empty file is a valid header: nothing is stable.
+//!
+//! The second line is the copy's [`Stamp`]. Format 2 has zeros there, and ignores it.
 
 use crate::checksum::{self, BLOCK};
+use crate::rpc::Stamp;
 use std::ops::Range;
 
 pub const HEADER_BYTES: usize = 32;
+pub const STAMP_AT: u64 = HEADER_BYTES as u64;
 const FIRST_CHECKSUM: u64 = 64;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,12 +33,7 @@ pub struct Header {
 
 impl Header {
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let mut bytes = [0; HEADER_BYTES];
-        let words = [self.stable_length, self.intent.start, self.intent.end, self.tail.into()];
-        bytes.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
-        let own = checksum::of_block(&bytes);
-        bytes[28..].copy_from_slice(&own.to_le_bytes());
-        bytes
+        encode_line([self.stable_length, self.intent.start, self.intent.end, self.tail.into()])
     }
 
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<Header> {
@@ -63,6 +64,35 @@ impl Header {
     }
 }
 
+/// A stamp with the time of the last change. fdatasync(2) skips the data file's own time, and makes this one durable.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct TimedStamp {
+    pub stamp: Stamp,
+    pub mtime: i64,
+}
+
+impl TimedStamp {
+    pub fn encode(&self) -> [u8; HEADER_BYTES] {
+        let Stamp { version, sequence, is_changed } = self.stamp;
+        encode_line([version, sequence, self.mtime.cast_unsigned(), is_changed.into()])
+    }
+
+    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<TimedStamp> {
+        let word = |index: usize| u64::from_le_bytes(bytes.as_chunks().0[index]);
+        let stamp = Stamp { version: word(0), sequence: word(1), is_changed: word(3) as u32 != 0 };
+        Some(TimedStamp { stamp, mtime: word(2).cast_signed() }).filter(|timed| timed.encode() == *bytes)
+    }
+}
+
+/// The upper half of the last word becomes the checksum.
+fn encode_line(words: [u64; 4]) -> [u8; HEADER_BYTES] {
+    let mut bytes = [0; HEADER_BYTES];
+    bytes.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+    let own = checksum::of_block(&bytes);
+    bytes[28..].copy_from_slice(&own.to_le_bytes());
+    bytes
+}
+
 /// Where the checksum of a block is in the file.
 pub fn position(block: u64) -> u64 {
     FIRST_CHECKSUM + block * 4
@@ -85,6 +115,15 @@ mod tests {
             prop_assert_eq!(Header::decode(&bytes), Some(header));
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert_eq!(Header::decode(&bytes), None);
+        }
+
+        #[test]
+        fn so_does_a_stamp(version: u64, sequence: u64, mtime: i64, is_changed: bool, bit in 0..HEADER_BYTES * 8) {
+            let timed = TimedStamp { stamp: Stamp { version, sequence, is_changed }, mtime };
+            let mut bytes = timed.encode();
+            prop_assert_eq!(TimedStamp::decode(&bytes), Some(timed));
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            prop_assert_eq!(TimedStamp::decode(&bytes), None);
         }
     }
 

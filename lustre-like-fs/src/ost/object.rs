@@ -3,32 +3,41 @@
 //! Invariant: outside the `unverified` ranges the stored checksums are those of what was written, and the header on disk
 //! covers every block that was changed since its last sync.
 
-use super::disk::{Disk, read_fully};
-use super::header::{self, HEADER_BYTES, Header};
-use super::{Fault, space};
+mod repair;
+mod sync;
+
+use super::Fault;
+use super::disk::Disk;
+use super::header::{self, HEADER_BYTES, Header, STAMP_AT, TimedStamp};
+use super::volume::{SharedFile, StoredFile};
+use super::watchdog::Kind;
 use crate::buffers::Buffer;
 use crate::checksum::{self, BLOCK, ZEROS};
 use crate::clock::now_ns;
-use crate::rpc::{AllocateMode, ObjectStat, ObjectState};
+use crate::rpc::{AllocateMode, ObjectStat, ObjectState, Stamp};
 use bytes::Bytes;
-use rustix::fs::{FallocateFlags, SeekFrom, Timespec, Timestamps};
-use rustix::io::{Errno, ReadWriteFlags};
-use std::fs::File;
-use std::io::IoSlice;
+use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, SeekFrom};
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use tokio::sync::RwLock;
 
-const NANOS: i64 = 1_000_000_000;
-/// Blocks whose checksums are recomputed in one step.
-const RECOVERY_BLOCKS: u64 = 256;
-
 pub struct Object {
-    pub data: Arc<File>,
-    pub checksums: Arc<File>,
+    pub data: SharedFile,
+    pub checksums: SharedFile,
     disk: Arc<Disk>,
     state: RwLock<State>,
+    /// Changed only under the write lock of the `state`, and read without waiting for it.
+    stamp: Mutex<Stamp>,
+}
+
+/// What the primary says of a change.
+#[derive(Clone, Copy, Default)]
+pub struct Mark {
+    /// 0: now.
+    pub time: i64,
+    /// 0 for a repair, which makes the copy no newer, and from a primary of format 2.
+    pub sequence: u64,
 }
 
 #[derive(Default)]
@@ -46,6 +55,13 @@ struct State {
     intents: u32,
     /// The exact time of the last change, until it is stored. The filesystem's own stamps have the length of a clock tick.
     changed_at: Option<i64>,
+    /// The same once it is stored.
+    mtime: i64,
+    /// What the checksum file has, and what it has durably.
+    written_stamp: TimedStamp,
+    synced_stamp: TimedStamp,
+    /// Counts the [`Mark`]s with a sequence number.
+    marks: u64,
     /// A sync has failed and data may be lost. The kernel reports that only once.
     sync_error: Option<Fault>,
 }
@@ -62,16 +78,6 @@ impl State {
     }
 }
 
-/// An object at the start of a sync.
-pub struct Snapshot {
-    version: u64,
-    /// The header that holds once the sync has ended; `None` while checksums are being recomputed.
-    header: Option<Header>,
-    pub is_dirty: bool,
-    /// Its directory entries may not be durable.
-    pub is_new: bool,
-}
-
 /// The result of a read.
 pub struct Data {
     pub buffer: Buffer,
@@ -81,29 +87,50 @@ pub struct Data {
 
 impl Object {
     /// Finds out what a crash may have left inconsistent. Blocks.
-    pub fn load(data: File, checksums: File, disk: Arc<Disk>) -> Result<Object, Fault> {
-        let header = read_header(&checksums)?;
-        let stable = header.stable_length;
+    pub fn load(data: SharedFile, checksums: SharedFile, disk: Arc<Disk>) -> Result<Object, Fault> {
+        let (stat, cached) = (data.stat()?, read_header(&*checksums)?);
+        // It may have been open when a sync failed.
+        if !cached.intent.is_empty() || stat.length > cached.stable_length {
+            [&data, &checksums].into_iter().for_each(|file| file.drop_cache());
+        }
+        let (header, mut bytes) = (read_header(&*checksums)?, [0; HEADER_BYTES]);
+        checksums.read_fully(STAMP_AT, &mut bytes)?;
+        let (stable, timed) = (header.stable_length, TimedStamp::decode(&bytes).unwrap_or_default());
         // If synced bytes are gone, reading them fails.
-        let length = data.metadata()?.len().max(stable);
+        let length = stat.length.max(stable);
         let end = length.div_ceil(BLOCK);
-        if checksums.metadata()?.len() > header::position(end) {
-            checksums.set_len(header::position(end))?;
+        if checksums.stat()?.length > header::position(end) {
+            checksums.resize(header::position(end))?;
         }
         let mut first = stable.div_ceil(BLOCK);
         if !stable.is_multiple_of(BLOCK) {
             let (mut stored, mut tail) = ([0; 4], ZEROS);
-            read_fully(&checksums, header::position(first - 1), &mut stored)?;
+            checksums.read_fully(header::position(first - 1), &mut stored)?;
             if length > stable || u32::from_le_bytes(stored) != header.tail {
-                read_fully(&data, (first - 1) * BLOCK, &mut tail[..(stable % BLOCK) as usize])?;
+                data.read_fully((first - 1) * BLOCK, &mut tail[..(stable % BLOCK) as usize])?;
                 first -= u64::from(checksum::of_block(&tail) == header.tail);
             }
         }
         let mut unverified = vec![header.intent.start..header.intent.end.min(end), first..end];
         unverified.retain(|blocks| !blocks.is_empty());
         let version = u64::from(stable == 0 || !unverified.is_empty());
-        let state = RwLock::new(State { length, header, unverified, version, ..State::default() });
-        Ok(Object { data: Arc::new(data), checksums: Arc::new(checksums), disk, state })
+        let stamp = Mutex::new(Stamp { is_changed: timed.stamp.is_changed || version > 0, ..timed.stamp });
+        let state = RwLock::new(State {
+            length,
+            header,
+            unverified,
+            version,
+            changed_at: (timed.mtime > stat.mtime).then_some(timed.mtime),
+            mtime: timed.mtime,
+            written_stamp: timed,
+            synced_stamp: timed,
+            ..State::default()
+        });
+        Ok(Object { data, checksums, disk, state, stamp })
+    }
+
+    pub fn stamp(&self) -> Stamp {
+        *self.stamp.lock()
     }
 
     /// Reads `wanted`, as far as the object reaches, into a buffer with room for all blocks that it touches. Whole blocks
@@ -130,22 +157,19 @@ impl Object {
     }
 
     /// Writes `bytes`, which are not empty and have these `checksums` (see [`checksum::of_range`]).
-    /// `time` is that of the change, or 0 for now. Returns the space that objects may still use.
     pub async fn write(
         &self,
         offset: u64,
         bytes: Bytes,
         checksums: Vec<u32>,
-        time: i64,
-    ) -> Result<u64, Fault> {
+        mark: Mark,
+    ) -> Result<(), Fault> {
         let mut state = self.state.write().await;
-        let (usable, earlier) =
-            (self.check_space(offset..offset + bytes.len() as u64).await?, state.changed_at);
+        let earlier = state.changed_at;
         self.write_locked(&mut state, offset, bytes, checksums).await?;
-        if time != 0 {
-            state.changed_at = earlier.max(Some(time));
-        }
-        Ok(usable)
+        let time = if mark.time == 0 { 0 } else { mark.time.max(earlier.unwrap_or(i64::MIN)) };
+        self.note(&mut state, Mark { time, ..mark });
+        Ok(())
     }
 
     async fn write_locked(
@@ -208,7 +232,6 @@ impl Object {
         if mode == AllocateMode::PunchHole {
             return self.punch(&mut state, range).await;
         }
-        self.check_space(range.clone()).await?;
         let length = state.length;
         state.changed_from(length);
         // The size is set afterwards: a failed call may have allocated a part.
@@ -249,7 +272,7 @@ impl Object {
     /// SEEK_DATA or SEEK_HOLE; `None` if there is none before the end.
     pub async fn seek(&self, from: SeekFrom) -> Result<Option<u64>, Fault> {
         let state = self.state.read().await;
-        match self.data.metadata()?.len() < state.length {
+        match self.data.stat()?.length < state.length {
             true => Err(Fault::Truncated),
             false => self.seek_in(&self.data, from).await,
         }
@@ -258,21 +281,29 @@ impl Object {
     pub async fn stat(&self, stripe: u32) -> Result<ObjectStat, Fault> {
         let mut state = self.state.write().await;
         self.store_time(&mut state).await?;
-        let stat = self.data.metadata()?;
-        let mtime = stat.mtime().saturating_mul(NANOS).saturating_add(stat.mtime_nsec());
+        let stat = self.data.stat()?;
         Ok(ObjectStat {
             stripe,
             state: ObjectState::Present.into(),
             length: state.length,
-            blocks: stat.blocks(),
-            mtime,
+            blocks: stat.blocks,
+            mtime: stat.mtime,
         })
     }
 
-    /// Sets the time of the last change, which all copies share. 0 leaves it.
-    pub async fn set_time(&self, time: i64) {
+    /// Follows a change other than a write.
+    pub async fn mark(&self, mark: Mark) {
+        self.note(&mut *self.state.write().await, mark);
+    }
+
+    fn note(&self, state: &mut State, Mark { time, sequence }: Mark) {
         if time != 0 {
-            self.state.write().await.changed_at = Some(time);
+            state.changed_at = Some(time);
+        }
+        if sequence != 0 {
+            let mut stamp = self.stamp.lock();
+            (stamp.sequence, stamp.is_changed) = (stamp.sequence.max(sequence), true);
+            state.marks += 1;
         }
     }
 
@@ -283,100 +314,11 @@ impl Object {
 
     async fn store_time(&self, state: &mut State) -> Result<(), Fault> {
         if let Some(at) = state.changed_at.take() {
-            let (data, at) =
-                (self.data.clone(), Timespec { tv_sec: at.div_euclid(NANOS), tv_nsec: at.rem_euclid(NANOS) });
-            self.disk
-                .run(move || {
-                    Ok(rustix::fs::futimens(data, &Timestamps { last_access: at, last_modification: at })?)
-                })
-                .await?;
+            state.mtime = at;
+            let data = self.data.clone();
+            self.disk.run(move || Ok(data.set_mtime(at)?)).await?;
         }
         Ok(())
-    }
-
-    /// Recomputes some of the checksums that a crash left in doubt. Returns how many differed; `None` if none are left.
-    pub async fn recover_step(&self) -> Result<Option<usize>, Fault> {
-        let mut state = self.state.write().await;
-        let Some(Range { start, end }) = state.unverified.last().cloned() else { return Ok(None) };
-        let end = end.min(state.length.div_ceil(BLOCK));
-        let data =
-            self.seek_in(&self.data, SeekFrom::Data(start * BLOCK)).await?.map(|offset| offset / BLOCK);
-        let stored = self.seek_in(&self.checksums, SeekFrom::Data(header::position(start))).await?;
-        let start = stored
-            .map(|offset| (offset - header::position(0)) / 4)
-            .into_iter()
-            .chain(data)
-            .min()
-            .unwrap_or(end);
-        let (blocks, mut differed) = (start..end.min(start + RECOVERY_BLOCKS), 0);
-        if !blocks.is_empty() {
-            let buffer = Buffer::heap(((blocks.end - start) * BLOCK) as usize);
-            let (buffer, length) = self.read_blocks(&state, &blocks, buffer).await?;
-            let actual = checksum::of_range(0, &buffer[..length]);
-            differed = self
-                .stored_checksums(&blocks)
-                .await?
-                .iter()
-                .zip(&actual)
-                .filter(|(stored, actual)| stored != actual)
-                .count();
-            if differed > 0 {
-                self.store_checksums(start, &actual).await?;
-            }
-        }
-        state.version += 1;
-        state.unverified.pop();
-        if blocks.end < end {
-            state.unverified.push(blocks.end..end);
-        }
-        Ok(Some(differed))
-    }
-
-    /// To be called before both files are synced.
-    pub async fn begin_sync(&self) -> Result<Snapshot, Fault> {
-        let mut state = self.state.write().await;
-        let (length, is_dirty) = (state.length, state.version != state.synced_version);
-        let mut tail = state.header.tail;
-        if is_dirty || length != state.header.stable_length {
-            tail = self.stored_checksums(&checksum::blocks(&(length..length))).await?.pop().unwrap_or(0);
-        }
-        state.sync_started = (state.version, u64::MAX);
-        let header =
-            state.unverified.is_empty().then_some(Header { stable_length: length, intent: 0..0, tail });
-        Ok(Snapshot { version: state.version, header, is_dirty, is_new: state.header.stable_length == 0 })
-    }
-
-    /// Narrows the header after a sync. `idle`: no more overwrites are expected.
-    pub async fn end_sync(
-        &self,
-        snapshot: Snapshot,
-        result: Result<(), Fault>,
-        idle: bool,
-    ) -> Result<(), Fault> {
-        let mut state = self.state.write().await;
-        state.synced_version = state.synced_version.max(snapshot.version);
-        state.sync_error = state.sync_error.take().or(result.err());
-        state.sync_error.clone().map_or(Ok(()), Err)?;
-        let (latest, changed_from) = state.sync_started;
-        let Some(mut header) = snapshot.header.filter(|_| latest == snapshot.version) else { return Ok(()) };
-        if changed_from < header.stable_length {
-            header = state.header.stable_below(changed_from);
-        } else if !idle && state.intents > 1 {
-            header.intent = state.header.intent.clone();
-        }
-        // The old header covers more, so the new one need not be durable, and may fail to be written.
-        if header != state.header && header.stable_length >= state.header.stable_length {
-            let _ = self.disk.write(&self.checksums, 0, header.encode().to_vec().into()).await;
-            state.header = header;
-        }
-        Ok(())
-    }
-
-    /// Whether closing it loses nothing.
-    pub fn can_close(&self) -> bool {
-        self.state.try_read().is_ok_and(|state| {
-            state.version == state.synced_version && state.unverified.is_empty() && state.sync_error.is_none()
-        })
     }
 
     async fn begin_change(&self, state: &mut State, range: &Range<u64>) -> Result<(), Fault> {
@@ -390,29 +332,18 @@ impl Object {
 
     async fn store_header_durably(&self, state: &mut State, header: Header) -> Result<(), Fault> {
         let (file, bytes) = (self.checksums.clone(), header.encode());
-        self.disk
-            .run(move || Ok(rustix::io::pwritev2(file, &[IoSlice::new(&bytes)], 0, ReadWriteFlags::DSYNC)?))
-            .await?;
+        self.disk.sync(move || file.write_durably(0, &bytes)).await?;
         state.header = header;
         Ok(())
     }
 
-    /// ENOSPC if filling `range` could use up the disk's reserve. Holes before it need no space. Returns the usable bytes.
-    pub async fn check_space(&self, range: Range<u64>) -> Result<u64, Fault> {
-        let disk = space::from_statvfs(&rustix::fs::fstatvfs(&self.data)?);
-        let usable = disk.available.saturating_sub(space::reserve(disk.total));
-        if disk.total == 0 || range.end - range.start <= usable {
-            return Ok(usable);
-        }
+    /// The space that filling `range` takes, at most.
+    pub async fn space_for(&self, range: Range<u64>) -> Result<u64, Fault> {
         let hole = self.seek_in(&self.data, SeekFrom::Hole(range.start)).await?.unwrap_or(range.start);
         // Space from fallocate(2) looks like a hole until it is written.
-        let stat = self.data.metadata()?;
-        let allocated = stat.blocks() * 512 >= stat.len().max(range.end);
-        if allocated || range.end.saturating_sub(hole) <= usable {
-            Ok(usable)
-        } else {
-            Err(Errno::NOSPC.into())
-        }
+        let stat = self.data.stat()?;
+        let is_allocated = stat.blocks * 512 >= stat.length.max(range.end);
+        Ok(if is_allocated { 0 } else { range.end.saturating_sub(hole) })
     }
 
     /// A block's contents, padded with zeros.
@@ -455,34 +386,31 @@ impl Object {
     async fn set_lengths(&self, length: u64) -> Result<(), Fault> {
         let (data, checksums) = (self.data.clone(), self.checksums.clone());
         let end = header::position(length.div_ceil(BLOCK));
-        self.disk.run(move || Ok(data.set_len(length).and_then(|()| checksums.set_len(end))?)).await
+        self.disk
+            .run_as(Kind::Long, move || Ok(data.resize(length).and_then(|()| checksums.resize(end))?))
+            .await
     }
 
     async fn fallocate(
         &self,
-        file: &Arc<File>,
+        file: &SharedFile,
         flags: FallocateFlags,
         range: Range<u64>,
     ) -> Result<(), Fault> {
         let file = file.clone();
-        let call = move || rustix::fs::fallocate(&file, flags, range.start, range.end - range.start);
-        self.disk.run(|| Ok(rustix::io::retry_on_intr(call)?)).await
+        self.disk.run_as(Kind::Long, move || Ok(file.allocate(flags, range)?)).await
     }
 
-    async fn seek_in(&self, file: &Arc<File>, from: SeekFrom) -> Result<Option<u64>, Fault> {
+    async fn seek_in(&self, file: &SharedFile, from: SeekFrom) -> Result<Option<u64>, Fault> {
         let file = file.clone();
-        let seek = move || match rustix::fs::seek(file, from) {
-            Err(Errno::NXIO) => Ok(None),
-            found => Ok(Some(found?)),
-        };
-        self.disk.run(seek).await
+        self.disk.run(move || Ok(file.find(from)?)).await
     }
 }
 
 /// Blocks.
-pub fn read_header(checksums: &File) -> Result<Header, Fault> {
+pub fn read_header(checksums: &dyn StoredFile) -> Result<Header, Fault> {
     let mut bytes = [0; HEADER_BYTES];
-    read_fully(checksums, 0, &mut bytes)?;
+    checksums.read_fully(0, &mut bytes)?;
     Header::decode(&bytes).ok_or(Fault::BadHeader)
 }
 

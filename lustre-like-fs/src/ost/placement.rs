@@ -5,8 +5,9 @@
 use super::Fault;
 use crate::clock::now_ns;
 use crate::peers::Peers;
-use crate::rpc::{ObjectId, ObjectRef, Placement, PlacementRequest};
+use crate::rpc::{MISDIRECTED, ObjectId, ObjectRef, Placement, PlacementRequest};
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::pin::pin;
@@ -33,8 +34,14 @@ impl Placements {
             let mut state = entry.state.lock();
             (state.placement, state.invalidations) = (None, state.invalidations + 1);
             drop(state);
+            entry.unlocked.notify_waiters();
             entries.insert(object, entry);
         }
+    }
+
+    pub fn invalidate_all(&self) {
+        let objects: Vec<ObjectId> = self.0.lock().keys().copied().collect();
+        objects.into_iter().for_each(|object| self.invalidate(object));
     }
 }
 
@@ -53,6 +60,7 @@ struct State {
     locks: Vec<(u64, Range<u64>)>,
     last_lock: u64,
     last_time: i64,
+    last_sequence: u64,
 }
 
 /// A placement, and how often the entry had been invalidated before it.
@@ -87,12 +95,13 @@ impl Entry {
                 Ok(known) => return Ok(known),
                 Err(invalidations) => invalidations,
             };
-            let request = PlacementRequest { object, failed: Vec::new(), takes_over };
+            let request = PlacementRequest { object, takes_over, ..PlacementRequest::default() };
             let placement = Arc::new(peers.placement(request).await?);
             let mut state = self.state.lock();
             if state.invalidations == invalidations {
-                // Only the servers of current copies are told of a change.
-                state.placement = placement.has(peers.local()).then(|| placement.clone());
+                // Only these are told of a change.
+                let is_told = placement.has(peers.local()) || placement.target() == Some(peers.local());
+                state.placement = is_told.then(|| placement.clone());
                 return Ok(Known { placement, invalidations });
             }
         }
@@ -112,8 +121,26 @@ impl Entry {
         state.last_time
     }
 
+    /// The number of a change, greater than that of this copy. With the time in it, one that a crash has lost is not used again.
+    pub fn next_sequence(&self, own: u64) -> u64 {
+        let mut state = self.state.lock();
+        state.last_sequence = (state.last_sequence.max(own) + 1).max(now_ns().unsigned_abs());
+        state.last_sequence
+    }
+
     /// Waits for the earlier locks that overlap `range`.
     pub async fn lock(&self, range: Range<u64>) -> RangeLock<'_> {
+        self.lock_unless(range, || false).await
+    }
+
+    /// The same for a change from the primary of a `known` placement. It gives up when that is invalidated: this server may
+    /// be the primary by then, and hold the lock while it waits for the sender's.
+    pub async fn lock_under(&self, known: &Known, range: Range<u64>) -> Result<RangeLock<'_>, Errno> {
+        let lock = self.lock_unless(range, || !self.is_valid(known)).await;
+        if self.is_valid(known) { Ok(lock) } else { Err(MISDIRECTED) }
+    }
+
+    async fn lock_unless(&self, range: Range<u64>, gives_up: impl Fn() -> bool) -> RangeLock<'_> {
         let lock = {
             let state = &mut *self.state.lock();
             state.last_lock += 1;
@@ -126,7 +153,7 @@ impl Entry {
         loop {
             let mut unlocked = pin!(self.unlocked.notified());
             unlocked.as_mut().enable();
-            if !self.state.lock().locks.iter().any(blocks) {
+            if !self.state.lock().locks.iter().any(blocks) || gives_up() {
                 return lock;
             }
             unlocked.await;

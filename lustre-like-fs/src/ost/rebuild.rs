@@ -1,75 +1,102 @@
-//! A primary's part in rebuilding a stale copy. The copy is emptied and then gets every change, while the data is sent to
-//! it piece by piece under the range lock. So the object stays in use, and the work ends however busy it is.
+//! A primary's part in rebuilding a stale copy, in place. The copy gets every change, while it is reconciled with the others
+//! piece by piece under the range lock. So the object stays in use, and the work ends however busy it is.
 
 use super::copies::{Copies, WHOLE};
-use super::object::Data;
-use super::placement::Entry;
+use super::placement::{Entry, Known};
+use super::reconcile::{PIECE_BYTES, Task};
 use super::{Fault, append};
-use crate::buffers::{Buffer, Payload};
-use crate::checksum::BLOCK;
 use crate::rpc::{
-    MISDIRECTED, ObjectCall, ObjectList, ObjectRef, ObjectRequest, ObjectResponse, Rebuild, RebuildStep,
-    TRANSFER_BYTES_MAX,
+    Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest, ObjectResponse, Rebuild,
+    RebuildStep,
 };
 use base::NodeId;
 use bytes::Bytes;
-use rustix::fs::SeekFrom;
+use rustix::io::Errno;
 
 const PIECES_PER_STEP: usize = 4;
 
 impl Copies {
+    /// The response has the bytes that were compared, and the damage that the current copies have.
     pub async fn rebuild(&self, object: ObjectRef, step: RebuildStep) -> Result<ObjectResponse, Fault> {
-        let (entry, rebuild, target) =
-            (self.placements.entry(object.into()), step.rebuild, NodeId(step.rebuild.target));
-        let copy = ObjectRef { must_exist: false, ..object };
-        let nothing = Payload::from(Bytes::new());
-        let send = |call, time| {
-            self.apply_on(target, ObjectRequest { time, ..ObjectRequest::new(copy, call) }, &nothing)
-        };
-        let mut response = ObjectResponse::default();
-        let lock = entry.lock(if step.offset.is_none() { WHOLE } else { 0..0 }).await;
-        self.require_rebuild(&entry, object, rebuild).await?;
-        let source = self.store.get(object).await?;
+        let (entry, target) = (self.placements.entry(object.into()), NodeId(step.rebuild.target));
+        let mut response = ObjectResponse { offset: step.offset, ..ObjectResponse::default() };
         if step.offset.is_none() {
-            self.peers.store(target, ObjectCall::Destroy(ObjectList { objects: vec![copy] })).await?;
-            if source.is_some() {
-                send(ObjectCall::RecordAppends(Vec::new()), 0).await?;
+            let _lock = entry.lock(WHOLE).await;
+            let known = self.require_rebuild(&entry, object, step.rebuild).await?;
+            response.offset = self.prepare(known.placement.reference(object), target).await?.then_some(0);
+            if response.offset.is_none() {
+                return Ok(response);
             }
         }
-        drop(lock);
-        let Some(source) = source else { return Ok(response) };
-        let mut offset = step.offset.unwrap_or(0);
-        for piece in 0.. {
-            let Some(data) = source.seek(SeekFrom::Data(offset)).await? else { break };
-            let start = data / BLOCK * BLOCK;
-            if piece == PIECES_PER_STEP {
-                return Ok(ObjectResponse { offset: Some(start), ..response });
-            }
-            offset = start + TRANSFER_BYTES_MAX as u64;
-            let hole = source.seek(SeekFrom::Hole(data)).await?.unwrap_or(offset);
-            offset = offset.min(hole.max(start + 1).next_multiple_of(BLOCK));
-            let _lock = entry.lock(start..offset).await;
-            self.require_rebuild(&entry, object, rebuild).await?;
-            // The target verifies the checksums, so corrupt data is not copied.
-            let Data { buffer, range, checksums } =
-                source.read(start..offset, Buffer::heap((offset - start) as usize)).await?;
-            if !range.is_empty() {
-                let payload = self.buffers.share(Bytes::from_owner(buffer).slice(range));
-                let write = ObjectRequest { checksums, ..ObjectRequest::new(copy, ObjectCall::Write(start)) };
-                response.length += self.apply_on(target, write, &payload).await?.length;
-            }
+        for _ in 0..PIECES_PER_STEP {
+            let Some(offset) = response.offset else { break };
+            let _lock = entry.lock(offset..offset + PIECE_BYTES).await;
+            let placement = &self.require_rebuild(&entry, object, step.rebuild).await?.placement;
+            let extent = Extent { offset, length: PIECE_BYTES };
+            let task =
+                Task { object, placement, extent, repairs: true, primary_wins: false, target: Some(target) };
+            let outcome = self.reconcile(&task).await?;
+            let failure = outcome.broken.first().map(|(_, fault)| fault.clone());
+            (response.offset, response.length) = (outcome.next, response.length + outcome.compared);
+            self.conclude_piece(&task, outcome, &mut response.damage).await?;
+            failure.map_or(Ok(()), Err)?;
         }
-        let lock = entry.lock(WHOLE).await;
-        self.require_rebuild(&entry, object, rebuild).await?;
-        let stat = source.stat(object.stripe).await?;
-        send(ObjectCall::Truncate(stat.length), stat.mtime).await?;
-        send(ObjectCall::RecordAppends(append::load_history(&self.store, &source).await?), 0).await?;
-        drop(lock);
-        send(ObjectCall::Sync(()), 0).await.map(|_| response)
+        if response.offset.is_none() {
+            self.finish(&entry, object, step.rebuild).await?;
+        }
+        Ok(response)
     }
 
-    async fn require_rebuild(&self, entry: &Entry, object: ObjectRef, rebuild: Rebuild) -> Result<(), Fault> {
+    /// Gives the target the length of this copy. False if the object was never written, and the target has nothing now.
+    async fn prepare(&self, object: ObjectRef, target: NodeId) -> Result<bool, Fault> {
+        let (copy, source) = (ObjectRef::from(ObjectId::from(object)), self.store.get(object).await?);
+        let theirs = self.peers.store(target, ObjectCall::Stat(ObjectList::of([copy]))).await?.stamps.pop();
+        if theirs
+            .is_some_and(|theirs| theirs.version > source.as_ref().map_or(0, |source| source.stamp().version))
+        {
+            return Err(Fault::Other(format!(
+                "the copy on node {target} is newer than the current one, so it is kept"
+            )));
+        }
+        let destroy = || self.peers.store(target, ObjectCall::Destroy(ObjectList::of([copy])));
+        let Some(source) = source else { return Ok(destroy().await.map(|_| false)?) };
+        let (length, nothing) = (source.length().await, Bytes::new().into());
+        let send = |call| self.apply_on(target, ObjectRequest::new(copy, call), &nothing);
+        match send(ObjectCall::Prepare(length)).await {
+            // A server of format 2.
+            Err(Fault::System(Errno::NOSYS)) => {
+                destroy().await?;
+                send(ObjectCall::Truncate(length)).await.map(|_| true)
+            }
+            prepared => prepared.map(|_| true),
+        }
+    }
+
+    /// Sends what is not data, and makes the target durable.
+    async fn finish(&self, entry: &Entry, object: ObjectRef, rebuild: Rebuild) -> Result<(), Fault> {
+        let (nothing, lock) = (Bytes::new().into(), entry.lock(WHOLE).await);
+        let known = self.require_rebuild(entry, object, rebuild).await?;
+        let source = self.store.get(known.placement.reference(object)).await?.ok_or(Fault::Missing)?;
+        let (stat, copy) = (source.stat(object.stripe).await?, ObjectRef::from(ObjectId::from(object)));
+        let send = |request| self.apply_on(NodeId(rebuild.target), request, &nothing);
+        let truncate = ObjectRequest::new(copy, ObjectCall::Truncate(stat.length));
+        send(ObjectRequest { time: stat.mtime, sequence: source.stamp().sequence, ..truncate }).await?;
+        send(ObjectRequest::new(
+            copy,
+            ObjectCall::RecordAppends(append::load_history(&self.store, &source).await?),
+        ))
+        .await?;
+        drop(lock);
+        send(ObjectRequest::new(copy, ObjectCall::Sync(()))).await.map(drop)
+    }
+
+    async fn require_rebuild(
+        &self,
+        entry: &Entry,
+        object: ObjectRef,
+        rebuild: Rebuild,
+    ) -> Result<Known, Fault> {
         let known = self.require_primary(entry, object).await?;
-        if known.placement.rebuild == Some(rebuild) { Ok(()) } else { Err(MISDIRECTED.into()) }
+        if known.placement.rebuild == Some(rebuild) { Ok(known) } else { Err(MISDIRECTED.into()) }
     }
 }

@@ -4,13 +4,14 @@
 //! dropped.
 #![allow(unsafe_code)]
 
+use super::volume::SharedFile;
+use super::watchdog::Running;
 use crate::buffers::Buffer;
 use bytes::Bytes;
 use io_uring::{IoUring, opcode, squeue, types::Fd};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use slab::Slab;
-use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::Arc;
@@ -30,7 +31,8 @@ enum Memory {
 struct Pending {
     memory: Memory,
     done: oneshot::Sender<(Memory, i32)>,
-    _file: Arc<File>,
+    _file: SharedFile,
+    _running: Running,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -91,39 +93,52 @@ impl Ring {
     /// One pread(2) into the first `length` bytes of `buffer`.
     pub async fn read(
         &self,
-        file: &Arc<File>,
+        file: &SharedFile,
         offset: u64,
         mut buffer: Buffer,
         length: usize,
+        running: Running,
     ) -> (Buffer, Result<usize, Errno>) {
-        let entry = opcode::Read::new(Fd(file.as_raw_fd()), buffer[..length].as_mut_ptr(), length as u32)
+        let entry = opcode::Read::new(descriptor(file), buffer[..length].as_mut_ptr(), length as u32)
             .offset(offset)
             .build();
-        match self.run(entry, file, Memory::Target(buffer)).await {
+        match self.run(entry, file, Memory::Target(buffer), running).await {
             (Memory::Target(buffer), result) => (buffer, result),
             (Memory::Source { .. }, _) => unreachable!("an operation gets its own memory back"),
         }
     }
 
     /// One pwrite(2).
-    pub async fn write(&self, file: &Arc<File>, offset: u64, bytes: Bytes) -> Result<usize, Errno> {
-        let entry = opcode::Write::new(Fd(file.as_raw_fd()), bytes.as_ptr(), bytes.len() as u32)
-            .offset(offset)
-            .build();
-        self.run(entry, file, Memory::Source { _bytes: bytes }).await.1
+    pub async fn write(
+        &self,
+        file: &SharedFile,
+        offset: u64,
+        bytes: Bytes,
+        running: Running,
+    ) -> Result<usize, Errno> {
+        let entry =
+            opcode::Write::new(descriptor(file), bytes.as_ptr(), bytes.len() as u32).offset(offset).build();
+        self.run(entry, file, Memory::Source { _bytes: bytes }, running).await.1
     }
 
     async fn run(
         &self,
         entry: squeue::Entry,
-        file: &Arc<File>,
+        file: &SharedFile,
         memory: Memory,
+        running: Running,
     ) -> (Memory, Result<usize, Errno>) {
         let permit = self.permits.clone().acquire_owned().await.expect("never closed");
         let (done, completed) = oneshot::channel();
         {
             let mut queues = self.queues.lock();
-            let key = queues.pending.insert(Pending { memory, done, _file: file.clone(), _permit: permit });
+            let key = queues.pending.insert(Pending {
+                memory,
+                done,
+                _file: file.clone(),
+                _running: running,
+                _permit: permit,
+            });
             // SAFETY: both callers build `entry` from `file` and `memory`, whose bytes do not move (see the invariant).
             unsafe { queues.ring.submission().push(&entry.user_data(key as u64)) }
                 .expect("a permit is a free entry");
@@ -134,6 +149,10 @@ impl Ring {
         let (memory, result) = completed.await.expect("the queues outlive this borrow");
         (memory, usize::try_from(result).map_err(|_| Errno::from_raw_os_error(-result)))
     }
+}
+
+fn descriptor(file: &SharedFile) -> Fd {
+    Fd(file.descriptor().map_or(-1, |descriptor| descriptor.as_raw_fd()))
 }
 
 impl Drop for Ring {

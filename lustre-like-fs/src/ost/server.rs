@@ -3,8 +3,9 @@
 use super::append::Appends;
 use super::copies::{Copies, range_of};
 use super::object::Data;
+use super::service::{Hooks, State};
 use super::store::Store;
-use super::{Fault, space};
+use super::{Fault, reconcile};
 use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, Payload, Pool};
 use crate::checksum::{self, BLOCK};
 use crate::client::Client;
@@ -12,7 +13,7 @@ use crate::error::Error;
 use crate::options::Options;
 use crate::peers::Peers;
 use crate::rpc::{
-    ObjectCall, ObjectRef, ObjectRequest, ObjectResponse, ObjectStat, ObjectState, PROTOCOL, Registration,
+    ObjectCall, ObjectList, ObjectRequest, ObjectResponse, ObjectStat, ObjectState, PROTOCOL, Registration,
     TRANSFER_BYTES_MAX,
 };
 use base::NodeId;
@@ -24,10 +25,7 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
-use tokio::sync::SetOnce;
-
-/// Lets the node's missing stores be created anew. False if none is missing.
-pub type ReplaceStores = Box<dyn Fn() -> Result<bool, Error> + Send + Sync>;
+use tokio::sync::watch;
 
 /// What an object server has served since its daemon started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,12 +44,13 @@ pub struct Traffic {
 }
 
 pub struct ObjectServer {
-    pub(crate) copies: Result<Copies, Fault>,
-    peers: Peers,
-    pub(crate) registration: Registration,
-    /// Until then the metadata server may not know that copies here are stale.
-    pub(crate) registered: SetOnce<()>,
-    replace_stores: ReplaceStores,
+    pub(super) copies: Result<Copies, Fault>,
+    pub(super) peers: Peers,
+    /// What it registers next, or has registered.
+    pub(super) registration: Mutex<Registration>,
+    /// Every change of it ends the requests that are under way.
+    pub(super) state: watch::Sender<State>,
+    pub(super) hooks: Hooks,
     buffers: Arc<Pool>,
     /// Separate, because an append holds its buffer while its writes wait for one on their primaries, and those hold
     /// theirs while they wait for one on the other copies.
@@ -66,7 +65,7 @@ impl ObjectServer {
     pub fn new(
         store: Result<Option<Arc<Store>>, &Error>,
         registration: Registration,
-        replace_stores: ReplaceStores,
+        hooks: Hooks,
         mut peers: Peers,
         options: &Options,
     ) -> ObjectServer {
@@ -74,7 +73,7 @@ impl ObjectServer {
         let store = store
             .map_err(|error| Fault::Other(error.to_string()))
             .and_then(|store| store.ok_or(Errno::NODEV.into()));
-        let pool = |share| Pool::new(peers.endpoint.clone(), options.buffers_per_pool() / share);
+        let pool = |share| Pool::new(peers.transport.fabric().cloned(), options.buffers_per_pool() / share);
         let (buffers, disk_io) =
             (Arc::new(pool(1)), store.as_ref().map_or("none", |store| store.disk.name()));
         let copies = store.map(|store| Copies {
@@ -82,14 +81,12 @@ impl ObjectServer {
             peers: peers.clone(),
             placements: Default::default(),
             buffers: buffers.clone(),
-            #[cfg(test)]
-            acknowledges_early: false.into(),
         });
         ObjectServer {
             copies,
-            registration,
-            registered: SetOnce::new(),
-            replace_stores,
+            registration: Mutex::new(registration),
+            state: watch::Sender::new(State::Registering),
+            hooks,
             buffers,
             append_buffers: pool(2),
             copy_buffers: pool(2),
@@ -103,73 +100,98 @@ impl ObjectServer {
         *self.traffic.lock()
     }
 
-    pub async fn sync_open_objects(&self) -> Result<(), Errno> {
-        let Ok(copies) = &self.copies else { return Ok(()) };
-        copies.store.sync_open().await.map_err(|fault| fault.errno())
-    }
-
     async fn execute(&self, from: NodeId, message: Message) -> Result<(ObjectResponse, Bytes), Fault> {
         let request = ObjectRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
         self.peers.admit(from, request.sender)?;
         self.traffic.lock().requests += 1;
         let call = request.call.as_ref().ok_or(Errno::NOSYS)?;
         if let Some(response) = self.about_server(call)? {
-            return Ok((response, Bytes::new()));
+            return Ok((response, message.bulk));
         }
-        self.registered.wait().await;
+        let mut state = self.state.subscribe();
+        let run =
+            if let ObjectCall::Stat(list) | ObjectCall::SyncAndStat(list) = call { list.run } else { 0 };
+        // The metadata server looks at the copies of a store that is registering.
+        let is_early = run != 0 && matches!(call, ObjectCall::Stat(_));
+        let ready = state.wait_for(|state| *state != State::Registering || is_early);
+        let trouble =
+            ready.await.map_err(|_| Error::Stopped)?.refusal(call.is_read_only() && !request.is_direct);
         let copies = self.copies.as_ref().map_err(Fault::clone)?;
-        let is_only_copy = match call.is_read_only() && !request.is_direct {
-            true => copies.require_current(request.object).await?.current.len() == 1,
-            false => true,
-        };
+        trouble.map_or(Ok(()), Err)?;
+        if run != 0 && run != self.registration.lock().run {
+            return Err(Fault::OutOfService("it has restarted".into()));
+        }
+        tokio::select! {
+            biased;
+            _ = state.changed() => Err(Error::Stopped.into()),
+            result = self.serve(copies, from, request, message.bulk) => result,
+        }
+    }
+
+    async fn serve(
+        &self,
+        copies: &Copies,
+        from: NodeId,
+        mut request: ObjectRequest,
+        bulk: Bytes,
+    ) -> Result<(ObjectResponse, Bytes), Fault> {
+        let (mut verifiers, mut is_only_copy) = (Vec::new(), true);
+        if request.call.as_ref().is_some_and(ObjectCall::is_read_only) && !request.is_direct {
+            let placement = copies.require_current(request.object).await?;
+            (verifiers, is_only_copy) = (placement.verifiers(request.object), placement.current.len() == 1);
+            request.object = placement.reference(request.object);
+            if let Some(ObjectCall::Stat(list)) = &mut request.call {
+                list.objects = vec![request.object];
+            }
+        }
         let resend = || ObjectResponse { transfer_failed: true, ..ObjectResponse::default() };
-        let response = match *call {
+        let mut response = match *request.call.as_ref().ok_or(Errno::NOSYS)? {
             ObjectCall::Read(extent) => {
                 return self.read(&copies.store, from, &request, range_of(extent)?).await;
             }
             ObjectCall::Write(offset) => {
                 let pool = if request.is_direct { &self.copy_buffers } else { &self.buffers };
-                match self.receive(pool, from, &request, offset, message.bulk).await? {
+                match self.receive(pool, from, &request, offset, bulk).await? {
                     None => resend(),
-                    Some(payload) if request.is_direct => copies.apply(request, payload.bytes).await?,
+                    Some(payload) if request.is_direct => copies.follow(from, request, payload).await?,
                     Some(payload) => copies.change(request, payload).await?,
                 }
             }
             ObjectCall::Append(operation) => {
-                match self.receive(&self.append_buffers, from, &request, 0, message.bulk).await? {
+                match self.receive(&self.append_buffers, from, &request, 0, bulk).await? {
                     None => resend(),
                     Some(payload) => {
-                        let length =
-                            Box::pin(self.appends.append(copies, request.object, operation, &payload))
-                                .await?;
-                        ObjectResponse { length, ..ObjectResponse::default() }
+                        Box::pin(self.appends.append(copies, request.object, operation, &payload)).await?
                     }
                 }
             }
-            _ => Box::pin(self.manage(copies, request)).await?,
+            _ => Box::pin(self.manage(copies, from, request)).await?,
         };
         // The client tries another copy.
         if !is_only_copy && response.stats.iter().any(|stat| stat.state() == ObjectState::Lost) {
             return Err(Fault::Missing);
         }
+        response.verifiers.append(&mut verifiers);
         Ok((response, Bytes::new()))
     }
 
-    /// The calls that are answered before the server has registered.
+    /// The calls that are answered whatever the state of the store.
     fn about_server(&self, call: &ObjectCall) -> Result<Option<ObjectResponse>, Fault> {
         let mut response = ObjectResponse::default();
         match call {
-            ObjectCall::Identify(()) => response.registration = Some(self.registration),
+            ObjectCall::Identify(()) => response.registration = Some(*self.registration.lock()),
             ObjectCall::Invalidate(list) => {
                 if let Ok(copies) = &self.copies {
                     list.objects.iter().for_each(|object| copies.placements.invalidate((*object).into()));
                 }
             }
             ObjectCall::Statfs(()) => {
-                response.space =
-                    Some(space::of(&self.copies.as_ref().map_err(Fault::clone)?.store.directory)?)
+                let store = &self.copies.as_ref().map_err(Fault::clone)?.store;
+                self.state.borrow().refusal(false).map_or(Ok(()), Err)?;
+                (response.space, response.room) =
+                    (Some(store.volume.space()?), Some(store.room()?.available));
             }
-            ObjectCall::ReplaceStores(()) => response.length = (self.replace_stores)()?.into(),
+            ObjectCall::ReplaceStores(()) => response.length = (self.hooks.replace_stores)()?.into(),
             _ => return Ok(None),
         }
         Ok(Some(response))
@@ -202,7 +224,7 @@ impl ObjectServer {
         let mut response =
             ObjectResponse { length: range.len() as u64, checksums, ..ObjectResponse::default() };
         if let Some(target) = request.buffer.as_ref().filter(|_| range.len() >= ONE_SIDED_BYTES_MIN) {
-            if buffer.push(&self.peers.endpoint, range.clone(), target).await.is_some() {
+            if buffer.push(self.peers.endpoint(), range.clone(), target).await.is_some() {
                 self.count(from, true, range.len());
                 return Ok((response, Bytes::new()));
             }
@@ -227,7 +249,7 @@ impl ObjectServer {
     ) -> Result<Option<Payload>, Fault> {
         let payload = match &request.buffer {
             None => Some(bulk.into()),
-            Some(source) => pool.take().await.pull(&self.peers.endpoint, source).await,
+            Some(source) => pool.take().await.pull(self.peers.endpoint(), source).await,
         };
         let Some(payload) = payload else { return Ok(None) };
         // The client may have been declared DOWN while this waited.
@@ -252,10 +274,15 @@ impl ObjectServer {
     }
 
     /// The calls without a payload.
-    async fn manage(&self, copies: &Copies, request: ObjectRequest) -> Result<ObjectResponse, Fault> {
+    async fn manage(
+        &self,
+        copies: &Copies,
+        from: NodeId,
+        request: ObjectRequest,
+    ) -> Result<ObjectResponse, Fault> {
         let (store, object, mut response) = (&*copies.store, request.object, ObjectResponse::default());
-        let seek = async |from| match store.get(object).await? {
-            Some(open) => open.seek(from).await,
+        let seek = async |whence| match store.get(object).await? {
+            Some(open) => open.seek(whence).await,
             None => Ok(None),
         };
         match request.call.clone().ok_or(Errno::NOSYS)? {
@@ -266,8 +293,8 @@ impl ObjectServer {
                     response.offset = super::append::recorded_offset(store, &first, operation).await?;
                 }
             }
-            ObjectCall::Stat(list) => response.stats = stat(store, &list.objects, false).await?,
-            ObjectCall::SyncAndStat(list) => response.stats = stat(store, &list.objects, true).await?,
+            ObjectCall::Stat(list) => return stat(store, &list, false).await,
+            ObjectCall::SyncAndStat(list) => return stat(store, &list, true).await,
             ObjectCall::Destroy(list) => {
                 for object in list.objects {
                     copies.placements.invalidate(object.into());
@@ -278,7 +305,11 @@ impl ObjectServer {
             ObjectCall::SyncStore(()) => store.sync_open().await.and(store.sync_inherited().await)?,
             ObjectCall::Rebuild(step) => return copies.rebuild(object, step).await,
             ObjectCall::Scrub(scrub) => return copies.scrub(object, scrub).await,
-            _ if request.is_direct => return copies.apply(request, Bytes::new()).await,
+            ObjectCall::Summarize(summarize) => {
+                response.summary = Some(reconcile::summarize(store, object, &summarize).await?)
+            }
+            _ if request.is_direct => return copies.follow(from, request, Bytes::new().into()).await,
+            ObjectCall::Prepare(_) | ObjectCall::MarkLost(_) => return Err(Errno::INVAL.into()),
             ObjectCall::Truncate(_) => return self.appends.truncate(copies, request).await,
             _ => return copies.change(request, Bytes::new().into()).await,
         }
@@ -296,6 +327,7 @@ impl Service for ObjectServer {
                     ObjectResponse {
                         errno: errno.raw_os_error().unsigned_abs(),
                         cause,
+                        is_out_of_service: matches!(fault, Fault::OutOfService(_)),
                         ..ObjectResponse::default()
                     },
                     Bytes::new(),
@@ -306,26 +338,28 @@ impl Service for ObjectServer {
     }
 }
 
-async fn stat(store: &Store, objects: &[ObjectRef], sync: bool) -> Result<Vec<ObjectStat>, Fault> {
-    let (mut stats, mut present) = (Vec::new(), Vec::new());
-    for &object in objects {
+async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResponse, Fault> {
+    let (mut response, mut found) = (ObjectResponse::default(), Vec::new());
+    for &object in &list.objects {
         let without = |state: ObjectState| ObjectStat {
             stripe: object.stripe,
             state: state.into(),
             ..ObjectStat::default()
         };
-        stats.push(match store.get(object).await {
-            Ok(Some(open)) => {
-                present.push(open.clone());
-                open.stat(object.stripe).await?
-            }
+        let open = store.get(object).await;
+        response.stats.push(match &open {
+            Ok(Some(open)) => open.stat(object.stripe).await?,
             Ok(None) => without(ObjectState::Absent),
-            Err(Fault::Missing | Fault::BadHeader) => without(ObjectState::Lost),
-            Err(fault) => return Err(fault),
+            Err(Fault::Missing | Fault::BadHeader | Fault::Outdated) => without(ObjectState::Lost),
+            Err(fault) => return Err(fault.clone()),
         });
+        found.push(open.ok().flatten());
     }
     if sync {
-        store.sync(&present, |_| true).await?;
+        store.confirm(&found.iter().flatten().cloned().collect::<Vec<_>>(), list.new_version).await?;
+        response.generation = store.superblock.contents().generation;
     }
-    Ok(stats)
+    response.stamps =
+        found.iter().map(|open| open.as_ref().map(|open| open.stamp()).unwrap_or_default()).collect();
+    Ok(response)
 }

@@ -1,27 +1,31 @@
 //! The objects of one node: `objects/XX/INO.STRIPE` with the data and `checksums/XX/INO.STRIPE`. `INO` is the inode number
 //! in 16 hex digits and `XX` its low byte. Objects stay open while they are in use, and are synced every two seconds.
 
-use super::Fault;
-use super::disk::Disk;
+mod durability;
+
+use super::disk::{Disk, Engine};
+use super::grants::Grants;
+use super::header::HEADER_BYTES;
 use super::object::{Object, read_header};
+use super::superblock::Superblock;
+use super::volume::{Directory, Volume};
+use super::watchdog::Kind;
+use super::{Fault, space};
+use crate::clock::steady_now;
 use crate::error::Error;
 use crate::identity::{Stage, failed};
-use crate::rpc::{ObjectId, ObjectRef};
-use futures_util::future::{join_all, try_join_all};
+use crate::rpc::{GrantRequest, ObjectId, ObjectRef};
+use crate::wire::Space;
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
 
 const TREES: [&str; 2] = ["checksums", "objects"];
-const SYNC_INTERVAL: Duration = Duration::from_secs(2);
-/// With more dirty objects, one syncfs(2) is cheaper than an fsync of each.
-const SINGLE_SYNCS_MAX: usize = 64;
 const OPEN_MAX: u64 = 16_384;
 
 /// An object in the table of open ones.
@@ -41,9 +45,12 @@ impl std::ops::Deref for Open {
 }
 
 pub struct Store {
-    pub(super) directory: PathBuf,
-    top: Arc<File>,
+    pub(super) volume: Arc<dyn Volume>,
     pub(super) disk: Arc<Disk>,
+    pub(super) superblock: Superblock,
+    /// An earlier daemon has seen a sync fail, and the metadata server may not know.
+    pub(super) has_inherited_failure: bool,
+    grants: Mutex<Grants>,
     open: Mutex<HashMap<ObjectId, Arc<Open>>>,
     open_max: usize,
     /// Held while an object is opened or destroyed, by the low bits of its inode number.
@@ -51,6 +58,27 @@ pub struct Store {
     checkpointing: tokio::sync::Mutex<()>,
     /// Set once the writes of earlier daemons are durable.
     inherited: tokio::sync::OnceCell<()>,
+}
+
+/// Space for a change that is under way.
+pub struct Claim<'a> {
+    store: &'a Store,
+    bytes: u64,
+    /// What objects could take before it.
+    usable: u64,
+}
+
+impl Claim<'_> {
+    /// Whether the writer may buffer further writes.
+    pub fn renew(&self, request: GrantRequest) -> bool {
+        self.store.grants.lock().renew(steady_now(), self.usable, request)
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.store.grants.lock().claimed -= self.bytes;
+    }
 }
 
 impl Store {
@@ -67,22 +95,28 @@ impl Store {
         if stage == Stage::Upgrade {
             super::upgrade::from_format_1(directory)?;
         }
-        let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        Ok(Store {
-            directory: directory.into(),
-            top: Arc::new(File::open(directory).map_err(failed(directory))?),
-            disk: Arc::new(Disk::for_directory(directory)),
-            open: Mutex::default(),
-            open_max: descriptors.map_or(OPEN_MAX, |limit| OPEN_MAX.min(limit / 8)) as usize,
-            name_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
-            checkpointing: tokio::sync::Mutex::new(()),
-            inherited: tokio::sync::OnceCell::new_with((stage != Stage::Ready).then_some(())),
-        })
+        let volume = Arc::new(Directory::open(directory).map_err(failed(directory))?);
+        Store::on(volume, Engine::for_directory(directory), stage != Stage::Ready)
+            .map_err(|errno| failed(directory)(errno.into()))
     }
 
-    /// Of the checksum file and the data file.
-    fn paths(&self, ObjectId { ino, stripe }: ObjectId) -> [PathBuf; 2] {
-        TREES.map(|tree| self.directory.join(format!("{tree}/{:02x}/{ino:016x}.{stripe}", ino as u8)))
+    /// `is_new`: it has no unsynced writes. Blocks.
+    pub fn on(volume: Arc<dyn Volume>, engine: Engine, is_new: bool) -> Result<Store, Errno> {
+        let (disk, descriptors) =
+            (Disk::new(engine), rustix::process::getrlimit(rustix::process::Resource::Nofile));
+        let (superblock, has_inherited_failure) = Superblock::open(&*volume, disk.clone(), is_new)?;
+        Ok(Store {
+            volume,
+            disk,
+            superblock,
+            has_inherited_failure,
+            grants: Mutex::default(),
+            open: Mutex::default(),
+            open_max: descriptors.current.map_or(OPEN_MAX, |limit| OPEN_MAX.min(limit / 8)) as usize,
+            name_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
+            checkpointing: tokio::sync::Mutex::new(()),
+            inherited: tokio::sync::OnceCell::new_with(is_new.then_some(())),
+        })
     }
 
     /// `None` if it was never written.
@@ -95,19 +129,27 @@ impl Store {
     }
 
     async fn find(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<Open>>, Fault> {
+        let open = match self.cached(object.into())? {
+            None => Box::pin(self.load(object, create)).await?,
+            open => open,
+        };
+        let is_outdated = open.as_ref().is_some_and(|open| open.stamp().version < object.version);
+        if is_outdated { Err(Fault::Outdated) } else { Ok(open) }
+    }
+
+    async fn load(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<Open>>, Fault> {
         let name = ObjectId::from(object);
-        if let Some(open) = self.cached(name)? {
-            return Ok(Some(open));
-        }
         if self.is_full() {
-            Box::pin(self.checkpoint(true)).await;
+            self.checkpoint(true).await;
         }
         let _name = self.lock_name(name).await;
         if let Some(open) = self.cached(name)? {
             return Ok(Some(open));
         }
-        let (paths, disk) = (self.paths(name), self.disk.clone());
-        let Some(object) = self.disk.run(move || load(&paths, object.must_exist, create, disk)).await? else {
+        let (volume, disk, must_exist) =
+            (self.volume.clone(), self.disk.clone(), object.must_exist || object.version > 0);
+        let Some(object) = self.disk.run(move || load(&*volume, name, must_exist, create, disk)).await?
+        else {
             return Ok(None);
         };
         let open = Arc::new(Open { name, object, used: AtomicBool::new(true) });
@@ -118,7 +160,7 @@ impl Store {
     fn cached(&self, name: ObjectId) -> Result<Option<Arc<Open>>, Fault> {
         let Some(open) = self.open.lock().get(&name).cloned() else { return Ok(None) };
         // Writes to a file that was removed behind our back would vanish.
-        if open.data.metadata()?.nlink() == 0 {
+        if !open.data.stat()?.is_linked {
             return Err(Fault::Missing);
         }
         open.used.store(true, Relaxed);
@@ -135,148 +177,91 @@ impl Store {
 
     /// Removes the object if it exists.
     pub(super) async fn destroy(&self, object: ObjectRef) -> Result<(), Fault> {
-        let _name = self.lock_name(object.into()).await;
-        let (open, paths) = (self.open.lock().remove(&object.into()), self.paths(object.into()));
-        let remove = move || {
-            drop(open);
-            paths.iter().try_for_each(|path| if_present(fs::remove_file(path)).map(drop))
+        self.with_closed(object.into(), |volume, names| names.iter().try_for_each(|name| volume.remove(name)))
+            .await
+    }
+
+    /// Opens an object that is about to be repaired, whatever is left of it. Its data stays.
+    pub(super) async fn salvage(&self, name: ObjectId) -> Result<Arc<Open>, Fault> {
+        if let Ok(open) = self.get_or_create(name.into()).await {
+            return Ok(open);
+        }
+        let clear = |volume: &dyn Volume, [checksums, _]: &[String; 2]| {
+            volume.remove(checksums)?;
+            volume.open(checksums, true)?.ok_or(Errno::NOENT)?.write_fully(0, &[0; HEADER_BYTES])
         };
-        // Freeing a large file takes long on tmpfs too.
-        Disk::Threads.run(remove).await
+        self.with_closed(name, clear).await?;
+        self.get_or_create(name.into()).await
     }
 
-    /// Makes data, checksums and directory entries durable. `idle` tells which objects expect no more overwrites.
-    pub(super) async fn sync(
+    async fn with_closed(
         &self,
-        objects: &[Arc<Open>],
-        idle: impl Fn(&Open) -> bool,
+        name: ObjectId,
+        work: fn(&dyn Volume, &[String; 2]) -> Result<(), Errno>,
     ) -> Result<(), Fault> {
-        let (mut snapshots, mut outcome) = (Vec::new(), Ok(()));
-        for open in objects {
-            match open.begin_sync().await {
-                Ok(snapshot) => snapshots.push((open, snapshot)),
-                Err(fault) => outcome = Err(fault),
-            }
-        }
-        let many = snapshots.iter().filter(|(_, snapshot)| snapshot.is_dirty).count() > SINGLE_SYNCS_MAX;
-        let all_synced = many && self.sync_disk().await.is_ok();
-        let each = snapshots.into_iter().map(|(open, snapshot)| {
-            let idle = idle(open);
-            async move {
-                let result = match (snapshot.is_dirty, all_synced) {
-                    (true, false) => self.sync_files(open, snapshot.is_new).await,
-                    _ => Ok(()),
-                };
-                open.end_sync(snapshot, result, idle).await
-            }
-        });
-        join_all(each).await.into_iter().fold(outcome, Result::and)
+        let _name = self.lock_name(name).await;
+        let (open, volume) = (self.open.lock().remove(&name), self.volume.clone());
+        self.disk.run_as(Kind::Long, move || Ok((drop(open), work(&*volume, &file_names(name))?).1)).await
     }
 
-    async fn sync_files(&self, open: &Open, is_new: bool) -> Result<(), Fault> {
-        let files = [open.checksums.clone(), open.data.clone()].into_iter().zip(self.paths(open.name));
-        let syncs = files.map(|(file, path)| {
-            self.disk.run(move || {
-                file.sync_data()?;
-                path.parent().filter(|_| is_new).map_or(Ok(()), |parent| Ok(File::open(parent)?.sync_all()?))
-            })
-        });
-        try_join_all(syncs).await.map(drop)
+    /// Its `available` is what objects may still take: a metadata store on the same disk must never find it full.
+    fn usable_space(&self) -> Result<Space, Errno> {
+        let disk = self.volume.space()?;
+        let available = if disk.total == 0 {
+            u64::MAX
+        } else {
+            disk.available.saturating_sub(space::reserve(disk.total))
+        };
+        Ok(Space { available, ..disk })
     }
 
-    /// Fails if any write-back on the disk has failed since the last call.
-    async fn sync_disk(&self) -> Result<(), Fault> {
-        let top = self.top.clone();
-        self.disk.run(move || Ok(rustix::fs::syncfs(top)?)).await
+    /// The same without what is spoken for.
+    pub(super) fn room(&self) -> Result<Space, Errno> {
+        let usable = self.usable_space()?;
+        Ok(Space { available: self.grants.lock().room(steady_now(), usable.available, false), ..usable })
     }
 
-    /// Makes durable what this daemon wrote.
-    pub(super) async fn sync_open(&self) -> Result<(), Fault> {
-        self.sync(&self.all_open(), |_| true).await
-    }
-
-    /// Makes durable what an earlier daemon wrote.
-    pub(super) async fn sync_inherited(&self) -> Result<(), Fault> {
-        self.inherited.get_or_try_init(|| self.sync_disk()).await.copied()
-    }
-
-    fn all_open(&self) -> Vec<Arc<Open>> {
-        self.open.lock().values().cloned().collect()
-    }
-
-    /// Syncs all open objects and closes the idle ones, or to `make_room` all that it can.
-    async fn checkpoint(&self, make_room: bool) {
-        let _alone = self.checkpointing.lock().await;
-        if make_room && !self.is_full() {
-            return;
-        }
-        let (objects, started) = (self.all_open(), Instant::now());
-        for open in &objects {
-            recover(open, started + SYNC_INTERVAL / 2).await;
-            // A failing disk shows in the sync.
-            let _ = open.keep_time().await;
-        }
-        if let Err(fault) = self.sync(&objects, |open| make_room || !open.used.load(Relaxed)).await {
-            tracing::error!(%fault, store = %self.directory.display(), "cannot sync objects");
-        }
-        drop(objects);
-        self.open.lock().retain(|_, open| {
-            (open.used.swap(false, Relaxed) && !make_room) || Arc::strong_count(open) > 1 || !open.can_close()
-        });
-    }
-
-    /// Runs until it is dropped.
-    pub async fn sync_periodically(self: Arc<Self>) {
-        loop {
-            tokio::join!(self.checkpoint(false), tokio::time::sleep(SYNC_INTERVAL));
-            if let Err(fault) = self.sync_inherited().await {
-                tracing::error!(%fault, store = %self.directory.display(), "cannot sync the store's disk");
-            }
+    /// ENOSPC unless there is room to fill `range` of an object.
+    pub(super) async fn claim(
+        &self,
+        open: &Open,
+        range: Range<u64>,
+        is_buffered: bool,
+    ) -> Result<Claim<'_>, Fault> {
+        let claim = |bytes: u64| {
+            let mut grants = self.grants.lock();
+            let usable = self.usable_space()?.available;
+            (bytes <= grants.room(steady_now(), usable, is_buffered)).then_some(()).ok_or(Errno::NOSPC)?;
+            grants.claimed += bytes;
+            Ok(Claim { store: self, bytes, usable })
+        };
+        match claim(range.end - range.start) {
+            Err(Errno::NOSPC) => Ok(claim(Box::pin(open.space_for(range)).await?)?),
+            claim => Ok(claim?),
         }
     }
 }
 
-/// Recomputes the checksums that a crash left in doubt, as far as there is time.
-async fn recover(open: &Open, deadline: Instant) {
-    let ObjectId { ino, stripe } = open.name;
-    while Instant::now() < deadline {
-        match open.recover_step().await {
-            Ok(None) => return,
-            Ok(Some(0)) => {}
-            Ok(Some(blocks)) => {
-                tracing::warn!(ino, stripe, blocks, "recomputed the checksums of an interrupted write")
-            }
-            Err(fault) => return tracing::error!(ino, stripe, %fault, "cannot recompute checksums"),
-        }
-        tokio::task::yield_now().await;
-    }
+/// Of the checksum file and the data file.
+pub(crate) fn file_names(ObjectId { ino, stripe }: ObjectId) -> [String; 2] {
+    TREES.map(|tree| format!("{tree}/{:02x}/{ino:016x}.{stripe}", ino as u8))
 }
 
 fn load(
-    [checksums, data]: &[PathBuf; 2],
+    volume: &dyn Volume,
+    name: ObjectId,
     must_exist: bool,
     create: bool,
     disk: Arc<Disk>,
 ) -> Result<Option<Object>, Fault> {
-    let open = |path, create| {
-        if_present(
-            File::options().read(true).write(true).create(create).truncate(false).mode(0o600).open(path),
-        )
-    };
-    let (data, checksums) = match (open(data, false)?, open(checksums, false)?) {
+    let [checksums, data] = &file_names(name);
+    let (data, checksums) = match (volume.open(data, false)?, volume.open(checksums, false)?) {
         (Some(data), Some(checksums)) => (Some(data), Some(checksums)),
         _ if must_exist => return Err(Fault::Missing),
-        (None, Some(checksums)) if read_header(&checksums)?.stable_length > 0 => return Err(Fault::Missing),
+        (None, Some(checksums)) if read_header(&*checksums)?.stable_length > 0 => return Err(Fault::Missing),
         (None, _) if !create => return Ok(None),
-        _ => (open(data, true)?, open(checksums, true)?),
+        _ => (volume.open(data, true)?, volume.open(checksums, true)?),
     };
     let (data, checksums) = data.zip(checksums).ok_or(Fault::Missing)?;
     Object::load(data, checksums, disk).map(Some)
-}
-
-fn if_present<T>(result: io::Result<T>) -> Result<Option<T>, Fault> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => Ok(Some(result?)),
-    }
 }

@@ -1,7 +1,7 @@
 //! Upgrades an object store from format 1, which had no checksums. The objects are only read, so it can be repeated.
 
-use super::disk::read_fully;
 use super::header::{self, Header};
+use super::volume::StoredFile;
 use crate::checksum::{self, BLOCK};
 use crate::error::Error;
 use crate::identity::failed;
@@ -43,14 +43,14 @@ fn add_checksums(object: &Path, checksums: &Path, buffer: &mut [u8]) -> io::Resu
             Err(Errno::NXIO) => break,
             found => found? / BLOCK * BLOCK,
         };
-        let read = read_fully(&data, offset, buffer)?;
+        let read = data.read_fully(offset, buffer)?;
         file.write_all_at(
             &header::encode_checksums(&checksum::of_range(0, &buffer[..read])),
             header::position(offset / BLOCK),
         )?;
         offset += buffer.len() as u64;
     }
-    let tail = read_fully(&data, length / BLOCK * BLOCK, &mut buffer[..BLOCK as usize])?;
+    let tail = data.read_fully(length / BLOCK * BLOCK, &mut buffer[..BLOCK as usize])?;
     file.write_all_at(
         &Header { stable_length: length, intent: 0..0, tail: checksum::of_block(&buffer[..tail]) }.encode(),
         0,

@@ -78,6 +78,9 @@ pub struct CacheResponse {
     /// Inode numbers for the client's new files.
     #[prost(message, optional, tag = "6")]
     pub inos: Option<Extent>,
+    /// Of the `servers`.
+    #[prost(message, optional, tag = "7")]
+    pub racks: Option<crate::racks::Racks>,
 }
 
 /// A lock on one inode. PR and EX come with records.

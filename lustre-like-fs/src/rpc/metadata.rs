@@ -1,10 +1,11 @@
 //! To and from the metadata server.
 
 use super::{
-    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, Make, ObjectRef, ObjectStat, Response, Resume,
-    Sender,
+    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, Make, ObjectRef, ObjectStat, Registration, Report,
+    Response, Resume, Sender, Standing, Verifier,
 };
 use crate::admin;
+use crate::health::{Health, Rebalanced};
 use crate::layout::Layout;
 use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation, Place, Setattr};
 use base::NodeId;
@@ -18,7 +19,7 @@ pub struct MetadataRequest {
     pub sender: Sender,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63"
     )]
     pub call: Option<MetadataCall>,
     /// From a caching client.
@@ -91,6 +92,22 @@ pub enum MetadataCall {
     SetCopies(SetCopies),
     #[prost(message, tag = "57")]
     Substitute(Substitute),
+    #[prost(message, tag = "58")]
+    Report(Report),
+    /// The sender cannot exchange large messages with this node's object server.
+    #[prost(uint32, tag = "59")]
+    Accuse(u32),
+    #[prost(message, tag = "60")]
+    Health(()),
+    /// Move the file's copies off full stores. ENOSPC if none could be moved.
+    #[prost(uint64, tag = "61")]
+    MakeRoom(u64),
+    /// Even out the stores, with some files from this inode on.
+    #[prost(uint64, tag = "62")]
+    Rebalance(u64),
+    /// In seconds; 0: never.
+    #[prost(uint64, tag = "63")]
+    SetScrubInterval(u64),
 }
 
 impl MetadataCall {
@@ -178,33 +195,15 @@ impl MetadataCall {
             || matches!(self.verb(), Some(Create(_) | Link(_) | Setxattr(_) | Rename(_)))
     }
 
-    /// Whether a client that has executed it must flush before it goes on. The server has to know which copies are being
-    /// written, because a crash can leave them different.
+    /// Whether a client that has executed it must flush before it goes on. The server has to know which objects are being
+    /// written, because a crash can lose those writes, or leave the copies different.
     pub fn is_durable(&self, response: &MetadataResponse) -> bool {
         match self {
             MetadataCall::Assign(_) | MetadataCall::SyncFile(_) => true,
-            MetadataCall::OpenForWriting(_) => {
-                response.objects.iter().flat_map(|map| &map.objects).any(|object| !object.replicas.is_empty())
-            }
+            MetadataCall::OpenForWriting(_) => response.objects.iter().any(|map| !map.objects.is_empty()),
             _ => false,
         }
     }
-}
-
-/// An object server and its store.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Registration {
-    /// The identity of the store; 0 without one in service.
-    #[prost(fixed64, tag = "1")]
-    pub store: u64,
-    #[prost(bool, tag = "2")]
-    pub accepts_objects: bool,
-    /// The node should have a store.
-    #[prost(bool, tag = "3")]
-    pub has_failed: bool,
-    /// Of the node.
-    #[prost(uint64, tag = "4")]
-    pub incarnation: u64,
 }
 
 /// Asks for an object's current copies. The server of one of them can have others marked stale first; the last never is.
@@ -218,6 +217,9 @@ pub struct PlacementRequest {
     /// Also those that are out of service, so that the sender becomes the primary.
     #[prost(bool, tag = "3")]
     pub takes_over: bool,
+    /// A client has found it damaged.
+    #[prost(bool, tag = "4")]
+    pub is_suspect: bool,
 }
 
 /// Where an object is.
@@ -232,6 +234,18 @@ pub struct Placement {
     /// See [`ObjectRecord::assigned`].
     #[prost(uint64, tag = "3")]
     pub assigned: u64,
+    /// Every current copy has at least this [`super::Stamp::version`], unless it has been rolled back.
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
+    /// How often all copies may have lost writes that were not synced.
+    #[prost(uint64, tag = "5")]
+    pub losses: u64,
+    /// The other copies that the inode lists. They may have a block that the current ones have lost.
+    #[prost(uint32, repeated, tag = "6")]
+    pub stale: Vec<u32>,
+    /// A current copy is in service, or expected back.
+    #[prost(bool, tag = "7")]
+    pub is_expected: bool,
 }
 
 impl Placement {
@@ -245,6 +259,15 @@ impl Placement {
 
     pub fn has(&self, node: NodeId) -> bool {
         self.current.contains(&node.0)
+    }
+
+    /// What a current copy of `object` has to be.
+    pub fn reference(&self, object: ObjectRef) -> ObjectRef {
+        ObjectRef { version: self.version, ..object }
+    }
+
+    pub fn verifiers(&self, object: ObjectRef) -> Vec<Verifier> {
+        vec![Verifier { stripe: object.stripe, losses: self.losses }]
     }
 
     pub fn target(&self) -> Option<NodeId> {
@@ -339,6 +362,12 @@ pub struct MetadataResponse {
     /// After `Getattr`: see [`SetCopies::copies`].
     #[prost(uint32, tag = "45")]
     pub copies: u32,
+    #[prost(message, optional, tag = "46")]
+    pub standing: Option<Standing>,
+    #[prost(message, optional, boxed, tag = "47")]
+    pub health: Option<Box<Health>>,
+    #[prost(message, optional, tag = "48")]
+    pub rebalanced: Option<Rebalanced>,
 }
 
 /// How many names a directory has gained and lost. Replacing one counts as both.
@@ -423,7 +452,13 @@ impl ObjectRecord {
     }
 
     pub fn reference(&self, ino: u64) -> ObjectRef {
-        ObjectRef { ino, stripe: self.stat.stripe, must_exist: self.durable, assigned: self.assigned }
+        ObjectRef {
+            ino,
+            stripe: self.stat.stripe,
+            must_exist: self.durable,
+            assigned: self.assigned,
+            version: 0,
+        }
     }
 
     /// The nodes with a copy, in order.

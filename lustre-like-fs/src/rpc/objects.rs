@@ -1,6 +1,8 @@
 //! To and from the object servers.
 
-use super::{Rebuild, Registration, Response, Sender};
+use super::{
+    GrantRequest, MarkLost, Rebuild, Registration, Response, Sender, Stamp, Summarize, Summary, Verifier,
+};
 use crate::wire::{Operation, Space};
 use rustix::io::Errno;
 
@@ -28,9 +30,17 @@ pub struct ObjectRequest {
     /// From the primary or the metadata server: it is about this copy alone, current or not.
     #[prost(bool, tag = "65")]
     pub is_direct: bool,
+    /// From the primary: the number of this change.
+    #[prost(uint64, tag = "66")]
+    pub sequence: u64,
+    #[prost(message, optional, tag = "67")]
+    pub grant: Option<GrantRequest>,
+    /// A write of whole blocks that are bad or stale. If a crash tears it, they are repaired again.
+    #[prost(bool, tag = "68")]
+    pub is_repair: bool,
     #[prost(
         oneof = "ObjectCall",
-        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55"
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58"
     )]
     pub call: Option<ObjectCall>,
 }
@@ -83,7 +93,7 @@ pub enum ObjectCall {
     /// Their placements are about to change.
     #[prost(message, tag = "51")]
     Invalidate(ObjectList),
-    /// What the server registers.
+    /// What the server registers. It sends the bulk back, which tests the path for large messages.
     #[prost(message, tag = "52")]
     Identify(()),
     /// To the primary: copy some data to the stale copy. Returns the next offset, unless it is complete.
@@ -95,6 +105,13 @@ pub enum ObjectCall {
     /// Create empty stores in place of the node's missing ones.
     #[prost(message, tag = "55")]
     ReplaceStores(()),
+    #[prost(message, tag = "56")]
+    Summarize(Summarize),
+    /// Make a copy that is about to be repaired open, and give it this length.
+    #[prost(uint64, tag = "57")]
+    Prepare(u64),
+    #[prost(message, tag = "58")]
+    MarkLost(MarkLost),
 }
 
 impl ObjectCall {
@@ -121,6 +138,9 @@ pub struct Scrub {
     pub extent: Extent,
     #[prost(bool, tag = "2")]
     pub repairs: bool,
+    /// Copies that differ do so by changes that were never acknowledged, so the primary's will do.
+    #[prost(bool, tag = "3")]
+    pub primary_wins: bool,
 }
 
 /// What a scrub found in one copy.
@@ -132,6 +152,9 @@ pub struct Damage {
     pub what: String,
     #[prost(bool, tag = "3")]
     pub repaired: bool,
+    /// It differs from another copy, and either may be right.
+    #[prost(bool, tag = "4")]
+    pub is_conflict: bool,
 }
 
 /// Identifies an object.
@@ -165,12 +188,27 @@ pub struct ObjectRef {
     /// See [`super::ObjectRecord::assigned`].
     #[prost(uint64, tag = "4")]
     pub assigned: u64,
+    /// A copy with a smaller [`Stamp::version`] has been rolled back. Servers fill it in.
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ObjectList {
     #[prost(message, repeated, tag = "1")]
     pub objects: Vec<ObjectRef>,
+    /// Unless it is 0, the call is refused in another [`Registration::run`].
+    #[prost(uint64, tag = "2")]
+    pub run: u64,
+    /// For `SyncAndStat`, unless it is 0: the [`Stamp::version`] that they get.
+    #[prost(uint64, tag = "3")]
+    pub new_version: u64,
+}
+
+impl ObjectList {
+    pub fn of(objects: impl IntoIterator<Item = ObjectRef>) -> ObjectList {
+        ObjectList { objects: objects.into_iter().collect(), ..ObjectList::default() }
+    }
 }
 
 /// A range of a client's registered memory.
@@ -241,6 +279,23 @@ pub struct ObjectResponse {
     pub damage: Vec<Damage>,
     #[prost(message, optional, tag = "42")]
     pub registration: Option<Registration>,
+    /// The `cause` is about the whole store, which may return.
+    #[prost(bool, tag = "43")]
+    pub is_out_of_service: bool,
+    /// Of the object; after an append, of those that it wrote.
+    #[prost(message, repeated, tag = "44")]
+    pub verifiers: Vec<Verifier>,
+    #[prost(message, optional, tag = "45")]
+    pub summary: Option<Summary>,
+    /// After `Stat`, in the same order. Unlike the stats they are not stored in the inode.
+    #[prost(message, repeated, tag = "46")]
+    pub stamps: Vec<Stamp>,
+    /// Of the store, after it has given out a version.
+    #[prost(uint64, tag = "47")]
+    pub generation: u64,
+    /// After `Statfs`: what objects may still take.
+    #[prost(uint64, optional, tag = "48")]
+    pub room: Option<u64>,
 }
 
 impl Response for ObjectResponse {
@@ -278,6 +333,6 @@ pub enum ObjectState {
     /// Never written.
     Absent = 0,
     Present = 1,
-    /// It should exist and cannot be opened.
+    /// It should exist and cannot be opened, or has been rolled back.
     Lost = 2,
 }

@@ -1,7 +1,7 @@
 //! Three nodes' servers and clients over the fabric: what one node does, the others see at once.
 
 use crate::common::*;
-use lustre_like_fs::admin::{Call, MetadataRole};
+use lustre_like_fs::admin::{Call, MetadataRole, Settings};
 use lustre_like_fs::wire::{MetaReply, MetaRequest, MetaVerb, Place, Rename, SetTime, Setattr, Setxattr};
 use lustre_like_fs::{Error, Layout, Pattern, Striping};
 use membership::NodeState;
@@ -240,7 +240,7 @@ async fn the_restart_of_any_server_is_not_seen() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_is_down_is_an_error_at_once_and_new_files_avoid_it() {
+async fn a_server_that_is_not_expected_back_is_an_error_at_once_and_new_files_avoid_it() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client(1);
     let ino = create(&client, "old", REGULAR).await.unwrap();
@@ -253,6 +253,7 @@ async fn a_server_that_is_down_is_an_error_at_once_and_new_files_avoid_it() {
     cluster.stop(3).await;
     cluster.set_state(3, NodeState::Down);
     let started = Instant::now();
+    administer(&client, Call::Configure(Settings { rebuild_delay_s: Some(0), ..Settings::default() })).await;
     assert_eq!(errno(read(&client, ino, 0, 3 * MIB as u32).await), Errno::NOTCONN);
     assert_eq!(
         client.getattr(ino).await.unwrap().size,

@@ -278,7 +278,8 @@ fn a_program_does_not_see_the_daemon_being_replaced() {
 #[test]
 fn files_on_a_node_that_is_down_can_be_seen_and_removed() {
     run("files_on_a_node_that_is_down_can_be_seen_and_removed", |mounted| {
-        let one_copy = Call::Configure(Settings { copies: Some(1), ..Settings::default() });
+        let one_copy =
+            Call::Configure(Settings { copies: Some(1), rebuild_delay_s: Some(0), ..Settings::default() });
         let cluster = mounted.cluster.as_ref().unwrap();
         mounted.runtime.block_on(async { administer(&cluster.client(1), one_copy).await });
         mounted.sh("head -c 4M /dev/urandom > file; mkdir dir; head -c 4M /dev/urandom > dir/file");

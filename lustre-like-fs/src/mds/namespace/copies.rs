@@ -5,10 +5,12 @@
 
 use super::Namespace;
 use crate::error::Error;
-use crate::mds::record::{self, Inode};
+use crate::mds::record::{self, DamageRecord, Inode, ObjectHistory};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{ObjectId, ObjectRef};
 use base::NodeId;
+use prost::Message;
+use std::ops::Range;
 
 /// An object with its copies, in order.
 #[derive(Clone)]
@@ -48,6 +50,12 @@ impl<S: Store> Namespace<S> {
         if current.iter().all(|node| nodes.contains(node)) {
             return Ok(false);
         }
+        // The primary alone makes sure that a change reaches all others.
+        let is_orphaned =
+            nodes.contains(&current[0]) && current.iter().filter(|node| !nodes.contains(node)).count() > 1;
+        if is_orphaned && self.index.unsynced.contains(object.ino) {
+            self.update_history(object, |history| history.may_differ = true)?;
+        }
         let new = nodes.iter().filter(|node| !self.index.stale.contains(&(object, **node)));
         self.commit(new.map(|node| (record::stale_key(object, *node), Some(Vec::new()))).collect())
             .map(|()| true)
@@ -56,5 +64,41 @@ impl<S: Store> Namespace<S> {
     /// The copy is current, or gone.
     pub(crate) fn unmark(&mut self, object: ObjectId, node: NodeId) -> Result<(), Error> {
         self.commit(Batch::from([(record::stale_key(object, node), None)]))
+    }
+
+    pub(crate) fn history(&self, object: ObjectId) -> Result<ObjectHistory, Error> {
+        let key = record::object_key(record::HISTORIES, object);
+        self.store
+            .read(&key)?
+            .map_or(Ok(ObjectHistory::default()), |value| crate::mds::change::decode(&key, &value))
+    }
+
+    /// Does nothing if the object is gone.
+    pub(crate) fn update_history(
+        &mut self,
+        object: ObjectId,
+        update: impl FnOnce(&mut ObjectHistory),
+    ) -> Result<(), Error> {
+        let old = self.history(object)?;
+        let mut new = old;
+        update(&mut new);
+        if new == old || self.copies_of(object)?.is_none() {
+            return Ok(());
+        }
+        self.commit(Batch::from([(record::object_key(record::HISTORIES, object), Some(new.encode_to_vec()))]))
+    }
+
+    pub(crate) fn set_damage(&mut self, object: ObjectId, offset: u64, what: &str) -> Result<(), Error> {
+        let damage = DamageRecord { offset, what: what.into() };
+        if self.index.damaged.get(&object) == Some(&damage) || self.copies_of(object)?.is_none() {
+            return Ok(());
+        }
+        self.commit(Batch::from([(record::object_key(record::DAMAGE, object), Some(damage.encode_to_vec()))]))
+    }
+
+    /// These bytes are whole. The record has the last damage that a scrub found, so any other has replaced it by now.
+    pub(crate) fn clear_damage(&mut self, object: ObjectId, whole: Range<u64>) -> Result<(), Error> {
+        let is_gone = self.index.damaged.get(&object).is_some_and(|damage| whole.contains(&damage.offset));
+        self.commit(is_gone.then(|| (record::object_key(record::DAMAGE, object), None)).into_iter().collect())
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::admin::Settings;
 use crate::mds::queue::Queue;
-use crate::mds::record::{self, Counters, NodeRecord};
+use crate::mds::record::{self, Counters, DamageRecord, NodeRecord, ScrubRecord};
 use crate::rpc::ObjectId;
 use crate::wire::Handle;
 use base::NodeId;
@@ -28,10 +28,13 @@ pub struct Index {
     pub inos_left: u64,
     pub stale: BTreeSet<(ObjectId, NodeId)>,
     pub settings: Settings,
+    pub damaged: BTreeMap<ObjectId, DamageRecord>,
+    pub format: u32,
+    pub scrub: ScrubRecord,
 }
 
 impl Index {
-    pub const PREFIXES: [&[u8]; 8] = [
+    pub const PREFIXES: [&[u8]; 11] = [
         record::PURGES,
         record::REFRESHES,
         record::LOCKS,
@@ -40,6 +43,9 @@ impl Index {
         record::COUNTERS,
         record::STALE,
         record::SETTINGS,
+        record::DAMAGE,
+        record::FORMAT,
+        record::SCRUB,
     ];
 
     /// The handles of a file, and whether they may write, including the one that keeps a replaced file.
@@ -90,6 +96,20 @@ impl Index {
             record::SETTINGS => {
                 self.settings = Settings::decode(value.unwrap_or_default()).unwrap_or_default()
             }
+            record::DAMAGE => {
+                let object = ObjectId {
+                    ino: number,
+                    stripe: rest.last_chunk().copied().map_or(0, u32::from_be_bytes),
+                };
+                match value {
+                    Some(value) => {
+                        self.damaged.insert(object, DamageRecord::decode(value).unwrap_or_default())
+                    }
+                    None => self.damaged.remove(&object),
+                };
+            }
+            record::FORMAT => self.format = u32::decode(value.unwrap_or_default()).unwrap_or_default(),
+            record::SCRUB => self.scrub = ScrubRecord::decode(value.unwrap_or_default()).unwrap_or_default(),
             _ => {}
         }
     }

@@ -38,7 +38,8 @@ impl<S: Store> Change<'_, S> {
         Ok(Self::reply(&inode))
     }
 
-    /// If its server has gone since the layout was chosen, it gets another. Further copies go to the servers that follow.
+    /// If its server has gone since the layout was chosen, it gets another. Further copies go to the servers that follow,
+    /// in other racks if there are any.
     pub(crate) fn add_object(&self, inode: &mut Inode, stripe: u32) -> Result<(), Error> {
         let copies = if inode.copies == 0 { self.copies } else { inode.copies } as usize;
         let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::INVAL)?;
@@ -51,8 +52,14 @@ impl<S: Store> Change<'_, S> {
             layout.osts[stripe as usize] = least.ok_or(Errno::NOTCONN)?;
         }
         let following = self.servers.iter().cycle().skip_while(|server| **server != layout.server(stripe));
-        let replicas =
-            following.take(copies.min(self.servers.len())).skip(1).map(|server| server.0).collect();
+        let mut nodes = vec![layout.server(stripe)];
+        while nodes.len() < copies.min(self.servers.len()) {
+            let unused = following.clone().take(self.servers.len()).filter(|server| !nodes.contains(server));
+            nodes.extend(
+                unused.min_by_key(|server| self.racks.shared(**server, nodes.iter().copied())).copied(),
+            );
+        }
+        let replicas = nodes[1..].iter().map(|server| server.0).collect();
         map.inline.growable = false;
         map.advance(self.now);
         map.objects.push(ObjectRecord { replicas, assigned: map.version, ..ObjectRecord::new(stripe) });

@@ -1,5 +1,6 @@
 //! Decides the next step that brings an object to its number of copies. Pure.
 
+use crate::racks::Racks;
 use base::NodeId;
 use std::collections::BTreeMap;
 
@@ -20,6 +21,9 @@ pub struct Stores {
     pub health: BTreeMap<NodeId, Health>,
     /// Those that take new copies, or will when they are back.
     pub eligible: Vec<NodeId>,
+    /// Those of them that have no room.
+    pub full: Vec<NodeId>,
+    pub racks: Racks,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +65,15 @@ impl Stores {
             let away = listed.iter().filter(|node| self.health(**node) == Health::Away).count();
             let is_target =
                 |node: &NodeId| is_good(node) && !current.contains(node) && !failed.contains(node);
-            let new: Vec<NodeId> = self.eligible.iter().copied().filter(is_target).collect();
+            let mut new: Vec<NodeId> = self
+                .eligible
+                .iter()
+                .copied()
+                .filter(|node| is_target(node) && !self.full.contains(node))
+                .collect();
+            let shared = |node: &NodeId| self.racks.shared(*node, current.iter().copied().filter(is_good));
+            let least = new.iter().map(shared).min();
+            new.retain(|node| Some(shared(node)) == least);
             let new = new.get(spread % new.len().max(1)).copied().filter(|_| good + away < wanted);
             if let Some(target) = listed.iter().copied().find(is_target).or(new) {
                 return Some(Step::CopyTo(target));
@@ -83,7 +95,7 @@ mod tests {
         let health: BTreeMap<_, _> = (1..).map(NodeId).zip(health.iter().copied()).collect();
         let eligible =
             health.iter().filter(|(_, health)| **health != Draining).map(|(node, _)| *node).collect();
-        Stores { health, eligible }
+        Stores { health, eligible, ..Stores::default() }
     }
 
     #[test]

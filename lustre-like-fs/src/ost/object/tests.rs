@@ -1,22 +1,24 @@
 use super::*;
+use crate::ost::disk::Engine;
 use crate::ost::ring::Ring;
 use base::Prng;
-use std::os::unix::fs::FileExt;
+use rustix::io::Errno;
+use std::fs::File;
 
 const LENGTH_MAX: u64 = 12 * BLOCK;
 
 fn load(data: &[u8], checksums: &[u8], disk: &Arc<Disk>) -> Object {
     let [data, checksums] = [data, checksums].map(|bytes| {
         let file = File::from(rustix::fs::memfd_create("object", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
-        file.write_all_at(bytes, 0).unwrap();
-        file
+        file.write_fully(0, bytes).unwrap();
+        Arc::new(file) as SharedFile
     });
     Object::load(data, checksums, disk.clone()).unwrap()
 }
 
-fn contents(file: &File) -> Vec<u8> {
-    let mut bytes = vec![0; file.metadata().unwrap().len() as usize];
-    file.read_exact_at(&mut bytes, 0).unwrap();
+fn contents(file: &SharedFile) -> Vec<u8> {
+    let mut bytes = vec![0; file.stat().unwrap().length as usize];
+    file.read_fully(0, &mut bytes).unwrap();
     bytes
 }
 
@@ -28,7 +30,7 @@ async fn read(object: &Object, range: Range<u64>) -> Option<Vec<u8>> {
 }
 
 async fn write(object: &Object, offset: u64, bytes: Vec<u8>) -> Result<(), Fault> {
-    object.write(offset, bytes.clone().into(), checksum::of_range(offset, &bytes), 0).await.map(drop)
+    object.write(offset, bytes.clone().into(), checksum::of_range(offset, &bytes), Mark::default()).await
 }
 
 /// A file after a power cut: its length and each unit come from any state since its last sync.
@@ -83,7 +85,7 @@ async fn run_with_power_cuts(seed: u64, disk: &Arc<Disk>) {
             (mix(&states, 0, BLOCK as usize, &mut random), mix(&states, 1, 4, &mut random));
         // The newest header is the narrowest that can be on disk.
         checksums.resize(checksums.len().max(HEADER_BYTES), 0);
-        checksums[..HEADER_BYTES].copy_from_slice(&read_header(&object.checksums).unwrap().encode());
+        checksums[..HEADER_BYTES].copy_from_slice(&read_header(&*object.checksums).unwrap().encode());
         let survivor = load(&data, &checksums, disk);
         loop {
             assert!(
@@ -100,22 +102,22 @@ async fn run_with_power_cuts(seed: u64, disk: &Arc<Disk>) {
 #[tokio::test]
 async fn a_power_cut_at_any_step_causes_no_checksum_error() {
     for seed in 0..100 {
-        run_with_power_cuts(seed, &Arc::new(Disk::Memory)).await;
+        run_with_power_cuts(seed, &Disk::new(Engine::Memory)).await;
     }
 }
 
 #[tokio::test]
 async fn the_thread_pool_and_io_uring_behave_alike() {
-    run_with_power_cuts(1, &Arc::new(Disk::Threads)).await;
+    run_with_power_cuts(1, &Disk::new(Engine::Threads)).await;
     match Ring::new() {
-        Ok(ring) => run_with_power_cuts(1, &Arc::new(Disk::Ring(ring))).await,
+        Ok(ring) => run_with_power_cuts(1, &Disk::new(Engine::Ring(ring))).await,
         Err(_) => println!("skipped: this kernel does not allow io_uring"),
     }
 }
 
 #[tokio::test]
 async fn recovery_does_not_hide_damage_to_synced_bytes() {
-    let disk = Arc::new(Disk::Memory);
+    let disk = Disk::new(Engine::Memory);
     let object = load(&[], &[], &disk);
     write(&object, 0, vec![1; 10_000]).await.unwrap();
     object.end_sync(object.begin_sync().await.unwrap(), Ok(()), false).await.unwrap();
@@ -136,11 +138,24 @@ async fn recovery_does_not_hide_damage_to_synced_bytes() {
 
 #[tokio::test]
 async fn a_failed_background_sync_fails_the_next_fsync() {
-    let object = load(b"x", &[], &Arc::new(Disk::Memory));
+    let object = load(b"x", &[], &Disk::new(Engine::Memory));
     for result in [Err(Errno::IO.into()), Ok(())] {
         assert_eq!(
             object.end_sync(object.begin_sync().await.unwrap(), result, true).await,
             Err(Errno::IO.into())
         );
     }
+}
+
+#[tokio::test]
+async fn a_sync_makes_the_time_of_an_overwrite_durable() {
+    let (disk, time) = (Disk::new(Engine::Memory), now_ns() + 86_400_000_000_000);
+    let object = load(b"old", &[], &disk);
+    object
+        .write(0, b"new"[..].into(), checksum::of_range(0, b"new"), Mark { time, sequence: 7 })
+        .await
+        .unwrap();
+    object.end_sync(object.begin_sync().await.unwrap(), Ok(()), true).await.unwrap();
+    let survivor = load(&contents(&object.data), &contents(&object.checksums), &disk);
+    assert_eq!((survivor.stat(0).await.unwrap().mtime, survivor.stamp().sequence), (time, 7));
 }

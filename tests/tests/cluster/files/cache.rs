@@ -118,9 +118,9 @@ fn server_lost(cluster: &Cluster, writer: &mut Python) {
     writer.eval("os.write(g := opened('d/lost'), b'a' * 50000), os.fsync(g)");
     signal(&cluster.process(3, "ssid-data"), Signal::STOP);
     assert_eq!(writer.eval("os.write(g, b'b' * 10)"), "10");
-    cluster.ok(1, "ssi cluster timeouts --failure-timeout 3s");
+    cluster.ok(1, "ssi cluster timeouts --failure-timeout 3s; ssi fs config --rebuild-delay 0");
     cluster.kill_node(3);
-    wait_until("close reports the error", PATIENCE, || writer.eval("os.close(os.dup(g))") == "ENOTCONN");
+    assert_eq!(writer.eval("os.close(os.dup(g))"), "ENOTCONN");
 }
 
 #[test]

@@ -1,0 +1,177 @@
+//! The objects that this node has written and not synced, each with the [`Verifier`] of its first such write. If a later reply
+//! has another, the servers may have lost that write, and the next fsync or close has to fail.
+
+use super::Client;
+use crate::error::Error;
+use crate::rpc::{ObjectCall, ObjectId, ObjectList, ObjectRef, Verifier};
+use rustix::io::Errno;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Beyond this the object that was written longest ago is forgotten.
+const OBJECTS_MAX: usize = 8_192;
+/// No store fails and returns within this time, so a close need not ask again.
+const FRESH: Duration = Duration::from_secs(1);
+
+/// Orders the replies to writes.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(u64);
+
+struct Entry {
+    losses: u64,
+    /// Of the latest write.
+    ticket: Ticket,
+    heard: Option<Instant>,
+}
+
+#[derive(Default)]
+pub struct Unsynced {
+    objects: BTreeMap<ObjectId, Entry>,
+    by_age: BTreeMap<Ticket, ObjectId>,
+    last: Ticket,
+    /// The files whose loss a client without a cache has yet to report.
+    lost: BTreeSet<u64>,
+}
+
+impl Unsynced {
+    fn of(&self, ino: u64) -> impl Iterator<Item = (ObjectId, &Entry)> {
+        self.objects
+            .range(ObjectId { ino, stripe: 0 }..=ObjectId { ino, stripe: u32::MAX })
+            .map(|(object, entry)| (*object, entry))
+    }
+
+    fn insert(&mut self, object: ObjectId, losses: u64, heard: Option<Instant>) -> Option<u64> {
+        self.last.0 += 1;
+        self.by_age.insert(self.last, object);
+        let old = self.objects.insert(object, Entry { losses, ticket: self.last, heard })?;
+        self.by_age.remove(&old.ticket);
+        Some(old.losses)
+    }
+
+    fn remove(&mut self, object: ObjectId) {
+        self.objects.remove(&object).inspect(|entry| _ = self.by_age.remove(&entry.ticket));
+    }
+}
+
+impl Client {
+    /// Takes over the table of the last daemon.
+    pub(crate) fn resume_unsynced(&self, objects: impl IntoIterator<Item = (ObjectId, u64)>) {
+        let mut unsynced = self.unsynced.lock();
+        objects.into_iter().for_each(|(object, losses)| _ = unsynced.insert(object, losses, None));
+    }
+
+    /// After any reply about a file's objects.
+    pub(super) fn verify(&self, ino: u64, verifiers: &[Verifier], is_change: bool) {
+        let unsynced = &mut *self.unsynced.lock();
+        for &Verifier { stripe, losses } in verifiers {
+            let object = ObjectId { ino, stripe };
+            let known = unsynced.objects.get(&object).map(|entry| entry.losses);
+            let has_lost = known.is_some_and(|known| known < losses);
+            // A reply that was overtaken has a number that is too small already.
+            if has_lost || (is_change && known > Some(losses)) {
+                self.report_loss(unsynced, ino);
+            }
+            if is_change || has_lost {
+                let losses = losses.max(known.unwrap_or(0));
+                if unsynced.insert(object, losses, Some(Instant::now())) != Some(losses) {
+                    self.log_unsynced(object, Some(losses));
+                }
+            }
+        }
+        while unsynced.objects.len() > OBJECTS_MAX
+            && let Some((_, oldest)) = unsynced.by_age.pop_first()
+        {
+            self.forget_unsynced(unsynced, oldest);
+        }
+    }
+
+    pub(super) fn unsynced_ticket(&self) -> Ticket {
+        self.unsynced.lock().last
+    }
+
+    /// After a sync of all objects of a file that began at `ticket`. Fails once for a loss, unless a mount has to tell that.
+    pub(super) fn conclude_sync(&self, ino: u64, ticket: Ticket, synced: &[u32]) -> Result<(), Error> {
+        let unsynced = &mut *self.unsynced.lock();
+        let covered: Vec<ObjectId> =
+            unsynced.of(ino).filter(|(_, entry)| entry.ticket <= ticket).map(|(object, _)| object).collect();
+        for object in covered {
+            // After a power cut it was found never to have been written.
+            if !synced.contains(&object.stripe) {
+                self.report_loss(unsynced, ino);
+            }
+            self.forget_unsynced(unsynced, object);
+        }
+        if unsynced.lost.remove(&ino) { Err(Errno::IO.into()) } else { Ok(()) }
+    }
+
+    /// Whether a close has anything to wait for or to ask.
+    pub(crate) fn has_unsettled_writes(&self, ino: u64) -> bool {
+        self.cache().is_some_and(|cache| cache.has_buffers(ino)) || !self.unheard_of(ino).is_empty()
+    }
+
+    /// Returns when the servers have the file's writes, and any loss of them is known.
+    pub(crate) async fn settle_writes(&self, ino: u64) -> Result<(), Error> {
+        self.drain(ino).await;
+        let stripes = self.unheard_of(ino);
+        if stripes.is_empty() {
+            return Ok(());
+        }
+        let stat = |object: ObjectRef| {
+            stripes.contains(&object.stripe).then(|| ObjectCall::Stat(ObjectList::of([object])))
+        };
+        let answered = self.call_objects(&*self.file(ino).await?, stat).await?;
+        let mut unsynced = self.unsynced.lock();
+        for (stripe, _) in answered {
+            unsynced
+                .objects
+                .entry(ObjectId { ino, stripe })
+                .and_modify(|entry| entry.heard = Some(Instant::now()));
+        }
+        Ok(())
+    }
+
+    fn unheard_of(&self, ino: u64) -> Vec<u32> {
+        let unsynced = self.unsynced.lock();
+        let old =
+            unsynced.of(ino).filter(|(_, entry)| entry.heard.is_none_or(|heard| heard.elapsed() >= FRESH));
+        old.map(|(object, _)| object.stripe).collect()
+    }
+
+    /// Forgets the file's writes, and returns their verifiers: it is empty now, or they were made for another node.
+    pub(crate) fn take_unsynced(&self, ino: u64) -> Vec<Verifier> {
+        let unsynced = &mut *self.unsynced.lock();
+        let all: Vec<Verifier> = unsynced
+            .of(ino)
+            .map(|(object, entry)| Verifier { stripe: object.stripe, losses: entry.losses })
+            .collect();
+        all.iter()
+            .for_each(|verifier| self.forget_unsynced(unsynced, ObjectId { ino, stripe: verifier.stripe }));
+        unsynced.lost.remove(&ino);
+        all
+    }
+
+    fn forget_unsynced(&self, unsynced: &mut Unsynced, object: ObjectId) {
+        unsynced.remove(object);
+        self.log_unsynced(object, None);
+    }
+
+    fn log_unsynced(&self, object: ObjectId, losses: Option<u64>) {
+        self.cache().inspect(|cache| cache.state().log_unsynced(object, losses));
+    }
+
+    fn report_loss(&self, unsynced: &mut Unsynced, ino: u64) {
+        tracing::error!(
+            ino,
+            "all copies may have lost writes that were not synced; the next fsync or close of the file fails"
+        );
+        match self.cache() {
+            Some(cache) => {
+                let mut state = cache.state();
+                state.set_failure(ino, Some(Errno::IO));
+                state.set_extent(ino, None);
+            }
+            None => drop(unsynced.lost.insert(ino)),
+        }
+    }
+}

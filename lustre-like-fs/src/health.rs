@@ -1,0 +1,235 @@
+//! The filesystem's health, as [`crate::Client::health`] tells it, and the results of maintenance.
+
+use crate::admin::{Findings, Problem};
+use serde::Serialize;
+
+/// One verdict with its causes. It costs the same however many files there are.
+#[derive(Clone, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct Health {
+    /// What is wrong, errors first. They name no file, so any user may see them.
+    #[prost(message, repeated, tag = "1")]
+    pub causes: Vec<Cause>,
+    /// The files are being counted after a change of the leader or of a store, so the numbers are not final.
+    #[prost(bool, tag = "2")]
+    pub is_counting: bool,
+    /// Regular files.
+    #[prost(uint64, tag = "3")]
+    pub files: u64,
+    /// Readable files with fewer copies in service than they should have.
+    #[prost(uint64, tag = "4")]
+    pub degraded: u64,
+    /// Files with data of which no copy is in service.
+    #[prost(uint64, tag = "5")]
+    pub unavailable: u64,
+    /// Files with damage that could not be repaired.
+    #[prost(uint64, tag = "6")]
+    pub damaged: u64,
+    /// Requests that have waited for more than 30 s, one for each node, file and cause.
+    #[prost(uint64, tag = "7")]
+    pub slow_requests: u64,
+    /// The nodes that have the only copy in service of some data.
+    #[prost(message, repeated, tag = "8")]
+    pub sole_copies: Vec<SoleCopies>,
+    /// Some of the unavailable and damaged files, and those of slow requests.
+    #[prost(message, repeated, tag = "9")]
+    pub problems: Vec<Problem>,
+    /// The background scrub.
+    #[prost(message, required, tag = "10")]
+    pub scrub: ScrubStatus,
+    /// The on-disk format that is in effect; 0 if that is not known, and then neither are the `sole_copies` and the `scrub`.
+    #[prost(uint32, tag = "11")]
+    pub format: u32,
+}
+
+impl Health {
+    /// What a survey tells, for a daemon that is too old to give a verdict.
+    pub fn of_older_build(
+        Findings { files, degraded, unavailable, problems, .. }: Findings,
+        has_metadata_copies: bool,
+    ) -> Health {
+        let mut health = Health { files, degraded, unavailable, problems, ..Health::default() };
+        health.explain_counts(has_metadata_copies);
+        let what = "this node's data daemon, or the metadata's leader, runs an older build";
+        health.add(
+            CauseKind::OldFormat,
+            0,
+            what.into(),
+            "upgrade all nodes, and run `ssi node reload` on each",
+        );
+        health
+    }
+
+    /// The worst of the causes.
+    pub fn verdict(&self) -> Verdict {
+        self.causes.iter().map(|cause| cause.kind().verdict()).max().unwrap_or(Verdict::Ok)
+    }
+
+    pub(crate) fn add(&mut self, kind: CauseKind, node: u32, what: String, remedy: impl Into<String>) {
+        self.causes.push(Cause { kind: kind.into(), node, what, remedy: remedy.into() });
+        self.causes.sort_by_key(|cause| std::cmp::Reverse(cause.kind().verdict()));
+    }
+
+    /// Adds the causes that follow from the numbers.
+    pub(crate) fn explain_counts(&mut self, has_metadata_copies: bool) {
+        let Health { unavailable, damaged, degraded, .. } = *self;
+        if unavailable > 0 {
+            let what = format!("{unavailable} file(s) have data of which no copy is in service");
+            self.add(CauseKind::Unavailable, 0, what, "bring back the stores that are out of service");
+        }
+        if damaged > 0 {
+            let what = format!("{damaged} file(s) are damaged, and no copy can repair them");
+            let remedy = "`ssi fs check` names them; restore them from a backup, or remove them";
+            self.add(CauseKind::Damaged, 0, what, remedy);
+        }
+        if degraded > 0 {
+            let remedy =
+                "keep the other nodes running; `ssi fs status --wait` returns when the copies are rebuilt";
+            self.add(CauseKind::Degraded, 0, format!("{degraded} file(s) lack a copy"), remedy);
+        }
+        if !has_metadata_copies {
+            let remedy =
+                "bring back its nodes, or remove them with `ssi rmnode`; a new member copies it by itself";
+            self.add(CauseKind::MetadataDegraded, 0, "the metadata lacks a copy".into(), remedy);
+        }
+    }
+
+    pub(crate) fn add_slow(&mut self, node: u32, slow: &[crate::rpc::SlowRequest]) {
+        self.slow_requests += slow.len() as u64;
+        if let Some(longest) = slow.iter().map(|request| request.seconds).max() {
+            let mut causes: Vec<&str> = slow.iter().map(|request| &*request.waits_for).collect();
+            causes.sort_unstable();
+            causes.dedup();
+            let what = format!(
+                "requests on node {node} have waited for up to {longest} s, for {}",
+                causes.join("; for ")
+            );
+            self.add(
+                CauseKind::SlowRequests,
+                node,
+                what,
+                "that node's ssid-data.log names the files; look at what they wait for",
+            );
+        }
+    }
+}
+
+/// How bad it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// Nothing is wrong.
+    Ok,
+    /// Everything has its copies and is served, but something needs attention.
+    Warning,
+    /// Data lacks copies, or programs wait for it.
+    Error,
+}
+
+/// Something that is wrong.
+#[derive(Clone, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct Cause {
+    /// What kind of thing.
+    #[prost(enumeration = "CauseKind", tag = "1")]
+    pub kind: i32,
+    /// The node that it is about, or 0.
+    #[prost(uint32, tag = "2")]
+    pub node: u32,
+    /// In words.
+    #[prost(string, tag = "3")]
+    pub what: String,
+    /// What an operator can do.
+    #[prost(string, tag = "4")]
+    pub remedy: String,
+}
+
+/// The kinds of [`Cause`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CauseKind {
+    /// The metadata server does not answer, so nothing else is known.
+    NoMetadata = 0,
+    /// The metadata lacks a copy.
+    MetadataDegraded = 1,
+    /// See [`Health::degraded`].
+    Degraded = 2,
+    /// See [`Health::unavailable`].
+    Unavailable = 3,
+    /// See [`Health::damaged`].
+    Damaged = 4,
+    /// See [`Health::slow_requests`].
+    SlowRequests = 5,
+    /// A store has returned with older contents, and its copies are being checked.
+    RolledBack = 6,
+    /// A store is out of service.
+    StoreOut = 7,
+    /// An object store or a metadata store is nearly full.
+    LowSpace = 8,
+    /// The newest format waits for nodes that run an older build.
+    OldFormat = 9,
+}
+
+impl CauseKind {
+    /// All of them.
+    pub fn all() -> impl Iterator<Item = CauseKind> {
+        (0..).map_while(|number| CauseKind::try_from(number).ok())
+    }
+
+    /// What it makes of the whole.
+    pub fn verdict(self) -> Verdict {
+        match self {
+            CauseKind::StoreOut | CauseKind::LowSpace | CauseKind::OldFormat => Verdict::Warning,
+            _ => Verdict::Error,
+        }
+    }
+}
+
+/// A node that data depends on.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct SoleCopies {
+    /// Its number.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// The files that would be unavailable without it.
+    #[prost(uint64, tag = "2")]
+    pub files: u64,
+}
+
+/// The background scrub, which reads and repairs all copies at the rebuild rate.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct ScrubStatus {
+    /// From the start of one to that of the next; 0: never.
+    #[prost(uint64, tag = "1")]
+    pub interval_s: u64,
+    /// One is under way.
+    #[prost(bool, tag = "2")]
+    pub is_running: bool,
+    /// When the last one ended, in seconds since 1970; 0 if none has.
+    #[prost(uint64, tag = "3")]
+    pub finished_s: u64,
+}
+
+/// One step of [`crate::Client::rebalance`].
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct Rebalanced {
+    /// The inode at which it goes on; absent at the end.
+    #[prost(uint64, optional, tag = "1")]
+    pub next: Option<u64>,
+    /// Inodes looked at.
+    #[prost(uint64, tag = "2")]
+    pub inodes: u64,
+    /// Copies that were moved.
+    #[prost(uint64, tag = "3")]
+    pub moved: u64,
+    /// Their size.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// Copies that could not be moved. The leader's log says why.
+    #[prost(uint64, tag = "5")]
+    pub failed: u64,
+}

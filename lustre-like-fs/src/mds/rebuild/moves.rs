@@ -1,0 +1,146 @@
+//! Moves copies for the sake of space: off a full store when a write needs that, and all of them for `ssi fs rebalance`.
+
+use super::balance::Spaces;
+use super::plan::Health;
+use crate::admin::StoreState;
+use crate::error::Error;
+use crate::health::Rebalanced;
+use crate::mds::namespace::Copies;
+use crate::mds::record::Inode;
+use crate::mds::reports::is_full;
+use crate::mds::server::MetadataServer;
+use crate::rpc::{ObjectCall, ObjectId, ObjectList};
+use crate::wire::Space;
+use base::NodeId;
+use futures_util::future::join_all;
+use rustix::io::Errno;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+const STEP_TIME: Duration = Duration::from_secs(1);
+const STATFS_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl MetadataServer {
+    /// The room on the stores that are in service, now.
+    async fn spaces(&self) -> Result<Spaces, Error> {
+        let stores = self.stores()?;
+        let serving = stores.health.keys().copied().filter(|node| self.store_state(*node) == StoreState::Up);
+        let ask = async |node| {
+            let response =
+                timeout(STATFS_TIMEOUT, self.peers.store(node, ObjectCall::Statfs(()))).await.ok()?.ok()?;
+            let space = response.space?;
+            Some((node, Space { available: response.room.unwrap_or(space.available), ..space }))
+        };
+        let rooms: Vec<(NodeId, Space)> = join_all(serving.map(ask)).await.into_iter().flatten().collect();
+        if rooms.iter().filter(|(node, space)| self.reports.set_space(*node, *space)).count() > 0 {
+            self.choose_servers()?;
+        }
+        let targets =
+            stores.eligible.iter().copied().filter(|node| stores.health(*node) == Health::Good).collect();
+        Ok(Spaces { rooms: rooms.into_iter().collect(), targets, racks: stores.racks })
+    }
+
+    /// ENOSPC if a copy of the file has to stay on a full store, and none could be moved.
+    pub(in crate::mds) async fn make_room(&self, ino: u64) -> Result<(), Error> {
+        let (mut spaces, mut has_moved) = (self.spaces().await?, false);
+        let inode = self.namespace(|namespace| namespace.inode(ino))?.ok_or(Errno::NOENT)?;
+        let mut is_stuck = false;
+        for (copies, _) in self.sized_copies(&inode)? {
+            let mut nodes = copies.listed.clone();
+            for &from in &copies.current {
+                if !spaces.rooms.get(&from).is_some_and(is_full) {
+                    continue;
+                }
+                let stats =
+                    self.peers.store(from, ObjectCall::Stat(ObjectList::of([copies.object]))).await?.stats;
+                let bytes = stats.first().map_or(0, |stat| stat.blocks * 512);
+                let Some(to) = spaces.place(&nodes, from, bytes) else {
+                    is_stuck = true;
+                    continue;
+                };
+                // A program is waiting.
+                self.move_copy(copies.object.into(), from, to, false).await?;
+                spaces.record_move(&mut nodes, from, to, bytes);
+                has_moved = true;
+            }
+        }
+        if is_stuck && !has_moved { Err(Errno::NOSPC.into()) } else { Ok(()) }
+    }
+
+    pub(in crate::mds) async fn rebalance(&self, mut next: u64) -> Result<Rebalanced, Error> {
+        let (started, mut spaces, mut step) = (Instant::now(), self.spaces().await?, Rebalanced::default());
+        while let Some(inodes) = self.next_inodes(&mut next).await? {
+            for inode in inodes {
+                if step.inodes > 0 && started.elapsed() >= STEP_TIME {
+                    return Ok(Rebalanced { next: Some(inode.ino), ..step });
+                }
+                step.inodes += 1;
+                for (copies, bytes) in self
+                    .sized_copies(&inode)?
+                    .into_iter()
+                    .filter(|(copies, _)| copies.current == copies.listed)
+                {
+                    let mut nodes = copies.listed;
+                    while let Some((from, to)) = spaces.improve(&nodes, bytes) {
+                        if let Err(error) = self.move_copy(copies.object.into(), from, to, true).await {
+                            tracing::warn!(inode.ino, %from, %to, %error, "cannot move a copy");
+                            step.failed += 1;
+                            break;
+                        }
+                        spaces.record_move(&mut nodes, from, to, bytes);
+                        (step.moved, step.bytes) = (step.moved + 1, step.bytes + bytes);
+                    }
+                }
+            }
+        }
+        Ok(step)
+    }
+
+    /// ENOSPC unless the other stores can take the copies that `node` has.
+    pub(in crate::mds) async fn require_room_without(&self, node: NodeId) -> Result<(), Error> {
+        let (mut spaces, mut next) = (self.spaces().await?, 0);
+        spaces.targets.retain(|other| *other != node);
+        while let Some(inodes) = self.next_inodes(&mut next).await? {
+            for inode in &inodes {
+                for (copies, bytes) in self.sized_copies(inode)? {
+                    let mut nodes = copies.listed;
+                    // With a copy on every other store, there will be one fewer.
+                    if nodes.contains(&node) && spaces.targets.iter().any(|other| !nodes.contains(other)) {
+                        let to = spaces.place(&nodes, node, bytes).ok_or(Errno::NOSPC)?;
+                        spaces.record_move(&mut nodes, node, to, bytes);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// With their sizes as last recorded.
+    fn sized_copies(&self, inode: &Inode) -> Result<Vec<(Copies, u64)>, Error> {
+        let sizes = inode.objects.iter().flat_map(|map| &map.objects).map(|object| object.stat.blocks * 512);
+        self.namespace(|namespace| Ok(namespace.copies_in(inode).zip(sizes).collect()))
+    }
+
+    async fn move_copy(
+        &self,
+        object: ObjectId,
+        from: NodeId,
+        to: NodeId,
+        is_throttled: bool,
+    ) -> Result<(), Error> {
+        let turn = self.backlog.lock(object).await;
+        let copies = self.namespace(|namespace| namespace.copies_of(object))?;
+        // Another request may have moved it meanwhile.
+        let Some(copies) =
+            copies.filter(|copies| copies.current.contains(&from) && !copies.current.contains(&to))
+        else {
+            return Ok(());
+        };
+        // Whatever a failure leaves is tidied up.
+        self.backlog.add(object.ino);
+        let damage = self.copy(&copies, to, is_throttled).await?;
+        self.unlist(object, from, Some(damage)).await?;
+        drop(turn);
+        self.remove_garbage(object.ino, object.ino).await
+    }
+}

@@ -1,0 +1,302 @@
+//! Admits an object store, and finds out what it may have lost since it last served.
+//!
+//! A closed file's copies are synced and have their versions. So only the files that were being written need a look, unless
+//! the store is new or has been rolled back.
+
+use super::copies::Answers;
+use super::namespace::Copies;
+use super::record::{self, Inode, NodeRecord, ObjectHistory};
+use super::server::MetadataServer;
+use super::store::Batch;
+use crate::clock::now_ns;
+use crate::error::Error;
+use crate::rpc::{ClientId, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, Stamp, Standing};
+use base::NodeId;
+use prost::Message;
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+const FILES_PER_PAGE: usize = 256;
+
+/// What has happened to a store since it last served.
+#[derive(Clone, Copy)]
+struct Absence {
+    node: NodeId,
+    /// Under which it answers now.
+    run: u64,
+    /// Synced writes may be gone.
+    is_rolled_back: bool,
+    /// Unsynced writes may be gone.
+    has_lost_writes: bool,
+    /// It had synced everything when it stopped.
+    is_clean: bool,
+}
+
+impl MetadataServer {
+    pub(super) async fn register(&self, from: ClientId, new: Registration) -> Result<Standing, Error> {
+        self.require_alive(from)?;
+        if new.store != 0 && new.format.max(2) < self.format()? {
+            tracing::error!(node = %from.node, "its object store is refused: the filesystem has format {FORMAT}; upgrade that node");
+            return Err(Errno::PROTO.into());
+        }
+        let record = || self.namespace(|namespace| Ok(namespace.node(from.node)));
+        let is_quick = new.has_failed && record()?.registered == from.incarnation;
+        // Of two servers that have crashed, the second must see the first as running.
+        let turn = if is_quick { None } else { Some(self.placements.registering.lock().await) };
+        let old = record()?;
+        // It may have been overtaken, or the node's clock was set back.
+        if new.run < old.run
+            && new.run != 0
+            && self.identify(from.node).await?.is_none_or(|now| now.run != new.run)
+        {
+            return Err(Errno::AGAIN.into());
+        }
+        let is_repeated = new.run != 0
+            && (old.run, old.registered, old.has_failed) == (new.run, from.incarnation, new.has_failed);
+        let is_rolled_back =
+            !is_repeated && !new.has_failed && new.store == old.store && new.generation < old.generation;
+        if !is_repeated && !is_quick && old.store != 0 {
+            self.review(from, &old, &new, is_rolled_back).await?;
+        }
+        self.require_alive(from)?;
+        self.namespace(|namespace| {
+            let old = namespace.node(from.node);
+            if old.registered != from.incarnation || old.has_failed || is_rolled_back {
+                // Its copies of these may have become shorter than their recorded sizes.
+                namespace.index.closed.extend(namespace.index.unsynced.all());
+            }
+            namespace.put_node(from.node, registered(old, &new, from, is_rolled_back))
+        })?;
+        drop(turn);
+        if !is_repeated {
+            self.adopt_format()?;
+            self.servers_changed.notify_one();
+            self.backlog.add_all();
+            self.scrubs.stores_changed();
+            self.apply_view()?;
+        }
+        self.standing(from, new.run)
+    }
+
+    /// The newest format takes effect when every node can read it.
+    pub(super) fn adopt_format(&self) -> Result<(), Error> {
+        let view = self.peers.view();
+        self.namespace(|namespace| {
+            if namespace.index.format >= FORMAT
+                || view.nodes.iter().any(|row| namespace.node(row.node_id()).format < FORMAT)
+            {
+                return Ok(());
+            }
+            tracing::info!("all nodes can read format {FORMAT} of the filesystem, so it takes effect");
+            namespace.commit(Batch::from([(record::FORMAT.to_vec(), Some(FORMAT.encode_to_vec()))]))
+        })
+    }
+
+    pub(super) fn format(&self) -> Result<u32, Error> {
+        self.namespace(|namespace| Ok(namespace.index.format.max(2)))
+    }
+
+    async fn review(
+        &self,
+        from: ClientId,
+        old: &NodeRecord,
+        new: &Registration,
+        is_rolled_back: bool,
+    ) -> Result<(), Error> {
+        let (node, has_restarted) = (from.node, old.registered != from.incarnation);
+        let is_replaced = ![0, old.store].contains(&new.store);
+        // A server that tells nothing may have lost anything.
+        let was_dirty = new.was_dirty || new.format == 0 || new.store == 0;
+        let has_lost_writes = (has_restarted && was_dirty)
+            || new.has_lost_writes
+            || old.has_lost_writes
+            || is_replaced
+            || is_rolled_back;
+        if !(has_restarted || has_lost_writes || old.has_failed) {
+            return if was_dirty && new.format != 0 { self.note_interrupted(node).await } else { Ok(()) };
+        }
+        self.placements.rebuilds.lock().clear();
+        if is_rolled_back {
+            tracing::error!(%node, "its object store has returned with older contents; the copies that are out of date serve nothing");
+        }
+        // What format 2 has left has no versions that could tell.
+        if is_replaced || (is_rolled_back && new.generation == 0) {
+            self.mark_all_on(node).await?;
+        }
+        if (old.rolled_back_from..old.rolled_back_at).contains(&new.generation) {
+            self.trust_again(node)?;
+        }
+        let is_clean = !has_lost_writes && !old.has_failed;
+        let absence = Absence { node, run: new.run, is_rolled_back, has_lost_writes, is_clean };
+        let (inos, mut running) =
+            (self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
+        running.insert(node, new.run != 0 && !new.has_failed);
+        for inos in inos.chunks(FILES_PER_PAGE) {
+            let objects = self.copies_on(node, &self.namespace(|namespace| namespace.inodes(inos))?)?;
+            let answers = self.look_at(&objects, absence, &mut running).await?;
+            for copies in &objects {
+                self.review_object(copies, absence, &answers).await?;
+            }
+            self.sync().await?;
+        }
+        Ok(())
+    }
+
+    /// Asks about all current copies whose servers run.
+    async fn look_at(
+        &self,
+        objects: &[Copies],
+        absence: Absence,
+        running: &mut BTreeMap<NodeId, bool>,
+    ) -> Result<Answers, Error> {
+        let mut asked = Vec::new();
+        for copies in objects {
+            for &node in &copies.current {
+                if let Entry::Vacant(unknown) = running.entry(node) {
+                    unknown.insert(self.runs_as_registered(node).await?);
+                }
+                asked.extend(running[&node].then_some((node, copies.object)));
+            }
+        }
+        self.ask_stores(asked, Some((absence.node, absence.run)), ObjectCall::Stat).await
+    }
+
+    /// Every copy has all synced data. So the returning one stays if no other runs, and that is looked at when it returns.
+    async fn review_object(&self, copies: &Copies, absence: Absence, answers: &Answers) -> Result<(), Error> {
+        let (object, node) = (ObjectId::from(copies.object), absence.node);
+        let history = self.namespace(|namespace| namespace.history(object))?;
+        let stamp = |node: NodeId| -> Option<Stamp> {
+            answers
+                .get(object, node)?
+                .ok()
+                .filter(|seen| seen.stat.state() != ObjectState::Lost)
+                .map(|seen| seen.stamp)
+        };
+        let others: Vec<NodeId> = copies
+            .current
+            .iter()
+            .copied()
+            .filter(|other| *other != node && stamp(*other).is_some())
+            .collect();
+        let (own, best) = (
+            stamp(node).map(|own| own.sequence),
+            others.iter().filter_map(|other| stamp(*other)).map(|stamp| stamp.sequence).max(),
+        );
+        let yields = match best {
+            _ if absence.is_rolled_back => true,
+            None => false,
+            // The others have restarted too, and one of them may have been rolled back by a few seconds.
+            Some(_) if history.is_contested && own > best => !self.mark_stale(object, &others).await?,
+            Some(best) if absence.is_clean && !history.is_contested && own == Some(best) && best != 0 => {
+                return Ok(());
+            }
+            Some(_) => true,
+        };
+        self.namespace(|namespace| {
+            if yields && namespace.mark_stale(object, &[node])? {
+                return Ok(());
+            }
+            let is_shared = namespace.copies_of(object)?.is_some_and(|copies| copies.current.len() > 1);
+            namespace.update_history(object, |history| {
+                history.losses += u64::from(absence.has_lost_writes);
+                history.is_contested = is_shared;
+                // Nothing tells whether the last copy has what was synced since its version. So it gets one that it has not.
+                if absence.is_rolled_back {
+                    history.former_version = history.former_version.or(Some(history.version));
+                    history.version = (history.version + 1).max(now_ns().unsigned_abs());
+                }
+            })?;
+            if absence.is_rolled_back {
+                namespace.set_damage(object, 0, "its only copy has been rolled back")
+            } else {
+                Ok(())
+            }
+        })
+    }
+
+    /// The store that a rolled-back one had replaced is back.
+    fn trust_again(&self, node: NodeId) -> Result<(), Error> {
+        self.namespace(|namespace| {
+            for object in namespace.index.damaged.keys().copied().collect::<Vec<_>>() {
+                if namespace.copies_of(object)?.is_some_and(|copies| copies.current == [node]) {
+                    let restore = |history: &mut ObjectHistory| {
+                        history.version = history.former_version.take().unwrap_or(history.version)
+                    };
+                    namespace.update_history(object, restore)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// A daemon has ended in the middle of changes. If their client has gone too, some copies have them and some have not.
+    async fn note_interrupted(&self, node: NodeId) -> Result<(), Error> {
+        for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
+            for copies in self.copies_on(node, &self.namespace(|namespace| namespace.inodes(inos))?)? {
+                let note = |history: &mut ObjectHistory| history.may_differ |= copies.current.len() > 1;
+                self.namespace(|namespace| namespace.update_history(copies.object.into(), note))?;
+            }
+            self.sync().await?;
+        }
+        Ok(())
+    }
+
+    /// The objects in these files of which `node` has a current copy.
+    pub(super) fn copies_on(&self, node: NodeId, inodes: &[Inode]) -> Result<Vec<Copies>, Error> {
+        self.namespace(|namespace| {
+            let copies = inodes.iter().flat_map(|inode| namespace.copies_in(inode));
+            Ok(copies.filter(|copies| copies.current.contains(&node)).collect())
+        })
+    }
+
+    /// The node has no placement yet, and one that names too many copies does the others no harm.
+    async fn mark_all_on(&self, node: NodeId) -> Result<(), Error> {
+        let mut next = 0;
+        while let Some(inodes) = self.next_inodes(&mut next).await? {
+            for copies in self.copies_on(node, &inodes)? {
+                self.namespace(|namespace| namespace.mark_stale(copies.object.into(), &[node]))?;
+            }
+            self.sync().await?;
+        }
+        Ok(())
+    }
+
+    /// It asks, because after a power cut the view shows nodes as UP that are not.
+    async fn runs_as_registered(&self, node: NodeId) -> Result<bool, Error> {
+        let Some(found) = self.identify(node).await? else { return Ok(false) };
+        let record = self.namespace(|namespace| Ok(namespace.node(node)))?;
+        Ok((found.incarnation, found.store) == (record.registered, record.store)
+            && !found.has_failed
+            && !record.has_lost_writes)
+    }
+
+    async fn identify(&self, node: NodeId) -> Result<Option<Registration>, Error> {
+        match self.peers.store(node, ObjectCall::Identify(())).await {
+            Err(Error::Down { .. } | Error::Unreachable { .. }) => Ok(None),
+            response => Ok(response?.registration),
+        }
+    }
+}
+
+/// A node's record after its registration.
+fn registered(old: NodeRecord, new: &Registration, from: ClientId, is_rolled_back: bool) -> NodeRecord {
+    let is_replaced = ![0, old.store].contains(&new.store);
+    let is_first_rollback =
+        is_rolled_back && !(old.rolled_back_from..old.rolled_back_at).contains(&new.generation);
+    NodeRecord {
+        accepts_objects: new.accepts_objects,
+        has_failed: new.has_failed,
+        is_stalled: new.is_stalled,
+        has_lost_writes: new.has_failed && (old.has_lost_writes || new.has_lost_writes),
+        store: if new.store == 0 { old.store } else { new.store },
+        registered: from.incarnation,
+        format: new.format,
+        run: new.run,
+        generation: if is_replaced { new.generation } else { old.generation.max(new.generation) },
+        is_unverified: old.is_unverified || is_rolled_back,
+        rolled_back_from: if is_first_rollback { old.generation } else { old.rolled_back_from },
+        rolled_back_at: if is_first_rollback { now_ns().unsigned_abs() } else { old.rolled_back_at },
+        ..old
+    }
+}

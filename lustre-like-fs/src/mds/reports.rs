@@ -1,0 +1,148 @@
+//! What the leader hears about the object stores while they run: their own reports, and those of nodes that cannot reach them.
+
+use super::record::NodeRecord;
+use super::server::MetadataServer;
+use crate::admin::StoreState;
+use crate::error::Error;
+use crate::rpc::{ClientId, Report, Standing};
+use crate::wire::Space;
+use base::NodeId;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// A report, or an accusation, that is not repeated counts for so long.
+const VALID: Duration = Duration::from_secs(30);
+/// A store counts as full with less than 2% left, within these bounds.
+const FULL_BYTES: [u64; 2] = [16 << 20, 1 << 30];
+
+#[derive(Default)]
+pub struct Reports(Mutex<BTreeMap<NodeId, Heard>>);
+
+#[derive(Default)]
+struct Heard {
+    report: Option<(Instant, Report)>,
+    /// The stores that this node has accused, and when.
+    accused: BTreeMap<NodeId, Instant>,
+    /// Its store was taken out of service because of its paths to these.
+    must_reach: BTreeSet<NodeId>,
+}
+
+/// What should stay free of a store of `total` bytes, for the objects that it has to grow.
+pub fn headroom(total: u64) -> u64 {
+    (total / 50).clamp(FULL_BYTES[0], FULL_BYTES[1])
+}
+
+pub fn is_full(space: &Space) -> bool {
+    space.available < headroom(space.total)
+}
+
+impl Reports {
+    pub fn latest(&self, node: NodeId) -> Option<Report> {
+        let heard = self.0.lock();
+        heard
+            .get(&node)?
+            .report
+            .as_ref()
+            .filter(|(at, _)| at.elapsed() < VALID)
+            .map(|(_, report)| report.clone())
+    }
+
+    /// As last heard.
+    pub fn space(&self, node: NodeId) -> Option<Space> {
+        self.0.lock().get(&node)?.report.as_ref()?.1.space
+    }
+
+    pub fn is_full(&self, node: NodeId) -> bool {
+        self.space(node).as_ref().is_some_and(is_full)
+    }
+
+    pub fn must_reach(&self, node: NodeId) -> Vec<NodeId> {
+        self.0.lock().get(&node).map(|heard| heard.must_reach.iter().copied().collect()).unwrap_or_default()
+    }
+
+    /// True if that makes the store full, or no longer.
+    pub fn set_space(&self, node: NodeId, space: Space) -> bool {
+        let was_full = self.is_full(node);
+        let mut heard = self.0.lock();
+        heard
+            .entry(node)
+            .or_default()
+            .report
+            .get_or_insert_with(|| (Instant::now(), Report::default()))
+            .1
+            .space = Some(space);
+        was_full != is_full(&space)
+    }
+}
+
+impl MetadataServer {
+    pub(super) fn report(&self, from: ClientId, report: Report) -> Result<Standing, Error> {
+        self.require_alive(from)?;
+        let (run, was_full) = (report.run, self.reports.is_full(from.node));
+        self.note_generation(from.node, run, report.generation)?;
+        self.reports.0.lock().entry(from.node).or_default().report = Some((Instant::now(), report));
+        if was_full != self.reports.is_full(from.node) {
+            self.choose_servers()?;
+        }
+        self.standing(from, run)
+    }
+
+    pub(super) fn note_generation(&self, node: NodeId, run: u64, generation: u64) -> Result<(), Error> {
+        self.namespace(|namespace| match namespace.node(node) {
+            old if old.run == run && run != 0 => {
+                namespace.put_node(node, NodeRecord { generation: generation.max(old.generation), ..old })
+            }
+            _ => Ok(()),
+        })
+    }
+
+    pub(super) fn standing(&self, from: ClientId, run: u64) -> Result<Standing, Error> {
+        let record = self.namespace(|namespace| Ok(namespace.node(from.node)))?;
+        if !record.has_failed {
+            self.reports.0.lock().entry(from.node).and_modify(|heard| heard.must_reach.clear());
+        }
+        Ok(Standing {
+            format: self.format()?,
+            generation: record.generation,
+            must_register: (record.run, record.registered) != (run, from.incarnation)
+                || (record.has_failed && record.is_stalled),
+            must_reach: self.reports.must_reach(from.node).into_iter().map(|node| node.0).collect(),
+        })
+    }
+
+    /// Takes the store at one end of a bad path out of service. It keeps its copies, and serves those who can reach it.
+    pub(super) async fn accuse(&self, accuser: ClientId, accused: NodeId) -> Result<(), Error> {
+        self.require_alive(accuser)?;
+        if self.store_state(accused) != StoreState::Up {
+            return Ok(());
+        }
+        let ping = |node| self.peers.ping(node, PING_TIMEOUT);
+        let (reaches_accused, reaches_accuser) = tokio::join!(biased; ping(accused), ping(accuser.node));
+        let accusations = {
+            let mut heard = self.reports.0.lock();
+            let accusations = &mut heard.entry(accuser.node).or_default().accused;
+            accusations.retain(|_, at| at.elapsed() < VALID);
+            accusations.insert(accused, Instant::now());
+            accusations.len()
+        };
+        // If the leader is the accuser, its own test proves nothing new.
+        let is_confirmed = !reaches_accused && accuser.node != self.peers.local();
+        let blames_accuser = !is_confirmed && (!reaches_accuser || accusations > 1);
+        let (culprit, other) = if blames_accuser { (accuser.node, accused) } else { (accused, accuser.node) };
+        if self.store_state(culprit) != StoreState::Up {
+            return Ok(());
+        }
+        tracing::error!(node = %culprit, "its object store is out of service until large messages pass between it and node {other}");
+        self.reports.0.lock().entry(culprit).or_default().must_reach.insert(other);
+        self.namespace(|namespace| {
+            namespace.put_node(
+                culprit,
+                NodeRecord { has_failed: true, is_stalled: true, ..namespace.node(culprit) },
+            )
+        })?;
+        self.choose_servers()
+    }
+}

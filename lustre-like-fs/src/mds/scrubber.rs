@@ -1,0 +1,253 @@
+//! Looks for damage in the background: all copies at every scrub interval, a store that has been rolled back at once, and
+//! single objects when there is a reason.
+
+use super::background::logged;
+use super::record::{self, NodeRecord, ScrubRecord};
+use super::server::MetadataServer;
+use super::store::Batch;
+use crate::admin::{Cursor, Depth, StoreState, Survey};
+use crate::checksum::BLOCK;
+use crate::clock::now_ns;
+use crate::error::Error;
+use crate::rpc::{Damage, Extent, FORMAT, ObjectCall, ObjectId, ObjectResponse, ObjectState, Scrub};
+use base::NodeId;
+use parking_lot::Mutex;
+use prost::Message;
+use rustix::io::Errno;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+const STEP_BYTES: u64 = 16 << 20;
+const SUSPECTS_MAX: usize = 1 << 16;
+const RETRY: Duration = Duration::from_secs(10);
+/// The wall clock may jump, so no sleep is longer.
+const SLEEP_MAX: Duration = Duration::from_secs(600);
+const NANOS: u64 = 1_000_000_000;
+
+#[derive(Default)]
+pub struct Scrubs {
+    suspects: Mutex<BTreeSet<ObjectId>>,
+    /// A store has returned, and may have what a damaged object lacks.
+    has_new_stores: AtomicBool,
+    is_due: Notify,
+    schedule_changed: Notify,
+}
+
+impl Scrubs {
+    pub fn suspect(&self, object: ObjectId) {
+        let mut suspects = self.suspects.lock();
+        if suspects.len() < SUSPECTS_MAX {
+            suspects.insert(object);
+        }
+        self.is_due.notify_one();
+    }
+
+    pub fn stores_changed(&self) {
+        self.has_new_stores.store(true, Relaxed);
+        self.is_due.notify_one();
+        self.schedule_changed.notify_one();
+    }
+}
+
+/// Runs until it is dropped.
+pub async fn run(server: &MetadataServer) {
+    let scrubs = &server.scrubs;
+    scrubs.stores_changed();
+    let on_demand = async {
+        loop {
+            match server.check_suspects().await {
+                Ok(()) => scrubs.is_due.notified().await,
+                Err(_) => drop(timeout(RETRY, scrubs.is_due.notified()).await),
+            }
+        }
+    };
+    let periodic = async {
+        loop {
+            if let Some(pause) = logged(server.scrub_some().await.map(Some)).unwrap_or(Some(RETRY)) {
+                let _ = timeout(pause.min(SLEEP_MAX), scrubs.schedule_changed.notified()).await;
+            }
+        }
+    };
+    tokio::join!(biased; on_demand, periodic);
+}
+
+impl MetadataServer {
+    pub(super) fn set_scrub_interval(&self, seconds: u64) -> Result<(), Error> {
+        self.update_scrub(|scrub| {
+            scrub.interval_s = Some(seconds);
+            scrub.next = scrub.next.filter(|_| seconds > 0);
+        })?;
+        self.scrubs.schedule_changed.notify_one();
+        Ok(())
+    }
+
+    fn update_scrub(&self, update: impl FnOnce(&mut ScrubRecord)) -> Result<(), Error> {
+        self.namespace(|namespace| {
+            let mut scrub = namespace.index.scrub;
+            update(&mut scrub);
+            namespace.commit(Batch::from([(record::SCRUB.to_vec(), Some(scrub.encode_to_vec()))]))
+        })
+    }
+
+    /// One step of the periodic scrub, or the time until one is due.
+    async fn scrub_some(&self) -> Result<Option<Duration>, Error> {
+        let (scrub, now_s) =
+            (self.namespace(|namespace| Ok(namespace.index.scrub))?, now_ns().unsigned_abs() / NANOS);
+        // A primary of format 2 would overwrite a copy that differs.
+        if scrub.interval_s() == 0 || self.format()? < FORMAT {
+            return Ok(Some(SLEEP_MAX));
+        }
+        let Some(from) = scrub.next else {
+            let left = scrub.started_s.saturating_add(scrub.interval_s()).saturating_sub(now_s);
+            let is_first = scrub.started_s == 0 || scrub.started_s > now_s;
+            if left > 0 && !is_first {
+                return Ok(Some(Duration::from_secs(left)));
+            }
+            return self
+                .update_scrub(|scrub| {
+                    (scrub.started_s, scrub.next) = (now_s, (!is_first).then(Cursor::default))
+                })
+                .map(|()| None);
+        };
+        let findings = self.survey(Survey { from, depth: Depth::Repair.into(), ..Survey::default() }).await?;
+        for problem in &findings.problems {
+            tracing::warn!(path = ?String::from_utf8_lossy(&problem.path), problem.repaired, "the scrub has found: {}", problem.what);
+        }
+        self.update_scrub(|scrub| {
+            scrub.next = scrub.next.and(findings.next);
+            scrub.finished_s =
+                if findings.next.is_none() { now_ns().unsigned_abs() / NANOS } else { scrub.finished_s };
+        })?;
+        self.throttle(findings.bytes + findings.inodes * BLOCK).await.map(|()| None)
+    }
+
+    async fn check_suspects(&self) -> Result<(), Error> {
+        let nodes = self.namespace(|namespace| {
+            if self.scrubs.has_new_stores.swap(false, Relaxed) {
+                self.scrubs.suspects.lock().extend(namespace.index.damaged.keys());
+            }
+            Ok(namespace
+                .index
+                .nodes
+                .iter()
+                .filter(|(_, record)| record.is_unverified)
+                .map(|(node, record)| (*node, record.run))
+                .collect::<Vec<_>>())
+        })?;
+        for (node, run) in nodes.into_iter().filter(|(node, _)| self.store_state(*node) == StoreState::Up) {
+            self.verify(node, run).await?;
+        }
+        let mut failure = None;
+        let suspects = std::mem::take(&mut *self.scrubs.suspects.lock());
+        for object in suspects {
+            if let Err(error) = self.scrub_object(object).await {
+                self.scrubs.suspects.lock().insert(object);
+                failure = Some(error);
+            }
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Finds the copies on a store that are older than their versions. They serve nothing anyway; this has them rebuilt.
+    async fn verify(&self, node: NodeId, run: u64) -> Result<(), Error> {
+        let mut next = 0;
+        while let Some(inodes) = self.next_inodes(&mut next).await? {
+            let objects = self.copies_on(node, &inodes)?;
+            let answers = self
+                .ask_stores(
+                    objects.iter().map(|copies| (node, copies.object)).collect(),
+                    None,
+                    ObjectCall::Stat,
+                )
+                .await?;
+            for object in objects.iter().map(|copies| ObjectId::from(copies.object)) {
+                let seen = answers.get(object, node).and_then(Result::ok).ok_or(Errno::AGAIN)?;
+                if seen.stat.state() == ObjectState::Lost && !self.mark_stale(object, &[node]).await? {
+                    self.namespace(|namespace| {
+                        namespace.set_damage(object, 0, "its only copy has been rolled back")
+                    })?;
+                }
+            }
+        }
+        self.namespace(|namespace| match namespace.node(node) {
+            old if old.run == run => namespace.put_node(node, NodeRecord { is_unverified: false, ..old }),
+            _ => Err(Errno::AGAIN.into()),
+        })
+    }
+
+    /// Compares and repairs the copies that are in service. Returns the damage that is left.
+    pub(super) async fn scrub_object(&self, object: ObjectId) -> Result<Vec<Damage>, Error> {
+        let (mut offset, mut damage) = (Some(0), Vec::new());
+        let is_complete = || {
+            let (copies, is_written) = self.namespace(|namespace| {
+                Ok((namespace.copies_of(object)?, namespace.index.unsynced.contains(object.ino)))
+            })?;
+            Ok::<_, Error>(
+                !is_written
+                    && copies.is_some_and(|copies| {
+                        copies.current.iter().all(|node| self.store_state(*node) == StoreState::Up)
+                    }),
+            )
+        };
+        let (before, mut covers_all) =
+            (self.namespace(|namespace| namespace.history(object))?, is_complete()?);
+        while let Some(at) = offset {
+            let Some(response) = self.scrub_step(object, at, true).await? else { return Ok(damage) };
+            covers_all &= is_complete()?;
+            damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
+            self.throttle(response.length).await?;
+            offset = response.offset;
+        }
+        if covers_all && damage.is_empty() {
+            self.namespace(|namespace| {
+                namespace.update_history(object, |history| history.may_differ &= *history != before)
+            })?;
+        }
+        Ok(damage)
+    }
+
+    /// Some megabytes of it. `None` if the object is gone, or no copy is in service.
+    pub(super) async fn scrub_step(
+        &self,
+        object: ObjectId,
+        offset: u64,
+        repairs: bool,
+    ) -> Result<Option<ObjectResponse>, Error> {
+        let (copies, history) =
+            self.namespace(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?)))?;
+        let Some(copies) = copies else { return Ok(None) };
+        let Some(&source) = copies.current.iter().find(|node| self.store_state(**node) == StoreState::Up)
+        else {
+            return Ok(None);
+        };
+        let scrub = Scrub {
+            extent: Extent { offset, length: STEP_BYTES },
+            repairs,
+            primary_wins: history.may_differ,
+        };
+        let response = self.peers.copy(source, copies.object, ObjectCall::Scrub(scrub)).await?;
+        // Only the primary repairs.
+        if repairs && source == copies.current[0] {
+            self.note_damage(object, offset, &response)?;
+        }
+        Ok(Some(response))
+    }
+
+    /// After a step from `offset` on that has repaired what it could.
+    pub(super) fn note_damage(
+        &self,
+        object: ObjectId,
+        offset: u64,
+        response: &ObjectResponse,
+    ) -> Result<(), Error> {
+        self.namespace(|namespace| match response.damage.iter().find(|damage| !damage.repaired) {
+            Some(damage) => {
+                namespace.set_damage(object, offset, &format!("on node {}: {}", damage.node, damage.what))
+            }
+            None => namespace.clear_damage(object, offset..response.offset.unwrap_or(u64::MAX)),
+        })
+    }
+}

@@ -1,0 +1,108 @@
+//! What an object does when its copies are compared and repaired. Nothing here trusts its checksums.
+
+use super::{Mark, Object, State};
+use crate::buffers::Buffer;
+use crate::checksum::{self, BLOCK};
+use crate::ost::{Fault, summary};
+use crate::rpc::{Block, Summary};
+use bytes::Bytes;
+use rustix::fs::SeekFrom;
+use rustix::io::Errno;
+use std::ops::Range;
+
+impl Object {
+    pub async fn length(&self) -> u64 {
+        self.state.read().await.length
+    }
+
+    /// Describes `wanted`, which are whole blocks.
+    pub async fn summarize(&self, wanted: Range<u64>) -> Result<Summary, Fault> {
+        let state = self.state.read().await;
+        let blocks = checksum::blocks(&(wanted.start..wanted.end.min(state.length).max(wanted.start)));
+        let mut found = self.describe(&state, &blocks).await.unwrap_or_default();
+        // A bad sector must not take its neighbours with it.
+        for block in blocks.clone().skip(found.len()) {
+            let unreadable = |_| vec![Block { is_unreadable: true, ..Block::default() }];
+            found.extend(self.describe(&state, &(block..block + 1)).await.unwrap_or_else(unreadable));
+        }
+        for ((block, found), stored) in
+            blocks.clone().zip(&mut found).zip(self.stored_checksums(&blocks).await?)
+        {
+            found.stored = if state.is_verified(block) { stored } else { found.actual };
+        }
+        let next_data = match self.data.stat()?.length < state.length {
+            true => Some(wanted.end),
+            false => self.next_used(wanted.end / BLOCK).await?.map(|block| block * BLOCK),
+        };
+        let next_data = next_data.filter(|next| *next < state.length);
+        Ok(Summary {
+            length: Some(state.length),
+            next_data,
+            stamp: self.stamp(),
+            is_same: false,
+            blocks: found,
+        })
+    }
+
+    async fn describe(&self, state: &State, blocks: &Range<u64>) -> Result<Vec<Block>, Fault> {
+        if blocks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let buffer = Buffer::heap(((blocks.end - blocks.start) * BLOCK) as usize);
+        let (buffer, _) = self.read_blocks(state, blocks, buffer).await?;
+        Ok(buffer.chunks(BLOCK as usize).map(summary::describe).collect())
+    }
+
+    /// The first block from `start` on that has data or a checksum.
+    pub(super) async fn next_used(&self, start: u64) -> Result<Option<u64>, Fault> {
+        let position = crate::ost::header::position;
+        let data = self.seek_in(&self.data, SeekFrom::Data(start * BLOCK)).await?;
+        let stored = self.seek_in(&self.checksums, SeekFrom::Data(position(start))).await?;
+        Ok(stored
+            .map(|offset| (offset - position(0)) / 4)
+            .into_iter()
+            .chain(data.map(|offset| offset / BLOCK))
+            .min())
+    }
+
+    /// Overwrites whole blocks. It needs no write intent, which after a crash would make rot beside them look right.
+    pub async fn restore(
+        &self,
+        offset: u64,
+        bytes: Bytes,
+        checksums: Vec<u32>,
+        time: i64,
+    ) -> Result<(), Fault> {
+        let (mut state, end) = (self.state.write().await, offset + bytes.len() as u64);
+        if !offset.is_multiple_of(BLOCK) || (!end.is_multiple_of(BLOCK) && end < state.length) {
+            return Err(Errno::INVAL.into());
+        }
+        state.version += 1;
+        self.note(&mut state, Mark { time, sequence: 0 });
+        self.disk.write(&self.data, offset, bytes).await?;
+        state.length = state.length.max(end);
+        self.store_checksums(offset / BLOCK, &checksums).await
+    }
+
+    /// Like a truncation, but a last block that is corrupt stays so.
+    pub async fn resize(&self, length: u64) -> Result<(), Fault> {
+        while self.recover_step().await?.is_some() {}
+        if length == self.length().await {
+            return Ok(());
+        }
+        if self.truncate(length).await.is_err() {
+            self.truncate(length / BLOCK * BLOCK).await?;
+            self.truncate(length).await?;
+            self.mark_lost(length / BLOCK, &[u32::MAX]).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives blocks checksums that they do not match.
+    pub async fn mark_lost(&self, first: u64, checksums: &[u32]) -> Result<(), Fault> {
+        let mut state = self.state.write().await;
+        state.version += 1;
+        let existing = state.length.div_ceil(BLOCK).saturating_sub(first);
+        self.store_checksums(first, &checksums[..checksums.len().min(existing as usize)]).await
+    }
+}

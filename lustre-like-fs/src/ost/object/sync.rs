@@ -1,0 +1,139 @@
+//! What an object does before and after its files are synced, and after a crash.
+
+use super::{Object, State};
+use crate::buffers::Buffer;
+use crate::checksum::{self, BLOCK};
+use crate::ost::Fault;
+use crate::ost::header::{Header, STAMP_AT, TimedStamp};
+use std::ops::Range;
+
+/// Blocks whose checksums are recomputed in one step.
+const RECOVERY_BLOCKS: u64 = 256;
+
+/// An object at the start of a sync.
+pub struct Snapshot {
+    version: u64,
+    /// The header that holds once the sync has ended; `None` while checksums are being recomputed.
+    header: Option<Header>,
+    stamp: TimedStamp,
+    /// Both files have to be synced, or the checksum file.
+    pub is_dirty: bool,
+    pub has_new_stamp: bool,
+    /// Its directory entries may not be durable.
+    pub is_new: bool,
+}
+
+/// How many changes an object has had.
+#[derive(Clone, Copy, PartialEq)]
+pub struct Changes(u64);
+
+impl Object {
+    /// Recomputes some of the checksums that a crash left in doubt. Returns how many differed; `None` if none are left.
+    pub async fn recover_step(&self) -> Result<Option<usize>, Fault> {
+        let mut state = self.state.write().await;
+        let Some(Range { start, end }) = state.unverified.last().cloned() else { return Ok(None) };
+        let end = end.min(state.length.div_ceil(BLOCK));
+        let start = self.next_used(start).await?.unwrap_or(end);
+        let (blocks, mut differed) = (start..end.min(start + RECOVERY_BLOCKS), 0);
+        if !blocks.is_empty() {
+            let buffer = Buffer::heap(((blocks.end - start) * BLOCK) as usize);
+            let (buffer, length) = self.read_blocks(&state, &blocks, buffer).await?;
+            let actual = checksum::of_range(0, &buffer[..length]);
+            differed = self
+                .stored_checksums(&blocks)
+                .await?
+                .iter()
+                .zip(&actual)
+                .filter(|(stored, actual)| stored != actual)
+                .count();
+            if differed > 0 {
+                self.store_checksums(start, &actual).await?;
+            }
+        }
+        state.version += 1;
+        state.unverified.pop();
+        if blocks.end < end {
+            state.unverified.push(blocks.end..end);
+        }
+        Ok(Some(differed))
+    }
+
+    /// To be called before its files are synced.
+    pub async fn begin_sync(&self) -> Result<Snapshot, Fault> {
+        let mut state = self.state.write().await;
+        let (length, is_dirty) = (state.length, state.version != state.synced_version);
+        let mut tail = state.header.tail;
+        if is_dirty || length != state.header.stable_length {
+            tail = self.stored_checksums(&checksum::blocks(&(length..length))).await?.pop().unwrap_or(0);
+        }
+        let stamp = self.timed_stamp(&state);
+        if stamp != state.written_stamp {
+            self.disk.write(&self.checksums, STAMP_AT, stamp.encode().to_vec().into()).await?;
+            state.written_stamp = stamp;
+        }
+        state.sync_started = (state.version, u64::MAX);
+        Ok(Snapshot {
+            version: state.version,
+            header: state.unverified.is_empty().then_some(Header {
+                stable_length: length,
+                intent: 0..0,
+                tail,
+            }),
+            stamp,
+            is_dirty,
+            has_new_stamp: stamp != state.synced_stamp,
+            is_new: state.header.stable_length == 0,
+        })
+    }
+
+    /// Narrows the header after a sync. `idle`: no more overwrites are expected.
+    pub async fn end_sync(
+        &self,
+        snapshot: Snapshot,
+        result: Result<(), Fault>,
+        idle: bool,
+    ) -> Result<(), Fault> {
+        let mut state = self.state.write().await;
+        state.synced_version = state.synced_version.max(snapshot.version);
+        state.sync_error = state.sync_error.take().or(result.err());
+        state.sync_error.clone().map_or(Ok(()), Err)?;
+        state.synced_stamp = snapshot.stamp;
+        let (latest, changed_from) = state.sync_started;
+        let Some(mut header) = snapshot.header.filter(|_| latest == snapshot.version) else { return Ok(()) };
+        if changed_from < header.stable_length {
+            header = state.header.stable_below(changed_from);
+        } else if !idle && state.intents > 1 {
+            header.intent = state.header.intent.clone();
+        }
+        // The old header covers more, so the new one need not be durable, and may fail to be written.
+        if header != state.header && header.stable_length >= state.header.stable_length {
+            let _ = self.disk.write(&self.checksums, 0, header.encode().to_vec().into()).await;
+            state.header = header;
+        }
+        Ok(())
+    }
+
+    pub async fn changes(&self) -> Changes {
+        Changes(self.state.read().await.marks)
+    }
+
+    /// Takes a version, after a sync that began when it had had these `changes`. The next sync stores it.
+    pub async fn set_version(&self, version: u64, changes: Changes) {
+        let state = self.state.write().await;
+        let mut stamp = self.stamp.lock();
+        (stamp.version, stamp.is_changed) = (stamp.version.max(version), Changes(state.marks) != changes);
+    }
+
+    /// Whether closing it loses nothing.
+    pub fn can_close(&self) -> bool {
+        self.state.try_read().is_ok_and(|state| {
+            let is_synced =
+                state.version == state.synced_version && self.timed_stamp(&state) == state.synced_stamp;
+            is_synced && state.unverified.is_empty() && state.sync_error.is_none()
+        })
+    }
+
+    fn timed_stamp(&self, state: &State) -> TimedStamp {
+        TimedStamp { stamp: self.stamp(), mtime: state.changed_at.unwrap_or(state.mtime) }
+    }
+}

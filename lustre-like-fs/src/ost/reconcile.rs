@@ -1,0 +1,350 @@
+//! Makes one piece of an object's copies the same. Only summaries travel, and then the blocks that a copy lacks.
+//!
+//! Invariant: a block is overwritten only with bytes that are in hand and verified.
+
+use super::copies::{Copies, checked};
+use super::summary::{self, Trust, Verdict};
+use super::{Fault, store::Store};
+use crate::buffers::Exposure;
+use crate::checksum::{self, BLOCK};
+use crate::error::Error;
+use crate::rpc::{
+    Damage, Extent, MarkLost, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest, ObjectResponse,
+    Placement, Summarize, Summary, TRANSFER_BYTES_MAX,
+};
+use base::NodeId;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rustix::io::Errno;
+use std::ops::Range;
+
+pub const PIECE_BYTES: u64 = TRANSFER_BYTES_MAX as u64;
+
+/// What to do with a piece. The caller holds its range lock.
+pub struct Task<'a> {
+    pub object: ObjectRef,
+    pub placement: &'a Placement,
+    pub extent: Extent,
+    /// Rewrite the bad blocks of current copies. Only the primary may.
+    pub repairs: bool,
+    pub primary_wins: bool,
+    /// The stale copy that is to be made the same.
+    pub target: Option<NodeId>,
+}
+
+#[derive(Default)]
+pub struct Outcome {
+    /// The bytes of the piece that the object has.
+    pub compared: u64,
+    /// Where the next data is, in any copy.
+    pub next: Option<u64>,
+    pub damage: Vec<Damage>,
+    /// Current copies that cannot be read or rewritten.
+    pub broken: Vec<(NodeId, Fault)>,
+    /// Some current copy could be read.
+    pub has_source: bool,
+}
+
+struct Copy {
+    node: NodeId,
+    trust: Trust,
+    summary: Summary,
+}
+
+/// What one copy's block needs.
+#[derive(Clone, Copy, PartialEq)]
+enum Need {
+    Nothing,
+    /// The block of the copy with this index.
+    From(usize),
+    Conflict,
+    Lost,
+}
+
+impl Copies {
+    /// Fails if the target cannot be brought up to date.
+    pub async fn reconcile(&self, task: &Task<'_>) -> Result<Outcome, Fault> {
+        let (mut outcome, Extent { offset, length }) = (Outcome::default(), task.extent);
+        let mut copies = self.gather(task, &mut outcome).await?;
+        let Some(first) = copies.first().filter(|first| first.trust == Trust::Current) else {
+            return Ok(outcome);
+        };
+        let end = first.summary.length.unwrap_or(u64::MAX).min(offset + length);
+        outcome.next = copies.iter().filter_map(|copy| copy.summary.next_data).min();
+        let (count, compared) =
+            (copies.iter().map(|copy| copy.summary.blocks.len()).max().unwrap_or(0), copies.len());
+        (outcome.has_source, outcome.compared) = (true, end.saturating_sub(offset).min(count as u64 * BLOCK));
+        let mut verdicts = judge_all(&copies, count);
+        if verdicts.contains(&Verdict::Lost) {
+            let others = task
+                .placement
+                .stale
+                .iter()
+                .map(|node| NodeId(*node))
+                .filter(|node| Some(*node) != task.target);
+            for node in others {
+                let summary =
+                    self.summary_of(node, ObjectId::from(task.object).into(), task.extent, None).await;
+                copies.extend(summary.ok().flatten().map(|summary| stale_copy(node, summary, &copies[0])));
+            }
+            verdicts = judge_all(&copies, count);
+        }
+        for copy in &copies[..compared] {
+            let needs: Vec<Need> = (0..count).map(|at| need(task, &copies, copy, at, verdicts[at])).collect();
+            let result =
+                if task.repairs { self.restore(task, &copies, copy, &needs, end).await } else { Ok(false) };
+            match result {
+                _ if copy.trust != Trust::Current => drop(result?),
+                Ok(is_rewritten) => outcome.damage.extend(describe(copy, &needs, offset, is_rewritten)),
+                Err(fault) => outcome.broken.push((copy.node, fault)),
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// The summaries of the current copies that answer, and then the target's.
+    async fn gather(&self, task: &Task<'_>, outcome: &mut Outcome) -> Result<Vec<Copy>, Fault> {
+        let (object, local) = (task.placement.reference(task.object), self.peers.local());
+        let own =
+            summarize(&self.store, object, &Summarize { extent: task.extent, digest: Vec::new() }).await;
+        let ask = async |node, object| match node == local {
+            true => own.clone().map(Some),
+            false => self.summary_of(node, object, task.extent, own.as_ref().ok()).await,
+        };
+        let mut copies: Vec<Copy> = Vec::new();
+        for (node, summary) in
+            task.placement.nodes().zip(join_all(task.placement.nodes().map(|node| ask(node, object))).await)
+        {
+            match summary {
+                Ok(summary) => {
+                    copies.extend(summary.map(|summary| Copy { node, trust: Trust::Current, summary }))
+                }
+                Err(fault) => outcome.broken.push((node, fault)),
+            }
+        }
+        // Without a version, that is how a copy looks whose files were emptied.
+        if copies.iter().any(|copy| copy.summary.length > Some(0)) && !task.primary_wins {
+            let emptied = copies
+                .extract_if(.., |copy| copy.summary.length == Some(0) && copy.summary.stamp.sequence == 0);
+            outcome.broken.extend(emptied.map(|copy| (copy.node, Fault::Truncated)));
+        }
+        if let Some((first, others)) = copies.split_first_mut() {
+            for other in others {
+                self.compare_lengths(task, first, other, outcome).await;
+            }
+        }
+        if let Some(node) = task.target.filter(|_| !copies.is_empty()) {
+            let summary = ask(node, ObjectId::from(object).into()).await?.ok_or(Errno::NOTCONN)?;
+            copies.push(stale_copy(node, summary, &copies[0]));
+        }
+        Ok(copies)
+    }
+
+    async fn compare_lengths(&self, task: &Task<'_>, first: &Copy, other: &mut Copy, outcome: &mut Outcome) {
+        let lengths =
+            first.summary.length.zip(other.summary.length).filter(|(wanted, found)| wanted != found);
+        // Before the last piece a write may be under way that makes both longer.
+        let is_last = |length: u64| length < task.extent.offset + task.extent.length;
+        let Some((wanted, found)) = lengths.filter(|(wanted, found)| is_last(*wanted) && is_last(*found))
+        else {
+            return;
+        };
+        let resize = ObjectRequest::new(task.object, ObjectCall::Prepare(wanted));
+        let repaired = task.repairs
+            && task.primary_wins
+            && self.apply_on(other.node, resize, &Bytes::new().into()).await.is_ok();
+        if repaired {
+            other.summary.blocks.truncate(first.summary.blocks.len());
+        }
+        let what = format!("it has {found} bytes, and the copy on node {} has {wanted}", first.node);
+        outcome.damage.push(Damage { node: other.node.0, what, repaired, is_conflict: !repaired });
+    }
+
+    /// `None` if its store is out of service.
+    async fn summary_of(
+        &self,
+        node: NodeId,
+        object: ObjectRef,
+        extent: Extent,
+        own: Option<&Summary>,
+    ) -> Result<Option<Summary>, Fault> {
+        let summarize = Summarize { extent, digest: own.map(Summary::digest).unwrap_or_default() };
+        let summary = match self.read_from(node, object, ObjectCall::Summarize(summarize)).await {
+            Err(Fault::OutOfService(_)) => return Ok(None),
+            // A server of format 2.
+            Err(Fault::System(Errno::NOSYS)) => {
+                let (response, bytes) = self.read_from(node, object, ObjectCall::Read(extent)).await?;
+                let blocks = bytes.chunks(BLOCK as usize).map(summary::describe).zip(response.checksums);
+                Summary {
+                    blocks: blocks.map(|(block, stored)| crate::rpc::Block { stored, ..block }).collect(),
+                    ..Summary::default()
+                }
+            }
+            reply => reply?.0.summary.unwrap_or_default(),
+        };
+        Ok(Some(match own.filter(|_| summary.is_same) {
+            Some(own) => Summary { blocks: own.blocks.clone(), ..summary },
+            None => summary,
+        }))
+    }
+
+    async fn read_from(
+        &self,
+        node: NodeId,
+        object: ObjectRef,
+        call: ObjectCall,
+    ) -> Result<(ObjectResponse, Bytes), Fault> {
+        let request = ObjectRequest { is_direct: true, ..ObjectRequest::new(object, call) };
+        match self.peers.object(node, request, Bytes::new(), &Exposure::default()).await {
+            Ok((response, bytes)) => Ok((checked(response)?, bytes)),
+            Err(error @ (Error::Down { .. } | Error::Unreachable { .. })) => {
+                Err(Fault::OutOfService(error.to_string()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Gives a copy what it `needs`, up to the offset `end`. False if some source has failed.
+    async fn restore(
+        &self,
+        task: &Task<'_>,
+        copies: &[Copy],
+        copy: &Copy,
+        needs: &[Need],
+        end: u64,
+    ) -> Result<bool, Fault> {
+        let (nothing, is_target) = (Bytes::new().into(), copy.trust != Trust::Current);
+        let (mut at, mut time, mut is_complete) = (0, None, true);
+        for run in needs.chunk_by(Need::eq) {
+            let (blocks, offset) = (at..at + run.len(), task.extent.offset + at as u64 * BLOCK);
+            at = blocks.end;
+            match run[0] {
+                Need::From(source) if offset < end => {
+                    let mut bytes = match self.fetch(task, &copies[source], blocks).await {
+                        Err(_) if !is_target => {
+                            is_complete = false;
+                            continue;
+                        }
+                        fetched => fetched?,
+                    };
+                    bytes.truncate((end - offset) as usize);
+                    if time.is_none() {
+                        time = Some(self.time_of(copies[0].node, task.object).await?);
+                    }
+                    let (checksums, time) = (checksum::of_range(offset, &bytes), time.unwrap_or(0));
+                    let write = ObjectRequest {
+                        checksums,
+                        time,
+                        is_repair: true,
+                        ..ObjectRequest::new(task.object, ObjectCall::Write(offset))
+                    };
+                    self.apply_on(copy.node, write, &self.buffers.share(bytes)).await?;
+                }
+                Need::Lost if is_target => {
+                    let unfit = |at| match copies[0].summary.block(at).stored {
+                        stored if stored == copy.summary.block(at).actual => !stored,
+                        stored => stored,
+                    };
+                    let lost =
+                        MarkLost { first_block: offset / BLOCK, checksums: blocks.map(unfit).collect() };
+                    self.apply_on(
+                        copy.node,
+                        ObjectRequest::new(task.object, ObjectCall::MarkLost(lost)),
+                        &nothing,
+                    )
+                    .await?;
+                }
+                _ => {}
+            }
+        }
+        if time.is_some() && !is_target {
+            self.peers.store(copy.node, ObjectCall::SyncAndStat(ObjectList::of([task.object]))).await?;
+        }
+        Ok(is_complete)
+    }
+
+    /// Whole blocks of the piece, which must be what the summary says.
+    async fn fetch(&self, task: &Task<'_>, source: &Copy, blocks: Range<usize>) -> Result<Bytes, Fault> {
+        let extent = Extent {
+            offset: task.extent.offset + blocks.start as u64 * BLOCK,
+            length: blocks.len() as u64 * BLOCK,
+        };
+        let (_, mut bytes) =
+            self.read_from(source.node, ObjectId::from(task.object).into(), ObjectCall::Read(extent)).await?;
+        if (bytes.len() as u64) < extent.length {
+            bytes = [&bytes[..], &vec![0; extent.length as usize - bytes.len()]].concat().into();
+        }
+        let expected = blocks.map(|at| source.summary.block(at).actual);
+        if checksum::of_range(0, &bytes).into_iter().eq(expected) {
+            Ok(bytes)
+        } else {
+            Err(Fault::CorruptInTransit)
+        }
+    }
+
+    /// A repair leaves the object's time as it is.
+    async fn time_of(&self, node: NodeId, object: ObjectRef) -> Result<i64, Fault> {
+        let (response, _) = self.read_from(node, object, ObjectCall::Stat(ObjectList::of([object]))).await?;
+        Ok(response.stats.first().map_or(0, |stat| stat.mtime))
+    }
+}
+
+/// The summary of this server's copy.
+pub async fn summarize(
+    store: &Store,
+    object: ObjectRef,
+    Summarize { extent, digest }: &Summarize,
+) -> Result<Summary, Fault> {
+    if extent.length > PIECE_BYTES || !(extent.offset | extent.length).is_multiple_of(BLOCK) {
+        return Err(Errno::INVAL.into());
+    }
+    let summary = match store.get(object).await? {
+        Some(open) => open.summarize(extent.offset..extent.offset.saturating_add(extent.length)).await?,
+        None => Summary { length: Some(0), ..Summary::default() },
+    };
+    let is_same = !digest.is_empty() && summary.digest() == *digest;
+    Ok(if is_same { Summary { is_same, blocks: Vec::new(), ..summary } } else { summary })
+}
+
+fn stale_copy(node: NodeId, summary: Summary, current: &Copy) -> Copy {
+    let stamp = summary.stamp;
+    let is_complete = stamp == current.summary.stamp && stamp.version != 0 && !stamp.is_changed;
+    Copy { node, trust: if is_complete { Trust::Complete } else { Trust::Stale }, summary }
+}
+
+fn judge_all(copies: &[Copy], count: usize) -> Vec<Verdict> {
+    let block = |at| copies.iter().map(|copy| (copy.trust, copy.summary.block(at))).collect::<Vec<_>>();
+    (0..count).map(|at| summary::judge(&block(at))).collect()
+}
+
+fn need(task: &Task<'_>, copies: &[Copy], copy: &Copy, at: usize, verdict: Verdict) -> Need {
+    let (Verdict::Right(source) | Verdict::Conflict(source)) = verdict else { return Need::Lost };
+    let own = copy.summary.block(at);
+    match own.is_valid() {
+        true if own.has_bytes_of(&copies[source].summary.block(at)) => Need::Nothing,
+        true if copy.trust == Trust::Current && !task.primary_wins => Need::Conflict,
+        _ => Need::From(source),
+    }
+}
+
+/// The worst that is wrong with a current copy.
+fn describe(copy: &Copy, needs: &[Need], offset: u64, is_rewritten: bool) -> Option<Damage> {
+    let find = |wanted: fn(&Need) -> bool| needs.iter().position(wanted);
+    let at = find(|need| *need == Need::Conflict)
+        .or(find(|need| *need == Need::Lost))
+        .or(find(|need| *need != Need::Nothing))?;
+    let (block, place) =
+        (copy.summary.block(at), format!("at offset {} of the object", offset + at as u64 * BLOCK));
+    let what = match needs[at] {
+        Need::Conflict => {
+            format!("differs from the first copy {place}, and nothing tells which is newer, so both are kept")
+        }
+        _ if block.is_valid() => {
+            format!("differs from the first copy {place} by a write that was never acknowledged")
+        }
+        _ if block.is_unreadable => format!("cannot be read {place}"),
+        _ => format!("checksum mismatch {place}"),
+    };
+    let repaired = is_rewritten && matches!(needs[at], Need::From(_));
+    Some(Damage { node: copy.node.0, what, repaired, is_conflict: needs[at] == Need::Conflict })
+}

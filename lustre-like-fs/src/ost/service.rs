@@ -1,0 +1,298 @@
+//! Keeps a store in service while it works: it registers, proves that its disk works, reports, and after any trouble starts
+//! over as a new daemon would.
+
+use super::Fault;
+use super::server::ObjectServer;
+use super::store::Store;
+use super::watchdog::Trouble;
+use crate::clock::now_ns;
+use crate::error::Error;
+use crate::rpc::{FORMAT, MetadataCall, Registration, Report, Standing};
+use base::NodeId;
+use futures_util::future::join_all;
+use rustix::io::Errno;
+use std::future::pending;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a store that fills up or empties quickly is looked at, to report it early.
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(1);
+/// A store that fails again stays out for a time that doubles from the first to the second.
+const FLAP_PAUSE: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(120)];
+/// After so long in service it has not failed again.
+const STABLE: Duration = Duration::from_secs(600);
+
+/// What the server cannot do by itself.
+pub struct Hooks {
+    /// Lets the node's missing stores be created anew. False if none is missing.
+    pub replace_stores: Box<dyn Fn() -> Result<bool, Error> + Send + Sync>,
+    /// Keeps builds away that know only the last format, in the background.
+    pub adopt_format: Box<dyn Fn() + Send + Sync>,
+}
+
+#[derive(Clone, PartialEq)]
+pub enum State {
+    /// Requests wait: the metadata server may not know yet that copies here are stale.
+    Registering,
+    Serving,
+    /// With the reason.
+    Out(String),
+    /// The same, but what is on the disk can be read: it may be the last copy.
+    ReadOnly(String),
+}
+
+impl State {
+    pub fn refusal(&self, is_read: bool) -> Option<Fault> {
+        match self {
+            State::ReadOnly(_) if is_read => None,
+            State::Out(why) | State::ReadOnly(why) => {
+                Some(Fault::OutOfService(format!("its store is out of service: {why}")))
+            }
+            State::Registering | State::Serving => None,
+        }
+    }
+}
+
+impl ObjectServer {
+    /// Why the store has gone out of service since it was opened.
+    pub fn trouble(&self) -> Option<String> {
+        if let State::Out(why) | State::ReadOnly(why) = &*self.state.borrow() {
+            Some(why.clone())
+        } else {
+            None
+        }
+    }
+
+    pub async fn registered(&self) {
+        let _ = self.state.subscribe().wait_for(|state| *state != State::Registering).await;
+    }
+
+    /// Makes the objects durable. If nothing changes them afterwards, a crash loses nothing, and the next daemon knows that.
+    pub async fn sync_open_objects(&self) -> Result<(), Errno> {
+        let Ok(copies) = &self.copies else { return Ok(()) };
+        let (mut state, store) = (self.state.subscribe(), &copies.store);
+        let now = state.borrow_and_update().clone();
+        match now {
+            State::Registering => Ok(()),
+            State::Out(_) | State::ReadOnly(_) => Err(Errno::IO),
+            State::Serving => tokio::select! {
+                biased;
+                _ = state.changed() => Err(Errno::IO),
+                synced = store.sync_and_mark_clean(store.superblock.quiet()) => synced.map_err(|fault| fault.errno()),
+            },
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(&self) {
+        let store = self.copies.as_ref().ok().map(|copies| &*copies.store);
+        if let Some(store) = store {
+            let mut registration = self.registration.lock();
+            registration.was_dirty = store.superblock.contents().is_dirty;
+            registration.has_lost_writes = store.has_inherited_failure;
+        }
+        let mut pause = Duration::ZERO;
+        loop {
+            let started = Instant::now();
+            let trouble = tokio::select! {
+                biased;
+                trouble = self.watch(store) => Some(trouble),
+                () = self.serve_until_recalled(store) => None,
+            };
+            let had_registered = self.state.send_replace(State::Registering) == State::Serving;
+            let Some(store) = store else { continue };
+            if started.elapsed() >= STABLE {
+                pause = Duration::ZERO;
+            }
+            if self.recover(store, trouble, had_registered, pause).await {
+                pause = (pause * 2).clamp(FLAP_PAUSE[0], FLAP_PAUSE[1]);
+            }
+        }
+    }
+
+    async fn watch(&self, store: Option<&Store>) -> Trouble {
+        let Some(store) = store else { return pending().await };
+        store.disk.watchdog.trouble(|| self.peers.hang_limit(), || store.volume.completed_writes()).await
+    }
+
+    /// Returns when the metadata server wants it to register again.
+    async fn serve_until_recalled(&self, store: Option<&Store>) {
+        let mut standing = self.register(store).await;
+        // With the new generation on record, a snapshot from before this start can never pass for the present.
+        let _ = self.report(store).await;
+        self.state.send_replace(State::Serving);
+        let reports = async {
+            let mut has_adopted = false;
+            loop {
+                if standing.format >= FORMAT && !std::mem::replace(&mut has_adopted, true) {
+                    (self.hooks.adopt_format)();
+                }
+                standing = self.report(store).await.unwrap_or_default();
+                if standing.must_register && self.reaches(&standing.must_reach).await {
+                    return;
+                }
+                self.until_report_is_due(store).await;
+            }
+        };
+        let upkeep = async {
+            let Some(store) = store else { return pending().await };
+            tokio::join!(biased; store.sync_periodically(), probe(store));
+        };
+        tokio::select! {
+            biased;
+            () = reports => {}
+            () = upkeep => {}
+        }
+    }
+
+    async fn register(&self, store: Option<&Store>) -> Standing {
+        let registration = {
+            let mut registration = self.registration.lock();
+            registration.run = (registration.run + 1).max(now_ns().unsigned_abs());
+            registration.generation = store.map_or(0, |store| store.superblock.contents().generation);
+            registration.has_failed &= store.is_none();
+            registration.is_stalled = false;
+            *registration
+        };
+        self.copies.iter().for_each(|copies| copies.placements.invalidate_all());
+        let mut views = self.peers.watch();
+        loop {
+            // A metadata server of format 2 would leave the copies current.
+            let is_understood = !registration.has_lost_writes || self.report(store).await.is_ok();
+            if is_understood
+                && let Ok(response) = self.peers.metadata(MetadataCall::Register(registration)).await
+            {
+                let standing = response.standing.unwrap_or_default();
+                if let Some(store) = store {
+                    // A failure is the watchdog's to report.
+                    let _ = store.superblock.advance(standing.generation).await;
+                    if registration.has_lost_writes {
+                        let _ = store.superblock.forget_failure().await;
+                    }
+                }
+                let mut registered = self.registration.lock();
+                (registered.was_dirty, registered.has_lost_writes) = (false, false);
+                return standing;
+            }
+            let _ = timeout(RETRY, views.changed()).await;
+        }
+    }
+
+    async fn report(&self, store: Option<&Store>) -> Result<Standing, Error> {
+        let refused =
+            self.copies.as_ref().err().filter(|_| self.registration.lock().has_failed).map(Fault::to_string);
+        let report = Report {
+            run: self.registration.lock().run,
+            generation: store.map_or(0, |store| store.superblock.contents().generation),
+            space: store.and_then(|store| store.room().ok()),
+            trouble: self.trouble().or(refused).unwrap_or_default(),
+            slow: self.peers.waits.slow(),
+        };
+        Ok(self.peers.metadata(MetadataCall::Report(report)).await?.standing.unwrap_or_default())
+    }
+
+    async fn until_report_is_due(&self, store: Option<&Store>) {
+        let Some(store) = store else { return sleep(REPORT_INTERVAL).await };
+        let room = || store.room().map_or(0, |space| space.available);
+        let (before, mut views) = (room(), self.peers.watch());
+        views.mark_unchanged();
+        let has_moved = async {
+            while (before / 2..=before.saturating_mul(2)).contains(&room()) {
+                sleep(SPACE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = store.superblock.dirtied.notified() => {}
+            Ok(()) = views.changed() => {}
+            () = has_moved => {}
+            () = sleep(REPORT_INTERVAL) => {}
+        }
+    }
+
+    async fn reaches(&self, nodes: &[u32]) -> bool {
+        let alive = nodes.iter().copied().map(NodeId).filter(|node| self.peers.is_alive(*node));
+        join_all(alive.map(|node| self.peers.ping(node, REPORT_INTERVAL)))
+            .await
+            .into_iter()
+            .all(|works| works)
+    }
+
+    /// Returns when the store works again, and has stayed out for the `pause` if it was in trouble. True if it was.
+    async fn recover(
+        &self,
+        store: &Store,
+        mut trouble: Option<Trouble>,
+        may_read: bool,
+        pause: Duration,
+    ) -> bool {
+        let (started, mut was_out) = (Instant::now(), false);
+        loop {
+            let failure = store.disk.watchdog.take_failure();
+            if let Some(trouble) = trouble.take().or(failure.map(Trouble::Failed)) {
+                self.leave_service(&trouble, failure.is_some(), may_read);
+                was_out = true;
+            }
+            let reset = async {
+                if was_out {
+                    sleep(pause.saturating_sub(started.elapsed()).max(RETRY)).await;
+                }
+                store.reset().await
+            };
+            let is_hung = self.registration.lock().is_stalled;
+            tokio::select! {
+                biased;
+                found = self.watch(Some(store)), if !is_hung => trouble = Some(found),
+                reset = reset => if reset.is_ok() && !store.disk.watchdog.has_failed() {
+                    break;
+                } else {
+                    was_out = true;
+                },
+                () = self.report_trouble(store), if was_out => {}
+            }
+        }
+        if self.state.send_replace(State::Registering) != State::Registering {
+            tracing::info!("the object store works again");
+        }
+        was_out
+    }
+
+    fn leave_service(&self, trouble: &Trouble, has_lost_writes: bool, may_read: bool) {
+        let mut registration = self.registration.lock();
+        registration.has_failed = true;
+        registration.is_stalled = matches!(trouble, Trouble::Hung(_));
+        registration.has_lost_writes |= has_lost_writes;
+        let why = trouble.to_string();
+        let new = if may_read && !registration.is_stalled { State::ReadOnly(why) } else { State::Out(why) };
+        drop(registration);
+        if *self.state.borrow() != new {
+            tracing::error!("the object store is out of service until it works again: {trouble}");
+            self.state.send_replace(new);
+        }
+    }
+
+    /// Runs until it is dropped.
+    async fn report_trouble(&self, store: &Store) {
+        loop {
+            let registration: Registration = *self.registration.lock();
+            let is_told = self.peers.metadata(MetadataCall::Register(registration)).await.is_ok();
+            let _ = self.report(Some(store)).await;
+            sleep(if is_told { REPORT_INTERVAL } else { RETRY }).await;
+        }
+    }
+}
+
+/// Runs until it is dropped. While the store is written its generation grows, so that a rollback to any time shows.
+async fn probe(store: &Store) {
+    loop {
+        sleep(REPORT_INTERVAL).await;
+        let superblock = &store.superblock;
+        let _ = if superblock.contents().is_dirty {
+            superblock.advance(0).await
+        } else {
+            superblock.probe().await
+        };
+    }
+}

@@ -1,0 +1,168 @@
+//! Syncing a store's objects: on request, periodically, and after its disk has hung or failed.
+
+use super::{Open, Store, file_names};
+use crate::ost::Fault;
+use crate::ost::superblock::Quiet;
+use crate::ost::watchdog::Kind;
+use crate::rpc::ObjectId;
+use futures_util::future::{join_all, try_join_all};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// With more dirty objects, one syncfs(2) is cheaper than an fsync of each.
+const SINGLE_SYNCS_MAX: usize = 64;
+
+impl Store {
+    /// Makes data, checksums and directory entries durable. `idle` tells which objects expect no more overwrites.
+    pub(in crate::ost) async fn sync(
+        &self,
+        objects: &[Arc<Open>],
+        idle: impl Fn(&Open) -> bool,
+    ) -> Result<(), Fault> {
+        let (mut snapshots, mut outcome) = (Vec::new(), Ok(()));
+        for open in objects {
+            match open.begin_sync().await {
+                Ok(snapshot) => snapshots.push((open, snapshot)),
+                Err(fault) => outcome = Err(fault),
+            }
+        }
+        let due =
+            snapshots.iter().filter(|(_, snapshot)| snapshot.is_dirty || snapshot.has_new_stamp).count();
+        let volume = self.volume.clone();
+        // Its error may be that of another program's file. The sync of each object then tells.
+        let all_synced = due > SINGLE_SYNCS_MAX
+            && self.disk.run_as(Kind::Sync, move || Ok(volume.sync_all()?)).await.is_ok();
+        let each = snapshots.into_iter().map(|(open, snapshot)| {
+            let idle = idle(open);
+            let files = if snapshot.is_dirty { 2 } else { usize::from(snapshot.has_new_stamp) };
+            async move {
+                let result = self.sync_files(open, if all_synced { 0 } else { files }, snapshot.is_new).await;
+                open.end_sync(snapshot, result, idle).await
+            }
+        });
+        let outcome = join_all(each).await.into_iter().fold(outcome, Result::and);
+        // Linux tells only one of two concurrent syncs.
+        if self.disk.watchdog.has_failed() {
+            Err(Fault::OutOfService("a sync has failed".into()))
+        } else {
+            outcome
+        }
+    }
+
+    /// Syncs so many of the checksum file and the data file.
+    async fn sync_files(&self, open: &Open, count: usize, is_new: bool) -> Result<(), Fault> {
+        if count == 0 {
+            return Ok(());
+        }
+        let files = [open.checksums.clone(), open.data.clone()].into_iter().zip(file_names(open.name));
+        let syncs = files.take(count).map(|(file, name)| {
+            let volume = self.volume.clone();
+            self.disk.sync(move || {
+                file.sync().and_then(|()| if is_new { volume.sync_entry(&name) } else { Ok(()) })
+            })
+        });
+        try_join_all(syncs).await.map(drop)
+    }
+
+    /// Syncs the objects, and then gives them a version durably. In one step a crash could keep the version without the data.
+    pub(in crate::ost) async fn confirm(&self, objects: &[Arc<Open>], version: u64) -> Result<(), Fault> {
+        let changes = join_all(objects.iter().map(|open| open.changes())).await;
+        self.sync(objects, |_| true).await?;
+        if version == 0 || objects.is_empty() {
+            return Ok(());
+        }
+        for (open, changes) in objects.iter().zip(changes) {
+            open.set_version(version, changes).await;
+        }
+        tokio::try_join!(biased; self.sync(objects, |_| true), self.superblock.advance(0)).map(drop)
+    }
+
+    /// Makes durable what this daemon wrote.
+    pub(in crate::ost) async fn sync_open(&self) -> Result<(), Fault> {
+        self.sync(&self.all_open(), |_| true).await
+    }
+
+    /// Makes durable what an earlier daemon wrote.
+    pub(in crate::ost) async fn sync_inherited(&self) -> Result<(), Fault> {
+        self.inherited.get_or_try_init(|| self.sync_disk()).await.copied()
+    }
+
+    async fn sync_disk(&self) -> Result<(), Fault> {
+        let volume = self.volume.clone();
+        self.disk.sync(move || volume.sync_all()).await
+    }
+
+    /// Makes everything durable, and records that, unless changes go on. Only for a store that is registered.
+    pub(in crate::ost) async fn sync_and_mark_clean(&self, since: Option<Quiet>) -> Result<(), Fault> {
+        self.sync_open().await?;
+        match since.filter(|_| self.inherited.initialized()) {
+            Some(since) => self.superblock.mark_clean(since).await,
+            None => Ok(()),
+        }
+    }
+
+    fn all_open(&self) -> Vec<Arc<Open>> {
+        self.open.lock().values().cloned().collect()
+    }
+
+    /// Syncs all open objects and closes the idle ones, or to `make_room` all that it can.
+    pub(super) async fn checkpoint(&self, make_room: bool) {
+        let _alone = self.checkpointing.lock().await;
+        if make_room && !self.is_full() {
+            return;
+        }
+        let (objects, started) = (self.all_open(), Instant::now());
+        for open in &objects {
+            recover(open, started + SYNC_INTERVAL / 2).await;
+            // A failing disk shows in the sync.
+            let _ = open.keep_time().await;
+        }
+        if let Err(fault) = self.sync(&objects, |open| make_room || !open.used.load(Relaxed)).await {
+            tracing::error!(%fault, "cannot sync objects");
+        }
+        drop(objects);
+        self.open.lock().retain(|_, open| {
+            (open.used.swap(false, Relaxed) && !make_room) || Arc::strong_count(open) > 1 || !open.can_close()
+        });
+    }
+
+    /// Runs until it is dropped. A failed sync is the watchdog's to report.
+    pub(in crate::ost) async fn sync_periodically(&self) {
+        loop {
+            let before = self.superblock.quiet();
+            tokio::join!(biased; self.checkpoint(false), tokio::time::sleep(SYNC_INTERVAL));
+            let _ = self.sync_inherited().await;
+            if self.superblock.contents().is_dirty && before.is_some() && before == self.superblock.quiet() {
+                let _ = self.sync_and_mark_clean(before).await;
+            }
+        }
+    }
+
+    /// After all requests were dropped in mid-flight: waits for their system calls, forgets what it knew of the objects, as
+    /// a new daemon would, and syncs them. Fails if the disk still does not work.
+    pub(in crate::ost) async fn reset(&self) -> Result<(), Fault> {
+        self.disk.watchdog.idle().await;
+        self.open.lock().clear();
+        self.sync_disk().await?;
+        self.superblock.probe().await
+    }
+}
+
+/// Recomputes the checksums that a crash left in doubt, as far as there is time.
+async fn recover(open: &Open, deadline: Instant) {
+    let ObjectId { ino, stripe } = open.name;
+    while Instant::now() < deadline {
+        match open.recover_step().await {
+            Ok(None) => return,
+            Ok(Some(0)) => {}
+            Ok(Some(blocks)) => {
+                tracing::warn!(ino, stripe, blocks, "recomputed the checksums of an interrupted write")
+            }
+            Err(fault) => return tracing::error!(ino, stripe, %fault, "cannot recompute checksums"),
+        }
+        tokio::task::yield_now().await;
+    }
+}

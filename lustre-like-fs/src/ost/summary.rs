@@ -1,0 +1,108 @@
+//! Comparing copies by summaries of their blocks, and deciding which has the right one. Pure.
+
+use crate::checksum::{self, ZEROS};
+use crate::rpc::{Block, Summary};
+use ring::digest::{Context, SHA256, digest};
+
+/// A readable block, as if it had the right checksum. A short one is padded with zeros.
+pub fn describe(bytes: &[u8]) -> Block {
+    if *bytes == ZEROS[..bytes.len()] {
+        return Block::default();
+    }
+    let mut context = Context::new(&SHA256);
+    context.update(bytes);
+    context.update(&ZEROS[bytes.len()..]);
+    let (hash, actual) = (context.finish(), checksum::of_block(bytes));
+    let word = |index: usize| u64::from_le_bytes(hash.as_ref().as_chunks().0[index]);
+    Block { stored: actual, actual, high: word(0), low: word(1), is_unreadable: false }
+}
+
+impl Block {
+    pub fn is_valid(&self) -> bool {
+        !self.is_unreadable && self.stored == self.actual
+    }
+
+    pub fn has_bytes_of(&self, other: &Block) -> bool {
+        !self.is_unreadable && (self.high, self.low) == (other.high, other.low)
+    }
+}
+
+impl Summary {
+    /// Past the end of a copy there are holes.
+    pub fn block(&self, index: usize) -> Block {
+        self.blocks.get(index).copied().unwrap_or_default()
+    }
+
+    pub fn digest(&self) -> Vec<u8> {
+        let words = |block: &Block| {
+            [block.high, block.low, block.stored.into(), block.is_unreadable.into()].map(u64::to_le_bytes)
+        };
+        digest(&SHA256, self.blocks.iter().map(words).collect::<Vec<_>>().as_flattened().as_flattened())
+            .as_ref()
+            .to_vec()
+    }
+}
+
+/// What a copy's word counts for.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Trust {
+    Current,
+    /// Marked stale, but its stamp shows that it has missed nothing.
+    Complete,
+    /// Any of its blocks may be old.
+    Stale,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Verdict {
+    /// The copy with this index has the right bytes.
+    Right(usize),
+    /// Current copies differ, and their checksums fit. This is the first.
+    Conflict(usize),
+    Lost,
+}
+
+/// Judges one block. The current copies come first, in the order of the placement.
+pub fn judge(copies: &[(Trust, Block)]) -> Verdict {
+    let current = || copies.iter().filter(|(trust, _)| *trust == Trust::Current).map(|(_, block)| block);
+    if let Some(first) = copies.iter().position(|(trust, block)| *trust != Trust::Stale && block.is_valid()) {
+        let agree =
+            current().filter(|block| block.is_valid()).all(|block| block.has_bytes_of(&copies[first].1));
+        return if agree { Verdict::Right(first) } else { Verdict::Conflict(first) };
+    }
+    // A current copy still knows the checksum of what it has lost. 0 is also what a lost checksum looks like.
+    let fits = |block: &Block| {
+        !block.is_unreadable && block.actual != 0 && current().any(|lost| lost.stored == block.actual)
+    };
+    copies.iter().position(|(_, block)| fits(block)).map_or(Verdict::Lost, Verdict::Right)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Trust::*;
+    use super::Verdict::*;
+    use super::*;
+
+    #[test]
+    fn a_block_comes_from_any_copy_that_provably_has_it() {
+        let (old, new, hole) = (describe(b"old"), describe(b"new"), describe(&[0; 9]));
+        let rotten = Block { stored: new.stored, ..describe(b"rot") };
+        let unreadable = Block { stored: new.stored, is_unreadable: true, ..hole };
+        assert_eq!(judge(&[(Current, rotten), (Current, new), (Stale, old)]), Right(1));
+        assert_eq!(judge(&[(Current, unreadable), (Stale, old), (Stale, new)]), Right(2));
+        assert_eq!(judge(&[(Current, rotten), (Stale, old)]), Lost);
+        assert_eq!(judge(&[(Current, old), (Current, new)]), Conflict(0));
+        let without_checksum = Block { stored: 0, ..new };
+        assert_eq!(judge(&[(Current, without_checksum), (Stale, hole)]), Lost);
+        assert_eq!(judge(&[(Current, without_checksum), (Complete, new)]), Right(1));
+    }
+
+    #[test]
+    fn blocks_that_end_in_their_own_crc_are_told_apart() {
+        let [one, two] = [1, 2].map(|fill| {
+            let body = [fill; 4_092];
+            describe(&[&body[..], &crc_fast::crc32_iscsi(&body).to_le_bytes()].concat())
+        });
+        assert!(one.actual == two.actual && !one.has_bytes_of(&two));
+    }
+}

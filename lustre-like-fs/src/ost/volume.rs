@@ -1,0 +1,196 @@
+//! The system calls that an object store makes, as two traits, so that the simulator can supply a disk. All of them block.
+
+use super::space;
+use crate::wire::Space;
+use rustix::fs::{Advice, FallocateFlags, SeekFrom, Timespec, Timestamps, XattrFlags};
+use rustix::io::{Errno, ReadWriteFlags};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, IoSlice};
+use std::ops::Range;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const NANOS: i64 = 1_000_000_000;
+const ATTRIBUTE: &str = "user.ssi.appends";
+
+pub type SharedFile = Arc<dyn StoredFile>;
+
+/// A store's directory. Names are relative to it.
+pub trait Volume: Send + Sync {
+    /// `None` if it is absent and not to be created.
+    fn open(&self, name: &str, create: bool) -> Result<Option<SharedFile>, Errno>;
+    /// Succeeds if it is absent.
+    fn remove(&self, name: &str) -> Result<(), Errno>;
+    /// Makes the file's directory entry durable.
+    fn sync_entry(&self, name: &str) -> Result<(), Errno>;
+    /// Fails if any write-back on the disk has failed since the last call.
+    fn sync_all(&self) -> Result<(), Errno>;
+    fn space(&self) -> Result<Space, Errno>;
+    /// A count of the writes that the device has completed, for any program. `None` if it keeps none.
+    fn completed_writes(&self) -> Option<u64>;
+}
+
+pub struct FileStat {
+    pub length: u64,
+    /// Of 512 bytes.
+    pub blocks: u64,
+    /// Nanoseconds since 1970.
+    pub mtime: i64,
+    pub is_linked: bool,
+}
+
+pub trait StoredFile: Send + Sync {
+    /// Fills `buffer`, or less where the file ends.
+    fn read_fully(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, Errno>;
+    fn write_fully(&self, offset: u64, bytes: &[u8]) -> Result<(), Errno>;
+    /// Writes a few bytes and syncs only those.
+    fn write_durably(&self, offset: u64, bytes: &[u8]) -> Result<(), Errno>;
+    fn sync(&self) -> Result<(), Errno>;
+    fn stat(&self) -> Result<FileStat, Errno>;
+    fn resize(&self, length: u64) -> Result<(), Errno>;
+    fn allocate(&self, flags: FallocateFlags, range: Range<u64>) -> Result<(), Errno>;
+    /// SEEK_DATA or SEEK_HOLE; `None` if there is none before the end.
+    fn find(&self, from: SeekFrom) -> Result<Option<u64>, Errno>;
+    fn set_mtime(&self, nanos: i64) -> Result<(), Errno>;
+    /// The record of appends; empty without one.
+    fn attribute(&self) -> Result<Vec<u8>, Errno>;
+    /// On a filesystem without extended attributes nothing is saved.
+    fn set_attribute(&self, value: &[u8]) -> Result<(), Errno>;
+    /// Forgets the clean pages. After a failed write-back they have what the disk has not.
+    fn drop_cache(&self);
+    /// For io_uring.
+    fn descriptor(&self) -> Option<BorrowedFd<'_>>;
+}
+
+pub struct Directory {
+    path: PathBuf,
+    top: File,
+}
+
+impl Directory {
+    pub fn open(path: &Path) -> io::Result<Directory> {
+        Ok(Directory { path: path.into(), top: File::open(path)? })
+    }
+}
+
+impl Volume for Directory {
+    fn open(&self, name: &str, create: bool) -> Result<Option<SharedFile>, Errno> {
+        let mut options = File::options();
+        options.read(true).write(true).create(create).truncate(false).mode(0o600);
+        Ok(if_present(options.open(self.path.join(name)))?.map(|file| Arc::new(file) as SharedFile))
+    }
+
+    fn remove(&self, name: &str) -> Result<(), Errno> {
+        if_present(fs::remove_file(self.path.join(name))).map(drop)
+    }
+
+    fn sync_entry(&self, name: &str) -> Result<(), Errno> {
+        File::open(self.path.join(name).with_file_name(""))
+            .and_then(|parent| parent.sync_all())
+            .map_err(errno)
+    }
+
+    fn sync_all(&self) -> Result<(), Errno> {
+        rustix::fs::syncfs(&self.top)
+    }
+
+    fn space(&self) -> Result<Space, Errno> {
+        rustix::fs::fstatvfs(&self.top).map(|stat| space::from_statvfs(&stat))
+    }
+
+    fn completed_writes(&self) -> Option<u64> {
+        let device = self.top.metadata().ok()?.dev();
+        let path = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
+        fs::read_to_string(path).ok()?.split_whitespace().nth(4)?.parse().ok()
+    }
+}
+
+impl StoredFile for File {
+    fn read_fully(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, Errno> {
+        let mut done = 0;
+        while done < buffer.len() {
+            let read = || rustix::io::pread(self, &mut buffer[done..], offset + done as u64);
+            match rustix::io::retry_on_intr(read)? {
+                0 => break,
+                read => done += read,
+            }
+        }
+        Ok(done)
+    }
+
+    fn write_fully(&self, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
+        self.write_all_at(bytes, offset).map_err(errno)
+    }
+
+    fn write_durably(&self, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
+        let written = rustix::io::pwritev2(self, &[IoSlice::new(bytes)], offset, ReadWriteFlags::DSYNC)?;
+        if written == bytes.len() { Ok(()) } else { Err(Errno::NOSPC) }
+    }
+
+    fn sync(&self) -> Result<(), Errno> {
+        self.sync_data().map_err(errno)
+    }
+
+    fn stat(&self) -> Result<FileStat, Errno> {
+        let stat = self.metadata().map_err(errno)?;
+        let mtime = stat.mtime().saturating_mul(NANOS).saturating_add(stat.mtime_nsec());
+        Ok(FileStat { length: stat.len(), blocks: stat.blocks(), mtime, is_linked: stat.nlink() > 0 })
+    }
+
+    fn resize(&self, length: u64) -> Result<(), Errno> {
+        self.set_len(length).map_err(errno)
+    }
+
+    fn allocate(&self, flags: FallocateFlags, range: Range<u64>) -> Result<(), Errno> {
+        rustix::io::retry_on_intr(|| rustix::fs::fallocate(self, flags, range.start, range.end - range.start))
+    }
+
+    fn find(&self, from: SeekFrom) -> Result<Option<u64>, Errno> {
+        match rustix::fs::seek(self, from) {
+            Err(Errno::NXIO) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    fn set_mtime(&self, nanos: i64) -> Result<(), Errno> {
+        let at = Timespec { tv_sec: nanos.div_euclid(NANOS), tv_nsec: nanos.rem_euclid(NANOS) };
+        rustix::fs::futimens(self, &Timestamps { last_access: at, last_modification: at })
+    }
+
+    fn attribute(&self) -> Result<Vec<u8>, Errno> {
+        let mut value = [0; 4_096];
+        match rustix::fs::fgetxattr(self, ATTRIBUTE, &mut value) {
+            Err(Errno::NODATA | Errno::NOTSUP) => Ok(Vec::new()),
+            length => Ok(value[..length?].to_vec()),
+        }
+    }
+
+    fn set_attribute(&self, value: &[u8]) -> Result<(), Errno> {
+        let result = match value.is_empty() {
+            true => rustix::fs::fremovexattr(self, ATTRIBUTE),
+            false => rustix::fs::fsetxattr(self, ATTRIBUTE, value, XattrFlags::empty()),
+        };
+        if matches!(result, Err(Errno::NODATA | Errno::NOTSUP)) { Ok(()) } else { result }
+    }
+
+    fn drop_cache(&self) {
+        let _ = rustix::fs::fadvise(self, 0, None, Advice::DontNeed);
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.as_fd())
+    }
+}
+
+fn errno(error: io::Error) -> Errno {
+    Errno::from_io_error(&error).unwrap_or(Errno::IO)
+}
+
+fn if_present<T>(result: io::Result<T>) -> Result<Option<T>, Errno> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(errno),
+    }
+}

@@ -1,0 +1,32 @@
+//! Which nodes fail together, by their property `rack`. Pure.
+
+use base::NodeId;
+use membership::View;
+use std::collections::BTreeMap;
+
+/// For each node that has a rack, the first node in it. A node without one is alone.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Racks {
+    #[prost(btree_map = "uint32, uint32", tag = "1")]
+    pub first: BTreeMap<u32, u32>,
+}
+
+pub static NONE: Racks = Racks { first: BTreeMap::new() };
+
+impl Racks {
+    pub fn of(view: &View) -> Racks {
+        let mut names: BTreeMap<&str, u32> = BTreeMap::new();
+        let first = view.nodes.iter().filter_map(|node| {
+            let rack =
+                node.info.iter().find(|property| property.key == "rack" && !property.value.is_empty())?;
+            Some((node.id, *names.entry(&rack.value).or_insert(node.id)))
+        });
+        Racks { first: first.collect() }
+    }
+
+    /// How many of the `others` are in the rack of `node`.
+    pub fn shared(&self, node: NodeId, others: impl IntoIterator<Item = NodeId>) -> usize {
+        let rack = |node: NodeId| self.first.get(&node.0).copied().unwrap_or(node.0);
+        others.into_iter().filter(|other| *other != node && rack(*other) == rack(node)).count()
+    }
+}

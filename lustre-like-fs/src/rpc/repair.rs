@@ -1,0 +1,72 @@
+//! Between the servers of an object's copies, while they compare and repair them.
+
+use super::Extent;
+
+/// Asks for a [`Summary`] of whole blocks.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Summarize {
+    #[prost(message, required, tag = "1")]
+    pub extent: Extent,
+    /// Of the sender's own blocks. If the copy has the same, they are left out of the reply.
+    #[prost(bytes = "vec", tag = "2")]
+    pub digest: Vec<u8>,
+}
+
+/// A piece of one copy, without its data.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Summary {
+    /// Of the whole copy. A server of format 2 does not tell.
+    #[prost(uint64, optional, tag = "1")]
+    pub length: Option<u64>,
+    /// Where its next data is, after the piece.
+    #[prost(uint64, optional, tag = "2")]
+    pub next_data: Option<u64>,
+    #[prost(message, required, tag = "3")]
+    pub stamp: Stamp,
+    /// The blocks are those of the sender.
+    #[prost(bool, tag = "4")]
+    pub is_same: bool,
+    /// Up to the end of the copy.
+    #[prost(message, repeated, tag = "5")]
+    pub blocks: Vec<Block>,
+}
+
+/// The default is a hole.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Block {
+    /// The checksum that it should have, and the one that it has.
+    #[prost(fixed32, tag = "1")]
+    pub stored: u32,
+    #[prost(fixed32, tag = "2")]
+    pub actual: u32,
+    /// The halves of a 128-bit hash; 0 for zeros. A CRC is too weak to tell that two blocks are the same.
+    #[prost(fixed64, tag = "3")]
+    pub high: u64,
+    #[prost(fixed64, tag = "4")]
+    pub low: u64,
+    #[prost(bool, tag = "5")]
+    pub is_unreadable: bool,
+}
+
+/// How new a copy is. It is stored with its checksums.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Stamp {
+    /// From the metadata server, and stored only after a sync: the copy has every change acknowledged before it.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The primary's number of the latest change. It is synced together with that change.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// There was a change after the `version`.
+    #[prost(bool, tag = "3")]
+    pub is_changed: bool,
+}
+
+/// Blocks that no copy has. They get these checksums, so that reading them fails, and keep their bytes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct MarkLost {
+    #[prost(uint64, tag = "1")]
+    pub first_block: u64,
+    #[prost(fixed32, repeated, tag = "2")]
+    pub checksums: Vec<u32>,
+}

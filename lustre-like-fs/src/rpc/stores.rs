@@ -1,0 +1,109 @@
+//! What object servers tell the metadata server about their stores.
+
+use crate::wire::Space;
+
+/// The on-disk format that this build can keep. It takes effect once every node has registered with it.
+pub const FORMAT: u32 = 3;
+
+/// An object server and its store.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Registration {
+    /// The identity of the store; 0 without one that opens.
+    #[prost(fixed64, tag = "1")]
+    pub store: u64,
+    #[prost(bool, tag = "2")]
+    pub accepts_objects: bool,
+    /// The node should have a store in service.
+    #[prost(bool, tag = "3")]
+    pub has_failed: bool,
+    /// Of the node.
+    #[prost(uint64, tag = "4")]
+    pub incarnation: u64,
+    /// 0 from a server of format 2, which sends none of the following.
+    #[prost(uint32, tag = "5")]
+    pub format: u32,
+    /// Names one uninterrupted period of service.
+    #[prost(uint64, tag = "6")]
+    pub run: u64,
+    /// See `ost::superblock`.
+    #[prost(uint64, tag = "7")]
+    pub generation: u64,
+    /// An earlier daemon had not synced all of its changes.
+    #[prost(bool, tag = "8")]
+    pub was_dirty: bool,
+    /// A sync has failed since the last registration.
+    #[prost(bool, tag = "9")]
+    pub has_lost_writes: bool,
+    /// It `has_failed` because it hangs or cannot be reached, so it is worth waiting for.
+    #[prost(bool, tag = "10")]
+    pub is_stalled: bool,
+}
+
+/// Sent by every node every few seconds.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Report {
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// `available` is what objects may still take.
+    #[prost(message, optional, tag = "3")]
+    pub space: Option<Space>,
+    /// Why the store is out of service.
+    #[prost(string, tag = "4")]
+    pub trouble: String,
+    #[prost(message, repeated, tag = "5")]
+    pub slow: Vec<SlowRequest>,
+}
+
+/// A request that has waited for too long.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SlowRequest {
+    /// 0 if it is about no file.
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(uint64, tag = "2")]
+    pub seconds: u64,
+    #[prost(string, tag = "3")]
+    pub waits_for: String,
+}
+
+/// The reply to a [`Registration`] or a [`Report`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Standing {
+    /// The format that is in effect.
+    #[prost(uint32, tag = "1")]
+    pub format: u32,
+    /// The greatest that the store has ever reported.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// The store is not in service under this run.
+    #[prost(bool, tag = "3")]
+    pub must_register: bool,
+    /// But not before it can exchange large messages with these nodes.
+    #[prost(uint32, repeated, tag = "4")]
+    pub must_reach: Vec<u32>,
+}
+
+/// What a client says with a write that comes from its write-back cache.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct GrantRequest {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// The most that it buffers.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// This write has been answered already.
+    #[prost(bool, tag = "3")]
+    pub is_buffered: bool,
+}
+
+/// Comes with every reply about an object. If `losses` grows between a write and its sync, that write may be lost.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Verifier {
+    #[prost(uint32, tag = "1")]
+    pub stripe: u32,
+    /// See [`super::Placement::losses`].
+    #[prost(uint64, tag = "2")]
+    pub losses: u64,
+}

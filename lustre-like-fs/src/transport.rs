@@ -1,0 +1,46 @@
+//! How RPCs travel: over the fabric, or over the simulator's network.
+
+use base::NodeId;
+use fabric::{Endpoint, Message, Peer, Priority, Role, ServiceId};
+use std::time::Duration;
+
+#[derive(Clone)]
+pub enum Transport {
+    Fabric(Endpoint),
+}
+
+impl Transport {
+    /// For one-sided transfers. The simulator has none.
+    pub fn fabric(&self) -> Option<&Endpoint> {
+        match self {
+            Transport::Fabric(endpoint) => Some(endpoint),
+        }
+    }
+
+    pub fn local(&self) -> NodeId {
+        match self {
+            Transport::Fabric(endpoint) => endpoint.local().node,
+        }
+    }
+
+    /// Runs `work` until it ends, or the daemon does.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        match self {
+            Transport::Fabric(endpoint) => endpoint.spawn(work),
+        }
+    }
+
+    pub async fn call(
+        &self,
+        node: NodeId,
+        service: ServiceId,
+        priority: Priority,
+        message: Message,
+        timeout: Duration,
+    ) -> Result<Message, fabric::Error> {
+        let peer = Peer { node, role: Role::Data };
+        match self {
+            Transport::Fabric(endpoint) => endpoint.call(peer, service, priority, message, timeout).await,
+        }
+    }
+}
