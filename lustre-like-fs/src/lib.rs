@@ -30,6 +30,8 @@ mod peers;
 mod racks;
 mod rpc;
 pub mod servers;
+#[cfg(test)]
+mod sim;
 mod suspects;
 mod transport;
 mod waits;

@@ -30,6 +30,8 @@ pub(crate) mod watchdog;
 pub use server::{ObjectServer, Traffic};
 pub use service::Hooks;
 pub use store::Store;
+#[cfg(test)]
+pub(crate) use store::file_names;
 
 use crate::error::Error;
 use rustix::io::Errno;

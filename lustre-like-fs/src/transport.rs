@@ -7,6 +7,8 @@ use std::time::Duration;
 #[derive(Clone)]
 pub enum Transport {
     Fabric(Endpoint),
+    #[cfg(test)]
+    Simulated(crate::sim::Link),
 }
 
 impl Transport {
@@ -14,12 +16,16 @@ impl Transport {
     pub fn fabric(&self) -> Option<&Endpoint> {
         match self {
             Transport::Fabric(endpoint) => Some(endpoint),
+            #[cfg(test)]
+            Transport::Simulated(_) => None,
         }
     }
 
     pub fn local(&self) -> NodeId {
         match self {
             Transport::Fabric(endpoint) => endpoint.local().node,
+            #[cfg(test)]
+            Transport::Simulated(link) => link.node(),
         }
     }
 
@@ -27,6 +33,8 @@ impl Transport {
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         match self {
             Transport::Fabric(endpoint) => endpoint.spawn(work),
+            #[cfg(test)]
+            Transport::Simulated(link) => link.spawn(work),
         }
     }
 
@@ -41,6 +49,8 @@ impl Transport {
         let peer = Peer { node, role: Role::Data };
         match self {
             Transport::Fabric(endpoint) => endpoint.call(peer, service, priority, message, timeout).await,
+            #[cfg(test)]
+            Transport::Simulated(link) => link.call(peer, service, priority, message, timeout).await,
         }
     }
 }

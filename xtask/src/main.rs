@@ -67,7 +67,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "sim",
-        summary: "simulate Raft, membership and locks, separately and together",
+        summary: "simulate Raft, membership and locks, separately and together, and the filesystem's copies",
         operands: "[replog|membership|dlm|cluster|all]..",
         details: "A failure prints its seed and the command that replays it. `cluster` simulates whole nodes.\n\
                   --nodes runs one seed unless --seeds is given: up to 10,000 nodes for membership's failure detector,\n\

@@ -47,7 +47,7 @@ struct Large {
 /// Where the simulations of a crate's own cores are.
 const OWN: &str = "--lib sim::";
 
-const ALL: [Simulated; 4] = [
+const ALL: [Simulated; 5] = [
     Simulated {
         name: "replog",
         package: "replog",
@@ -89,6 +89,14 @@ const ALL: [Simulated; 4] = [
         prefix: "CLUSTER",
         large: None,
         sized_max: Some(WHOLE_NODES_MAX),
+    },
+    Simulated {
+        name: "fs",
+        package: "lustre-like-fs",
+        place: OWN,
+        prefix: "FS",
+        large: None,
+        sized_max: None,
     },
 ];
 
@@ -165,7 +173,8 @@ fn chosen(operands: &[String]) -> Result<Vec<&'static Simulated>, Error> {
         return Ok(ALL.iter().collect());
     }
     let find = |name: &&str| {
-        let known = || format!("no simulation `{name}`; there are replog, membership, dlm, cluster, and all");
+        let known =
+            || format!("no simulation `{name}`; there are replog, membership, dlm, cluster, fs, and all");
         ALL.iter().find(|simulated| simulated.name == *name).ok_or_else(|| Error::Usage(known()))
     };
     names.iter().map(find).collect()
@@ -227,8 +236,8 @@ mod tests {
             let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
             chosen(&words).map(|found| found.iter().map(|one| one.name).collect::<Vec<_>>())
         };
-        assert_eq!(names("").unwrap(), ["replog", "membership", "dlm", "cluster"]);
-        assert_eq!(names("all").unwrap(), ["replog", "membership", "dlm", "cluster"]);
+        assert_eq!(names("").unwrap(), ["replog", "membership", "dlm", "cluster", "fs"]);
+        assert_eq!(names("all").unwrap(), ["replog", "membership", "dlm", "cluster", "fs"]);
         assert_eq!(names("dlm").unwrap(), ["dlm"]);
         assert!(names("fuse").unwrap_err().to_string().contains("`fuse`"));
     }
@@ -252,8 +261,8 @@ mod tests {
         let runs = |seeds, nodes, seed| -> Vec<String> {
             ALL.iter().flat_map(|all| all.runs(seeds, nodes, seed)).map(|run| run.what).collect()
         };
-        assert_eq!(runs(None, None, None), ["2000 seeds of each"; 4]);
-        assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 4]);
+        assert_eq!(runs(None, None, None), ["2000 seeds of each"; 5]);
+        assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 5]);
         let large = [
             "2 seeds of each",
             "10000 nodes, seed 1",
@@ -261,6 +270,7 @@ mod tests {
             "1000 nodes (its most), seed 1",
             "1000 nodes (its most), seed 2",
             "100 nodes, 2 seeds of each",
+            "2 seeds of each",
         ];
         assert_eq!(runs(Some(2), Some(10_000), None), large);
     }

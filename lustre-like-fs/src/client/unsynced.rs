@@ -68,6 +68,8 @@ impl Client {
             let object = ObjectId { ino, stripe };
             let known = unsynced.objects.get(&object).map(|entry| entry.losses);
             let has_lost = known.is_some_and(|known| known < losses);
+            #[cfg(test)]
+            let has_lost = has_lost && !crate::sim::has(crate::sim::Canary::IgnoresLostWrites);
             // A reply that was overtaken has a number that is too small already.
             if has_lost || (is_change && known > Some(losses)) {
                 self.report_loss(unsynced, ino);

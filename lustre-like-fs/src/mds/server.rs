@@ -139,6 +139,10 @@ impl MetadataServer {
         self.locks_freed.notify_waiters();
     }
 
+    #[cfg(test)]
+    pub async fn stopped(&self) {
+        let _ = self.committed.subscribe().wait_for(Option::is_none).await;
+    }
 
     /// Proposes the batches, all that have gathered as one entry, until the log refuses one.
     pub async fn commit(&self) {

@@ -70,6 +70,8 @@ impl Copies {
             request.sequence = entry.next_sequence(own.map_or(0, |own| own.stamp().sequence));
         }
         let others: Vec<NodeId> = placement.nodes().skip(1).collect();
+        #[cfg(test)]
+        let others = if crate::sim::has(crate::sim::Canary::AcknowledgesEarly) { Vec::new() } else { others };
         if !others.is_empty() && !payload.is_registered() {
             payload = self.buffers.share(payload.bytes);
         }

@@ -18,6 +18,8 @@ pub enum Engine {
     Threads,
     /// Plain system calls. tmpfs never waits for a disk, yet io_uring would hand each call to a kernel thread.
     Memory,
+    #[cfg(test)]
+    Simulated(crate::sim::DiskQueue),
 }
 
 impl Engine {
@@ -80,6 +82,8 @@ impl Disk {
         let running = self.watchdog.begin(kind);
         let watched = move || (calls(), drop(running)).0;
         let task = match &self.engine {
+            #[cfg(test)]
+            Engine::Simulated(queue) => queue.spawn(kind, watched),
             _ => tokio::task::spawn_blocking(watched),
         };
         task.await.map_err(|_| Error::Stopped.errno())?

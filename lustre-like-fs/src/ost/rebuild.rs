@@ -60,6 +60,10 @@ impl Copies {
         }
         let destroy = || self.peers.store(target, ObjectCall::Destroy(ObjectList::of([copy])));
         let Some(source) = source else { return Ok(destroy().await.map(|_| false)?) };
+        #[cfg(test)]
+        if crate::sim::has(crate::sim::Canary::EmptiesTarget) {
+            destroy().await?;
+        }
         let (length, nothing) = (source.length().await, Bytes::new().into());
         let send = |call| self.apply_on(target, ObjectRequest::new(copy, call), &nothing);
         match send(ObjectCall::Prepare(length)).await {

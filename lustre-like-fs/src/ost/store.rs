@@ -134,6 +134,8 @@ impl Store {
             open => open,
         };
         let is_outdated = open.as_ref().is_some_and(|open| open.stamp().version < object.version);
+        #[cfg(test)]
+        let is_outdated = is_outdated && !crate::sim::has(crate::sim::Canary::IgnoresRollback);
         if is_outdated { Err(Fault::Outdated) } else { Ok(open) }
     }
 

@@ -1,0 +1,189 @@
+//! The production clients, object servers and metadata server on one thread, in virtual time, over a simulated network and
+//! simulated disks. The Raft log, which has its own simulation, is one shared store here, with elections.
+//!
+//! tokio and the hash maps take their randomness from the operating system. So each run is a process of its own, in which
+//! getrandom(3) is replaced, and a seed gives the same trace every time.
+//!
+//! `FS_SEEDS` is the number of seeds to sweep, and `FS_SEED` one to replay with its log.
+
+mod disk;
+mod faults;
+mod metadata;
+mod network;
+mod workload;
+mod world;
+
+pub use disk::DiskQueue;
+pub use network::Link;
+
+use std::cell::Cell;
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// In a run's own process: its seed, and the index of its canary if it has one.
+const RUN: &str = "FS_SIM_RUN";
+const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+
+/// A bug that is put back, to prove that the checks can fail.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Canary {
+    /// fsync succeeds although the servers have lost a write.
+    IgnoresLostWrites,
+    /// A rebuild begins by destroying the stale copy.
+    EmptiesTarget,
+    /// A copy serves whatever its version.
+    IgnoresRollback,
+    /// A change is acknowledged before the other copies have it.
+    AcknowledgesEarly,
+}
+
+const CANARIES: [Canary; 4] =
+    [Canary::IgnoresLostWrites, Canary::EmptiesTarget, Canary::IgnoresRollback, Canary::AcknowledgesEarly];
+
+thread_local! {
+    static CANARY: Cell<Option<Canary>> = const { Cell::new(None) };
+    static START: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+pub fn has(canary: Canary) -> bool {
+    CANARY.get() == Some(canary)
+}
+
+/// Virtual time since 1970, inside a run.
+pub fn now() -> Option<Duration> {
+    START.get().map(|start| EPOCH + start.elapsed())
+}
+
+/// The standard library links to this weakly, so that it can be replaced.
+#[allow(unsafe_code)]
+#[unsafe(no_mangle)]
+unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -> isize {
+    let Some((seed, _)) = run_of_this_process() else {
+        // SAFETY: the caller's arguments are passed on as they are.
+        return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) } as isize;
+    };
+    let mut random = base::Prng::new(seed);
+    // SAFETY: the caller provides `length` writable bytes.
+    (0..length).for_each(|at| unsafe { buffer.add(at).write(random.next_u64() as u8) });
+    length as isize
+}
+
+fn run_of_this_process() -> Option<(u64, Option<Canary>)> {
+    let text = std::env::var(RUN).ok()?;
+    let (seed, canary) = text.split_once(' ')?;
+    Some((seed.parse().ok()?, canary.parse().ok().map(|index: usize| CANARIES[index])))
+}
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap())
+}
+
+/// Returns the hash of the trace, or the output of a run that has failed.
+fn run(seed: u64, canary: Option<Canary>) -> Result<String, String> {
+    let canary = CANARIES
+        .iter()
+        .position(|known| Some(*known) == canary)
+        .map_or("-".into(), |index| index.to_string());
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command
+        .args(["--exact", "sim::a_seed_gives_the_same_trace_twice", "--nocapture"])
+        .env(RUN, format!("{seed} {canary}"));
+    let output = command.output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let trace = text.lines().find_map(|line| line.split_once("trace ")).map(|(_, hash)| hash.to_owned());
+    trace.filter(|_| output.status.success()).ok_or(text)
+}
+
+fn run_here(seed: u64, canary: Option<Canary>) {
+    // A panic in any task ends the run.
+    std::panic::set_hook(Box::new(|panic| {
+        println!("at {:?}: {panic}", now().unwrap_or(EPOCH) - EPOCH);
+        std::process::exit(1)
+    }));
+    if number("FS_SEED").is_some() {
+        let time: fn(&mut tracing_subscriber::fmt::format::Writer<'_>) -> std::fmt::Result =
+            |writer| write!(writer, "{:8.3}", (now().unwrap_or(EPOCH) - EPOCH).as_secs_f64());
+        let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "debug".into());
+        tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_timer(time)
+            .with_ansi(false)
+            .with_target(false)
+            .init();
+    }
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let trace = runtime.block_on(async {
+        CANARY.set(canary);
+        START.set(Some(Instant::now()));
+        faults::run(seed).await
+    });
+    println!("trace {trace:016x}");
+    std::process::exit(0)
+}
+
+/// Also the entry point of every run's process.
+#[test]
+fn a_seed_gives_the_same_trace_twice() {
+    if let Some((seed, canary)) = run_of_this_process() {
+        run_here(seed, canary);
+    }
+    let traces = [1, 1, 2, 2]
+        .map(|seed| run(seed, None).unwrap_or_else(|output| panic!("{output}\nfailing seed: {seed}")));
+    assert!(traces[0] == traces[1] && traces[1] != traces[2] && traces[2] == traces[3], "{traces:?}");
+}
+
+#[test]
+fn what_fsync_confirmed_is_read_back_and_all_heals() {
+    let is_long = std::env::var_os("SSI_TEST_LONG").is_some();
+    let (first, count) = (
+        number("SSI_TEST_FIRST_SEED").unwrap_or(0),
+        number("FS_SEEDS").unwrap_or(if is_long { 200 } else { 12 }),
+    );
+    let seeds = number("FS_SEED").map_or(first..first + count, |seed| seed..seed + 1);
+    let (next, failures) = (AtomicU64::new(seeds.start), parking_lot::Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while failures.lock().is_empty()
+                    && let seed = next.fetch_add(1, Relaxed)
+                    && seed < seeds.end
+                {
+                    run(seed, None)
+                        .unwrap_or_else(|output| (failures.lock().push((seed, output)), String::new()).1);
+                }
+            });
+        }
+    });
+    if let Some((seed, output)) = failures.into_inner().into_iter().min() {
+        panic!("{output}\nfailing seed: {seed}");
+    }
+}
+
+/// `first` is a seed that showed it when this was written. After a change of the code a later one may.
+fn assert_caught(canary: Canary, first: u64, symptom: &str) {
+    let is_caught = |seed| run(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
+    assert!((first..first + 300).any(is_caught), "{canary:?} goes unnoticed");
+}
+
+#[test]
+fn an_fsync_that_hides_a_lost_write_is_caught() {
+    assert_caught(Canary::IgnoresLostWrites, 0, "was lost");
+}
+
+#[test]
+fn a_rebuild_that_destroys_the_good_copy_is_caught() {
+    assert_caught(Canary::EmptiesTarget, 0, "damaged");
+}
+
+#[test]
+fn an_old_disk_that_serves_is_caught() {
+    assert_caught(Canary::IgnoresRollback, 0, "wrong data");
+}
+
+#[test]
+fn acknowledging_before_the_second_copy_is_caught() {
+    assert_caught(Canary::AcknowledgesEarly, 0, "wrong data");
+}

@@ -1,0 +1,481 @@
+//! One run: a seed chooses the settings and the kinds of fault, and then when and where each strikes.
+//!
+//! Faults that destroy synced data strike only while every block has another good copy, so nothing may be lost for good. The
+//! exception is a rollback of a filesystem with one copy, which may give errors, and never old data.
+
+use super::disk::{Condition, Image, PAGE};
+use super::workload::{File, Habit, Model, Phase, Program, UNITS};
+use super::world::{FAILURE_TIMEOUT, OBSERVER, STORES, World};
+use crate::admin::{Call, Depth, Findings, Request, Settings, Survey};
+use crate::health::{CauseKind, Health};
+use crate::mds::store::Store;
+use crate::mds::{Namespace, record};
+use crate::ost::header::{self, Header};
+use crate::rpc::{MetadataCall, ObjectId};
+use crate::wire::{MetaVerb, Place};
+use crate::{Client, Pattern};
+use base::NodeId;
+use parking_lot::Mutex;
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Only a hang takes so long.
+const LIMIT: Duration = Duration::from_secs(1_800);
+const STALL_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    PowerCut,
+    PowerCutOfAll,
+    OrderlyRestart,
+    DaemonCrash,
+    DaemonHang,
+    Isolation,
+    BrokenPath,
+    Disk(Condition),
+    Rot,
+    Rollback,
+    NewDisk,
+    Drain,
+    Rebalance,
+}
+
+const FAULTS: [Fault; 17] = [
+    Fault::PowerCut,
+    Fault::PowerCutOfAll,
+    Fault::OrderlyRestart,
+    Fault::DaemonCrash,
+    Fault::DaemonHang,
+    Fault::Isolation,
+    Fault::BrokenPath,
+    Fault::Disk(Condition::Slow),
+    Fault::Disk(Condition::Hung),
+    Fault::Disk(Condition::Dead),
+    Fault::Disk(Condition::FailingSyncs),
+    Fault::Disk(Condition::Full),
+    Fault::Rot,
+    Fault::Rollback,
+    Fault::NewDisk,
+    Fault::Drain,
+    Fault::Rebalance,
+];
+
+struct Run {
+    world: Arc<World>,
+    client: Client,
+    copies: u32,
+    /// The nodes that a fault is busy with.
+    busy: Mutex<BTreeSet<NodeId>>,
+    /// With their generations.
+    snapshots: Mutex<BTreeMap<NodeId, (Image, u64)>>,
+    /// Blocks that have rotted in one copy.
+    rotten: Mutex<BTreeSet<(ObjectId, u64)>>,
+    /// Old contents are about, or an empty disk that the metadata server may not know of.
+    has_destroyed: Mutex<bool>,
+}
+
+/// Returns the hash of the trace.
+pub async fn run(seed: u64) -> u64 {
+    let (is_strict, copies) =
+        [(true, 2), (false, 2), (false, 2), (false, 3), (false, 2), (false, 1), (true, 3), (false, 2)]
+            [seed as usize % 8];
+    let world = World::new(seed, Model::new(is_strict));
+    let (busy, snapshots, rotten, has_destroyed) = Default::default();
+    let run = Arc::new(Run {
+        client: world.observer(),
+        world: world.clone(),
+        copies,
+        busy,
+        snapshots,
+        rotten,
+        has_destroyed,
+    });
+    let mut kinds: Vec<Fault> =
+        (0..2 + world.below(4)).map(|_| FAULTS[world.below(FAULTS.len() as u64) as usize]).collect();
+    kinds.extend((!is_strict && world.below(3) == 0).then_some(Fault::Rot));
+    kinds.push(
+        [Fault::PowerCut, Fault::OrderlyRestart, Fault::PowerCutOfAll]
+            [world.below(if is_strict { 2 } else { 3 }) as usize],
+    );
+    kinds.retain(|kind| !is_strict || *kind != Fault::PowerCutOfAll);
+    tracing::info!(is_strict, copies, ?kinds);
+    within("setting up", run.set_up()).await;
+    let mut running = Vec::new();
+    for _ in 0..if is_strict { 3 } else { 8 } {
+        sleep(Duration::from_millis(world.below(12_000))).await;
+        run.take_snapshots();
+        let fault = kinds[world.below(kinds.len() as u64) as usize];
+        if is_strict {
+            within("a fault", run.strike_alone(fault)).await;
+        } else {
+            running.push(tokio::spawn(run.clone().strike(fault)));
+        }
+    }
+    within("the faults", futures_util::future::join_all(running)).await;
+    sleep(Duration::from_millis(world.below(20_000))).await;
+    world.model.phase.send_replace(Phase::Stopping);
+    within("the writers", until(async || world.model.is_idle())).await;
+    run.check_the_end().await;
+    world.network.trace()
+}
+
+async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
+    timeout(LIMIT, work).await.unwrap_or_else(|_| panic!("a hang in {what}"))
+}
+
+async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    while !condition().await {
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+impl Run {
+    async fn administer(&self, call: Call) -> Result<Findings, crate::Error> {
+        Ok(self.client.administer(Request { call: Some(call) }).await?.findings)
+    }
+
+    async fn survey(&self, depth: Depth) -> Findings {
+        let mut findings = Findings { next: Some(Default::default()), ..Findings::default() };
+        while let Some(from) = findings.next {
+            findings.add(
+                self.administer(Call::Survey(Survey { from, depth: depth.into(), ..Survey::default() }))
+                    .await
+                    .unwrap(),
+            );
+        }
+        findings
+    }
+
+    /// Without what it says of the metadata's group, which is not simulated.
+    async fn health(&self) -> Health {
+        let mut health = self.client.health(Duration::from_secs(5)).await;
+        health.causes.retain(|cause| cause.kind() != CauseKind::MetadataDegraded);
+        health
+    }
+
+    async fn await_health(&self, is_tolerated: impl Fn(CauseKind) -> bool) -> Health {
+        let started = Instant::now();
+        loop {
+            let health = self.health().await;
+            if !health.is_counting && health.causes.iter().all(|cause| is_tolerated(cause.kind())) {
+                return health;
+            }
+            assert!(
+                started.elapsed() < LIMIT / 2,
+                "it does not heal: {:?} {:?}",
+                health.causes,
+                health.problems
+            );
+            sleep(Duration::from_secs(1) + started.elapsed() / 8).await;
+        }
+    }
+
+    fn program(&self, index: usize) -> Program {
+        Program {
+            world: self.world.clone(),
+            client: self.client.clone(),
+            index,
+            ino: self.world.model.files.lock()[index].ino,
+        }
+    }
+
+    async fn set_up(&self) {
+        let rebuild_delay_s = Some([20, 600][self.world.below(2) as usize]);
+        self.administer(Call::Configure(Settings {
+            copies: Some(self.copies),
+            rebuild_delay_s,
+            ..Settings::default()
+        }))
+        .await
+        .unwrap();
+        self.client
+            .set_scrub_interval(Duration::from_secs([60, 604_800][self.world.below(2) as usize]))
+            .await
+            .unwrap();
+        self.await_health(|_| false).await;
+        for (index, habit) in
+            [Habit::Overwrites, Habit::Overwrites, Habit::Grows, Habit::Grows].into_iter().enumerate()
+        {
+            let (name, pattern) = (
+                index.to_string(),
+                Pattern { stripe_size: 64 << 10, stripe_count: 1 + index as u32 % 2, start: 0 },
+            );
+            self.client.setstripe(&name, pattern, 0, 0).await.unwrap();
+            let ino = self.client.resolve(&name, 0, 0).await.unwrap().attr.unwrap().ino;
+            let node =
+                NodeId(if index == 0 { OBSERVER.0 } else { 1 + self.world.below(OBSERVER.0.into()) as u32 });
+            self.world.model.files.lock().push(File::new(ino, habit, node));
+            let (program, handle) = (self.program(index), self.client.handle(ino, 2));
+            self.client.call(MetadataCall::OpenForWriting(handle.clone())).await.unwrap();
+            program.write(0..UNITS / 4).await;
+            program.sync().await;
+            self.client.call(MetadataCall::Close(handle)).await.unwrap();
+        }
+        sleep(Duration::from_secs(5)).await;
+        self.take_snapshots();
+        self.world.model.phase.send_replace(Phase::Running);
+    }
+
+    fn generation_of(&self, node: NodeId) -> u64 {
+        record::NodeRecord::decode(&self.world.group.read(&record::node_key(node)).unwrap().unwrap()[..])
+            .unwrap()
+            .generation
+    }
+
+    fn take_snapshots(&self) {
+        for node in (1..=STORES).map(NodeId).filter(|node| !self.busy.lock().contains(node)) {
+            if !self.snapshots.lock().contains_key(&node) || self.world.below(4) == 0 {
+                let image = self.world.machine(node).disk.snapshot();
+                let generation = u64::from_le_bytes(*image.0["superblock"].pages[&0].first_chunk().unwrap());
+                self.snapshots.lock().insert(node, (image, generation));
+            }
+        }
+    }
+
+    /// The objects with their current copies, as the log has them.
+    fn objects(&self) -> Vec<(Habit, ObjectId, Vec<NodeId>)> {
+        let (namespace, mut all) = (Namespace::open(self.world.group.clone(), 0).unwrap(), Vec::new());
+        for file in self.world.model.files.lock().iter() {
+            for object in (0..2).map(|stripe| ObjectId { ino: file.ino, stripe }) {
+                all.extend(
+                    namespace.copies_of(object).unwrap().map(|copies| (file.habit, object, copies.current)),
+                );
+            }
+        }
+        all
+    }
+
+    /// Whether all that is synced has another copy, and will go on having it whatever is under way.
+    fn is_redundant(&self) -> bool {
+        let is_calm = self.busy.lock().len() == 1 && !*self.has_destroyed.lock();
+        is_calm && self.objects().iter().all(|(_, _, current)| current.len() >= 2)
+    }
+
+    /// One fault, after which all has to heal. It may stall programs only for so long.
+    async fn strike_alone(self: &Arc<Self>, fault: Fault) {
+        *self.world.model.longest_wait.lock() = Duration::ZERO;
+        self.clone().strike(fault).await;
+        self.await_health(|_| false).await;
+        if fault == Fault::Rot {
+            assert!(
+                self.survey(Depth::Repair).await.problems.iter().all(|problem| problem.repaired),
+                "rot is left damaged"
+            );
+            self.await_health(|_| false).await;
+        }
+        (*self.has_destroyed.lock(), *self.rotten.lock()) = Default::default();
+        let stall = *self.world.model.longest_wait.lock();
+        let is_bounded =
+            !matches!(fault, Fault::BrokenPath | Fault::Isolation | Fault::Disk(Condition::Slow));
+        assert!(!is_bounded || stall <= STALL_MAX, "{fault:?} stalls a program for {stall:?}");
+    }
+
+    async fn strike(self: Arc<Self>, fault: Fault) {
+        let (world, node) = (&self.world, NodeId(1 + self.world.below(STORES.into()) as u32));
+        let all = (1..=STORES).map(NodeId).filter(|other| *other == node || fault == Fault::PowerCutOfAll);
+        let nodes: Vec<NodeId> = all.filter(|node| self.busy.lock().insert(*node)).collect();
+        let most = [3_000, 25_000, 60_000][world.below(3) as usize];
+        let time = Duration::from_millis(world.below(most));
+        tracing::info!("fault: {fault:?} on {nodes:?} for {time:?}");
+        let each = nodes.iter().map(|node| async {
+            let longer = if fault == Fault::PowerCutOfAll {
+                Duration::from_millis(world.below(20_000))
+            } else {
+                Duration::ZERO
+            };
+            self.strike_node(fault, *node, time + longer).await;
+            tracing::info!("fault ends: {fault:?} on node {}", *node);
+            self.busy.lock().remove(node);
+        });
+        futures_util::future::join_all(each).await;
+    }
+
+    async fn strike_node(&self, fault: Fault, node: NodeId, time: Duration) {
+        let world = &self.world;
+        let (disk, link, objects) = {
+            let machine = world.machine(node);
+            let daemon = machine.daemon.as_ref().unwrap();
+            (machine.disk.clone(), daemon.link.clone(), daemon.objects.clone())
+        };
+        match fault {
+            Fault::PowerCut
+            | Fault::PowerCutOfAll
+            | Fault::OrderlyRestart
+            | Fault::Rollback
+            | Fault::NewDisk => {
+                if fault == Fault::OrderlyRestart {
+                    let _ = timeout(Duration::from_secs(3), objects.sync_open_objects()).await;
+                }
+                world.kill_daemon(node);
+                world.silence(node);
+                if fault == Fault::OrderlyRestart {
+                    world.declare_down(node);
+                }
+                disk.restore(&self.replacement(fault, node).unwrap_or_else(|| disk.snapshot()));
+                sleep(time).await;
+                world.boot(node);
+            }
+            Fault::DaemonCrash => {
+                world.kill_daemon(node);
+                sleep(time.min(Duration::from_secs(2))).await;
+                world.start_daemon(node);
+            }
+            Fault::DaemonHang => {
+                link.set_paused(true);
+                sleep(time.min(FAILURE_TIMEOUT)).await;
+                if time < FAILURE_TIMEOUT { link.set_paused(false) } else { world.start_daemon(node) }
+            }
+            Fault::Isolation => {
+                world.silence(node);
+                sleep(time).await;
+                world.reconnect(node);
+            }
+            Fault::BrokenPath => {
+                let (other, only_large) =
+                    (NodeId(1 + world.below(OBSERVER.0.into()) as u32), world.below(2) == 0);
+                let paths = [(node, other), (other, node)];
+                let paths = [&paths[..1], &paths[1..], &paths[..]][world.below(3) as usize];
+                tracing::info!(?paths, only_large);
+                world.network.0.lock().broken.extend(paths.iter().map(|path| (*path, only_large)));
+                sleep(time).await;
+                world.network.0.lock().broken.retain(|path, _| !paths.contains(path));
+            }
+            Fault::Disk(condition) => {
+                disk.0.lock().condition = condition;
+                sleep(time).await;
+                let is_expelled = world.model.is_strict && objects.trouble().is_some();
+                assert!(
+                    !is_expelled || ![Condition::Slow, Condition::Full].contains(&condition),
+                    "a disk that is {condition:?} is expelled"
+                );
+                disk.0.lock().condition = Condition::Good;
+                disk.drop_caches();
+                if !world.machine(node).daemon.as_ref().unwrap().has_store {
+                    world.start_daemon(node);
+                }
+            }
+            Fault::Rot => self.rot(node),
+            Fault::Drain => {
+                let _ = self.administer(Call::Drain(node.0)).await;
+                sleep(time).await;
+                self.administer(Call::Undrain(node.0)).await.unwrap();
+            }
+            Fault::Rebalance => {
+                disk.0.lock().used = 4 << 30;
+                let _ = self.client.rebalance(0).await;
+                disk.0.lock().used = 0;
+            }
+        }
+    }
+
+    /// The disk that a node returns with, if it is another.
+    fn replacement(&self, fault: Fault, node: NodeId) -> Option<Image> {
+        let is_safe = (self.is_redundant() && self.rotten.lock().is_empty())
+            || (self.copies == 1 && fault == Fault::Rollback);
+        let image = match fault {
+            // The last seconds are known only to the other copies, which may crash too.
+            Fault::Rollback if is_safe => {
+                let (image, generation) = self.snapshots.lock().get(&node).cloned()?;
+                (self.world.model.is_strict || generation < self.generation_of(node)).then_some(image)?
+            }
+            Fault::NewDisk if is_safe => {
+                self.world.machine(node).store_id += 1 << 8;
+                self.snapshots.lock().remove(&node);
+                Image::default()
+            }
+            _ => return None,
+        };
+        tracing::info!("node {node} gets another disk");
+        *self.has_destroyed.lock() = true;
+        Some(image)
+    }
+
+    /// Damages some synced blocks, each in one copy.
+    fn rot(&self, node: NodeId) {
+        let (world, disk) = (&self.world, self.world.machine(node).disk.clone());
+        let objects = self
+            .objects()
+            .into_iter()
+            .filter(|(habit, _, current)| *habit == Habit::Grows && current.contains(&node));
+        for (_, object, _) in objects.filter(|_| self.is_redundant()) {
+            let [Some(checksums), Some(data)] =
+                crate::ost::file_names(object).map(|name| disk.0.lock().files.get(&name).cloned())
+            else {
+                continue;
+            };
+            let stable = checksums
+                .lock()
+                .durable
+                .pages
+                .get(&0)
+                .and_then(|page| Header::decode(page.first_chunk()?))
+                .unwrap_or_default();
+            let blocks: Vec<u64> = data
+                .lock()
+                .durable
+                .pages
+                .range(..stable.stable_length / PAGE)
+                .map(|(index, _)| *index)
+                .collect();
+            let Some(&block) = blocks
+                .get(world.below(blocks.len().max(1) as u64) as usize)
+                .filter(|_| stable.intent.is_empty())
+            else {
+                continue;
+            };
+            if !self.rotten.lock().insert((object, block)) {
+                continue;
+            }
+            // A lost checksum can be restored only from a copy that is current.
+            let kind = world.below(if world.model.is_strict { 3 } else { 2 });
+            let (inode, offset) = if kind == 2 {
+                (checksums, header::position(block))
+            } else {
+                (data, block * PAGE + world.below(PAGE))
+            };
+            tracing::info!(?object, block, kind, "rot on node {node}");
+            let inode = &mut *inode.lock();
+            for contents in [&mut inode.cached, &mut inode.durable] {
+                match contents.pages.get_mut(&(offset / PAGE)) {
+                    Some(page) if kind != 1 => Arc::make_mut(page)[(offset % PAGE) as usize] ^= 0x10,
+                    _ => drop(contents.unreadable.insert(offset / PAGE)),
+                }
+            }
+        }
+    }
+
+    async fn check_the_end(&self) {
+        let may_have_lost = self.copies == 1 && *self.has_destroyed.lock();
+        let is_tolerated = |kind| may_have_lost && kind == CauseKind::Damaged;
+        self.await_health(is_tolerated).await;
+        // The background scrub has to find the rot by itself.
+        let since = super::now().unwrap().as_secs();
+        self.client.set_scrub_interval(Duration::from_secs(15)).await.unwrap();
+        within("the scrub", until(async || self.health().await.scrub.finished_s > since + 20)).await;
+        self.client.set_scrub_interval(Duration::ZERO).await.unwrap();
+        let (health, findings) =
+            (self.await_health(is_tolerated).await, within("the check", self.survey(Depth::Check)).await);
+        assert!(may_have_lost || findings.problems.is_empty(), "left damaged: {:?}", findings.problems);
+        assert_eq!(
+            (health.files, health.degraded, health.unavailable),
+            (findings.files, findings.degraded, findings.unavailable)
+        );
+        for index in 0..findings.files as usize {
+            for half in 0..2 {
+                let result = within("a read", self.program(index).read(half, true)).await;
+                assert!(may_have_lost || result.is_ok(), "file {index} is left damaged: {result:?}");
+            }
+            let unlink = MetaVerb::Unlink(Place { parent: record::ROOT, name: index.to_string().into() });
+            self.client.change(self.client.caller(0, 0), unlink).await.unwrap();
+        }
+        let is_gone = |prefix: &[u8]| self.world.group.scan(prefix, prefix, 1).unwrap().is_empty();
+        within(
+            "the purge",
+            until(async || [record::PURGES, record::STALE, record::DAMAGE].into_iter().all(is_gone)),
+        )
+        .await;
+    }
+}

@@ -1,0 +1,156 @@
+//! The metadata's group, reduced to what the leader sees of it: a log that commits after a delay, and terms that end.
+
+use super::Link;
+use crate::error::Error;
+use crate::mds::log::{Log, Term};
+use crate::mds::replica::machine::Entry;
+use crate::mds::server::MetadataServer;
+use crate::mds::store::{Batch, Memory, Row, Store};
+use crate::peers::Peers;
+use crate::rpc::{self, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
+use fabric::{Message, Peer, Reply, Service};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use prost::Message as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const COMMIT_TIME: Duration = Duration::from_millis(3);
+const ELECTION_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct Shared {
+    pub rows: Memory,
+    index: u64,
+    term: u64,
+    leader: Option<(Link, Arc<MetadataServer>)>,
+}
+
+#[derive(Clone, Default)]
+pub struct Group(pub Arc<Mutex<Shared>>);
+
+impl Group {
+    pub fn leader(&self) -> Option<Link> {
+        self.0.lock().leader.as_ref().map(|(link, _)| link.clone())
+    }
+
+    /// Ends the term, and lets the `candidate` that there is after an election lead.
+    pub async fn elect(&self, candidate: impl FnOnce() -> Option<(Link, Peers)>) {
+        let old = {
+            let mut shared = self.0.lock();
+            shared.term += 1;
+            shared.leader.take()
+        };
+        sleep(ELECTION_TIME).await;
+        old.inspect(|(_, server)| server.stop());
+        let Some((link, peers)) = candidate() else { return };
+        tracing::info!("node {} leads", link.node());
+        let (term, base) = {
+            let shared = self.0.lock();
+            (shared.term, shared.index)
+        };
+        let log = Box::new(Leadership { group: self.clone(), link: link.clone(), term });
+        let term = Term { log, applied: Box::new(self.clone()), base, directory: "/nonexistent".into() };
+        let server = MetadataServer::open(term, peers, Arc::default()).unwrap();
+        self.0.lock().leader = Some((link.clone(), server.clone()));
+        link.spawn(async move {
+            tokio::select! {
+                () = server.commit() => {}
+                () = server.stopped() => {}
+                () = crate::mds::background::run(&server) => {}
+            }
+        });
+    }
+
+    pub fn serve(&self, link: &Link, peers: &Peers) {
+        let member = || Member { group: self.clone(), peers: peers.clone() };
+        link.serve(fabric::service::METADATA, Arc::new(member()));
+        link.serve(rpc::GROUP, Arc::new(Locator(member())));
+    }
+}
+
+impl Store for Group {
+    fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        self.0.lock().rows.read(key)
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
+        self.0.lock().rows.scan(prefix, from, limit)
+    }
+
+    /// Only the log writes. What opening a copy of the namespace would change is dropped.
+    fn commit(&mut self, _: Batch) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+struct Leadership {
+    group: Group,
+    link: Link,
+    term: u64,
+}
+
+impl Log for Leadership {
+    fn append(&self, entry: Entry) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async move {
+            self.confirm().await.then_some(())?;
+            let shared = &mut *self.group.0.lock();
+            shared.rows.commit(entry.rows.into_iter().map(|row| (row.key, row.value)).collect()).unwrap();
+            shared.index += 1;
+            Some(shared.index)
+        })
+    }
+
+    fn confirm(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            sleep(COMMIT_TIME).await;
+            while !self.link.is_responsive() && self.group.0.lock().term == self.term {
+                sleep(ELECTION_TIME / 10).await;
+            }
+            self.group.0.lock().term == self.term
+        })
+    }
+}
+
+struct Member {
+    group: Group,
+    peers: Peers,
+}
+
+impl Member {
+    fn server(&self) -> Option<Arc<MetadataServer>> {
+        let leader = self.group.0.lock().leader.clone();
+        leader
+            .filter(|(link, _)| link.node() == self.peers.local() && link.is_responsive())
+            .map(|(_, server)| server)
+    }
+}
+
+impl Service for Member {
+    fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
+        Reply::later(async move {
+            let request = MetadataRequest::decode(request.head).unwrap();
+            let served = async {
+                self.peers.admit(from.node, request.sender)?;
+                self.server().ok_or(Error::Stopped)?.request(from.node, request).await
+            };
+            let failed = |error| MetadataResponse { errno: rpc::code(&error), ..MetadataResponse::default() };
+            let response = MetadataResponse { protocol: PROTOCOL, ..served.await.unwrap_or_else(failed) };
+            Message { head: response.encode_to_vec().into(), ..Message::default() }
+        })
+    }
+}
+
+struct Locator(Member);
+
+impl Service for Locator {
+    fn handle(self: Arc<Self>, _: Peer, _: Message) -> Reply {
+        let response = GroupResponse {
+            protocol: PROTOCOL,
+            is_leader: self.0.server().is_some(),
+            ..GroupResponse::default()
+        };
+        Reply::Now(Message { head: response.encode_to_vec().into(), ..Message::default() })
+    }
+}

@@ -1,0 +1,215 @@
+//! Daemons that can be killed and paused, and the paths between them. As on the fabric, requests of one priority start in order,
+//! and run to their end also if the caller has gone.
+
+use base::{NodeId, Prng};
+use fabric::{Error, Message, Peer, Priority, Reply, Role, Service, ServiceId, Stage, Target};
+use membership::View;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{AbortHandle, JoinHandle};
+use tokio::time::sleep;
+use tracing::Instrument;
+
+const LARGE_BYTES: usize = 1_400;
+
+pub struct Paths {
+    daemons: BTreeMap<NodeId, Link>,
+    /// Nodes that are switched off or cut off.
+    pub silent: BTreeSet<NodeId>,
+    /// From and to. True: only large messages are dropped.
+    pub broken: BTreeMap<(NodeId, NodeId), bool>,
+    channels: BTreeMap<(NodeId, NodeId, u8), Arc<tokio::sync::Mutex<()>>>,
+    random: Prng,
+    trace: DefaultHasher,
+}
+
+#[derive(Clone)]
+pub struct Network(pub Arc<Mutex<Paths>>);
+
+impl Network {
+    pub fn new(seed: u64) -> Network {
+        let (daemons, silent, broken, channels, trace) = Default::default();
+        Network(Arc::new(Mutex::new(Paths {
+            daemons,
+            silent,
+            broken,
+            channels,
+            random: Prng::new(seed),
+            trace,
+        })))
+    }
+
+    /// A hash of all messages and their times.
+    pub fn trace(&self) -> u64 {
+        self.0.lock().trace.finish()
+    }
+
+    pub fn start_daemon(&self, node: NodeId, view: watch::Receiver<Arc<View>>) -> Link {
+        let link = Link { node, network: self.clone(), view, daemon: Arc::default() };
+        self.0.lock().daemons.insert(node, link.clone());
+        link
+    }
+
+    /// Returns when the message has arrived; false if it `is_abandoned` first.
+    async fn carry(
+        &self,
+        from: NodeId,
+        to: NodeId,
+        message: &Message,
+        is_abandoned: impl Fn() -> bool,
+    ) -> bool {
+        let is_large = message.head.len() + message.bulk.len() >= LARGE_BYTES;
+        let is_open = || {
+            let paths = self.0.lock();
+            let is_broken = paths.broken.get(&(from, to)).is_some_and(|only_large| is_large || !only_large);
+            from == to || !(is_broken || paths.silent.contains(&from) || paths.silent.contains(&to))
+        };
+        while !is_open() {
+            sleep(Duration::from_millis(200)).await;
+            if is_abandoned() {
+                return false;
+            }
+        }
+        let milliseconds = {
+            let paths = &mut *self.0.lock();
+            (super::now(), from, to, &message.head).hash(&mut paths.trace);
+            let most = if paths.random.one_in(200) { 400 } else { 3 };
+            if from == to { 0 } else { paths.random.below(most) }
+        };
+        if milliseconds > 0 {
+            sleep(Duration::from_millis(milliseconds)).await;
+        }
+        true
+    }
+}
+
+#[derive(Default)]
+struct Daemon {
+    services: BTreeMap<u16, Arc<dyn Service>>,
+    tasks: Vec<AbortHandle>,
+    is_dead: bool,
+    /// With the tasks that wait to run.
+    paused: Option<Vec<Waker>>,
+}
+
+/// One daemon's end of the network.
+#[derive(Clone)]
+pub struct Link {
+    node: NodeId,
+    network: Network,
+    view: watch::Receiver<Arc<View>>,
+    daemon: Arc<Mutex<Daemon>>,
+}
+
+impl Link {
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+
+    pub fn serve(&self, id: ServiceId, service: Arc<dyn Service>) {
+        self.daemon.lock().services.insert(id.0, service);
+    }
+
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_task(work);
+    }
+
+    pub fn spawn_task<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        let (daemon, mut work) = (self.daemon.clone(), Box::pin(work));
+        let gated = std::future::poll_fn(move |context| {
+            if let Some(waiting) = &mut daemon.lock().paused {
+                waiting.push(context.waker().clone());
+                return Poll::Pending;
+            }
+            work.as_mut().poll(context)
+        });
+        let task =
+            tokio::spawn(gated.instrument(tracing::error_span!(parent: None, "node", n = self.node.0)));
+        let mut daemon = self.daemon.lock();
+        if daemon.is_dead {
+            task.abort();
+        } else if daemon.tasks.len() == daemon.tasks.capacity() {
+            daemon.tasks.retain(|task| !task.is_finished());
+        }
+        daemon.tasks.push(task.abort_handle());
+        task
+    }
+
+    pub fn kill(&self) {
+        let dead = std::mem::replace(&mut *self.daemon.lock(), Daemon { is_dead: true, ..Daemon::default() });
+        dead.tasks.iter().for_each(AbortHandle::abort);
+    }
+
+    pub fn set_paused(&self, is_paused: bool) {
+        let waiting = std::mem::replace(&mut self.daemon.lock().paused, is_paused.then(Vec::new));
+        waiting.into_iter().flatten().for_each(Waker::wake);
+    }
+
+    /// Whether it runs and is connected.
+    pub fn is_responsive(&self) -> bool {
+        let daemon = self.daemon.lock();
+        !daemon.is_dead && daemon.paused.is_none() && !self.network.0.lock().silent.contains(&self.node)
+    }
+
+    pub async fn call(
+        &self,
+        peer: Peer,
+        service: ServiceId,
+        priority: Priority,
+        message: Message,
+        timeout: Duration,
+    ) -> Result<Message, Error> {
+        let ((done, reply), mut view, target) = (oneshot::channel(), self.view.clone(), Target::Peer(peer));
+        tokio::spawn(self.clone().exchange(peer.node, service, priority, message, done));
+        let is_down = |view: &Arc<View>| {
+            peer.node != self.node && !view.node(peer.node).is_some_and(membership::Node::is_alive)
+        };
+        tokio::select! {
+            biased;
+            reply = reply => reply.map_err(|_| Error::Unreachable { target, source: Arc::new(std::io::ErrorKind::ConnectionRefused.into()) }),
+            Ok(_) = view.wait_for(is_down) => Err(Error::NodeDown(peer)),
+            () = sleep(timeout) => Err(Error::Deadline { target, service, stage: Stage::Reply, after: timeout }),
+        }
+    }
+
+    async fn exchange(
+        self,
+        to: NodeId,
+        id: ServiceId,
+        priority: Priority,
+        message: Message,
+        done: oneshot::Sender<Message>,
+    ) {
+        let (from, network) = (self.node, &self.network);
+        let channel = network.0.lock().channels.entry((from, to, priority as u8)).or_default().clone();
+        let turn = pin!(channel.lock()).await;
+        if !network.carry(from, to, &message, || done.is_closed()).await {
+            return;
+        }
+        let Some(server) = network.0.lock().daemons.get(&to).cloned() else { return };
+        let Some(service) = server.daemon.lock().services.get(&id.0).cloned() else { return };
+        let handler = server.spawn_task(async move {
+            match service.handle(Peer { node: from, role: Role::Data }, message) {
+                Reply::Now(reply) => reply,
+                Reply::Later(reply) => reply.await,
+            }
+        });
+        drop(turn);
+        let reply = handler.await;
+        // That the connection has broken takes as long to get known.
+        if network.carry(to, from, reply.as_ref().unwrap_or(&Message::default()), || done.is_closed()).await
+            && let Ok(reply) = reply
+        {
+            let _ = done.send(reply);
+        }
+    }
+}
