@@ -4,6 +4,7 @@ use crate::config::StateDir;
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
 use lustre_like_fs::admin as filesystem;
+use lustre_like_fs::health::{Health, Rebalanced};
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ const STOP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub call: Option<Call>,
 }
 
@@ -41,6 +42,15 @@ pub enum Call {
     Migrate(Migrate),
     #[prost(uint32, tag = "9")]
     ReplaceStores(u32),
+    /// With the milliseconds that the metadata server has to answer.
+    #[prost(uint64, tag = "10")]
+    Health(u64),
+    /// One step, from this inode on.
+    #[prost(uint64, tag = "11")]
+    Rebalance(u64),
+    /// In seconds.
+    #[prost(uint64, tag = "12")]
+    SetScrubInterval(u64),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -93,6 +103,10 @@ pub struct Response {
     /// The number of the `error`, if the filesystem gave one.
     #[prost(int32, tag = "105")]
     pub errno: i32,
+    #[prost(message, required, tag = "106")]
+    pub health: Health,
+    #[prost(message, required, tag = "107")]
+    pub rebalanced: Rebalanced,
 }
 
 /// See [`lustre_like_fs::Traffic`] and [`lustre_like_fs::CacheStats`].

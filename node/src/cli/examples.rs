@@ -31,6 +31,7 @@ const PAGES: &[(&str, &str, &[&str])] = &[
             "ssi fs getstripe /ssi/output",
             "ssi fs status",
             "ssi fs drain node3",
+            "ssi fs rebalance",
             "ssi fs check --repair",
         ],
     ),

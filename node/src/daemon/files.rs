@@ -15,6 +15,7 @@ use tokio::net::unix::UCred;
 
 /// A client sends its request together with its hello.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const HEALTH_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 pub struct Files {
     pub node: NodeId,
@@ -72,7 +73,21 @@ impl Files {
                     mount.leave().await?;
                 }
             }
-            Call::Admin(_) | Call::Migrate(_) | Call::ReplaceStores(_) | Call::Leave(()) => {
+            Call::Health(timeout_ms) => {
+                response.health =
+                    self.client.health(Duration::from_millis(timeout_ms).min(HEALTH_TIMEOUT_MAX)).await;
+                response.health.problems.retain(|_| is_owner);
+            }
+            Call::Rebalance(from) if is_owner => response.rebalanced = self.client.rebalance(from).await?,
+            Call::SetScrubInterval(seconds) if is_owner => {
+                self.client.set_scrub_interval(Duration::from_secs(seconds)).await?
+            }
+            Call::Admin(_)
+            | Call::Rebalance(_)
+            | Call::SetScrubInterval(_)
+            | Call::Migrate(_)
+            | Call::ReplaceStores(_)
+            | Call::Leave(()) => {
                 return Err(Errno::PERM.into());
             }
             Call::Stats(()) => {

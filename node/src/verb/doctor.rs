@@ -8,11 +8,14 @@ use crate::{Error, say};
 use admin::Place;
 use admin::wire::{Answer, Ask};
 use clap::Args;
+use lustre_like_fs::health::{Cause, Verdict};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::time::Duration;
 
 /// Nodes that a starting node probes: when all start at once, each must not probe all.
 const STARTUP_PEERS_MAX: usize = 8;
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Check this machine, and its connections to the other nodes.
 #[derive(Debug, Args)]
@@ -131,7 +134,22 @@ fn daemons(place: &Place, answer: &Result<Answer, admin::Error>) -> Vec<Finding>
             let problems = rdma.problems.iter().cloned().chain(fallbacks);
             let problems = problems.filter(|_| !fabric::rdma_devices().is_empty());
             findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric status`")));
+            findings.extend(filesystem(place));
         }
     }
     findings
+}
+
+fn filesystem(place: &Place) -> Vec<Finding> {
+    let finding = |cause: Cause| match cause.kind().verdict() {
+        Verdict::Error => Finding::failed("filesystem", cause.what, cause.remedy),
+        _ => Finding::warning("filesystem", cause.what, cause.remedy),
+    };
+    match super::fs::health(place, HEALTH_TIMEOUT) {
+        Err(error) => vec![Finding::failed("filesystem", error.to_string(), "read ssid-data.log")],
+        Ok(health) if health.causes.is_empty() => {
+            vec![Finding::ok("filesystem", "everything has its copies")]
+        }
+        Ok(health) => health.causes.into_iter().map(finding).collect(),
+    }
 }

@@ -2,13 +2,18 @@
 
 mod check;
 mod config;
+mod health;
 mod migrate;
+mod rebalance;
 mod servers;
 mod stats;
 mod status;
+mod stopping;
 mod survey;
 
+pub use health::health;
 pub use servers::{await_metadata, has_only_metadata, only_on};
+pub use stopping::{OkToStop, check_stop};
 
 use super::{Outcome, human, print_json, print_table};
 use crate::admin::files::{self, Call, CallError, SetCopies};
@@ -79,14 +84,16 @@ pub enum Fs {
         #[arg(long)]
         json: bool,
     },
-    /// Show the servers, and whether every file has its copies.
+    /// Show the servers and the filesystem's health, with causes and remedies.
     Status(status::Status),
-    /// Show or change the number of copies and how they are rebuilt.
+    /// Show or change the number of copies and how they are rebuilt and scrubbed.
     Config(config::Config),
     /// Move all data and metadata off a node while the filesystem is in use.
     Drain(servers::Drain),
     /// Create empty stores in place of a node's lost ones, and rebuild them.
     Replace(servers::Replace),
+    /// Even out the stores, for example after adding a node.
+    Rebalance(rebalance::Rebalance),
     /// Change the copies or the striping of existing files.
     Migrate(migrate::Migrate),
     /// Read all copies of all files, and name the damaged ones.
@@ -137,6 +144,7 @@ impl Fs {
             Fs::Config(config) => config.run(&place),
             Fs::Drain(drain) => drain.run(&place),
             Fs::Replace(replace) => replace.run(&place),
+            Fs::Rebalance(rebalance) => rebalance.run(&place),
             Fs::Migrate(migrate) => migrate.run(&place),
             Fs::Check(check) => check.run(&place),
         }
@@ -197,6 +205,9 @@ fn getstripe(place: &Place, paths: Vec<PathBuf>, json: bool) -> Outcome {
 fn call(place: &Place, call: Call, waiting: &str) -> Result<files::Response, Error> {
     try_call(place, call, waiting)?.map_err(|error| match error {
         CallError::Failed { errno: libc::EPERM, .. } => Error::Said(NOT_OWNER.into()),
+        CallError::Failed { errno: libc::ENOSYS, .. } => Error::Said(
+            "a daemon runs an older build; upgrade all nodes, and run `ssi node reload` on each".into(),
+        ),
         error => Error::said(error),
     })
 }

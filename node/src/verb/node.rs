@@ -37,7 +37,13 @@ pub enum Node {
     /// Run this machine's node in the foreground until it is stopped.
     Start,
     /// Stop this machine's node and kill its processes.
-    Stop,
+    Stop {
+        /// On a terminal, stop it although the other nodes need its copies of files or of the metadata.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Tell whether the filesystem stays available without a node.
+    OkToStop(super::fs::OkToStop),
     /// Restart the two daemons from the installed binary; running jobs continue.
     Reload,
     /// Stop placing new work on a node; running work continues.
@@ -195,8 +201,11 @@ impl Node {
             }
             Node::Start => start(state)?,
             Node::Reload => crate::keeper::reload(&state)?,
-            Node::Stop => {
-                match (Place { run_dir: state.run_dir(), in_view: false }).ask(Ask::Stop(())) {
+            Node::OkToStop(question) => return question.run(&Place::find(dir)?),
+            Node::Stop { force } => {
+                let place = Place { run_dir: state.run_dir(), in_view: false };
+                super::fs::check_stop(&place, force)?;
+                match place.ask(Ask::Stop(())) {
                     // ssid ends with its node, now and then before its answer is written. Whether the node has ended is seen below.
                     Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
                     // One that fails at each start answers nobody.

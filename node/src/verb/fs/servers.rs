@@ -3,7 +3,7 @@
 use super::call;
 use super::status::Report;
 use super::survey::{administer, overview, survey, wait};
-use crate::admin::files;
+use crate::admin::files::{self, CallError};
 use crate::verb::{Outcome, find_node, print_json, view};
 use crate::{Error, say};
 use admin::Place;
@@ -54,7 +54,7 @@ fn overview_soon(place: &Place) -> Result<Overview, Error> {
     overview_within(place, LEADER_TIMEOUT)
 }
 
-fn overview_within(place: &Place, timeout: Duration) -> Result<Overview, Error> {
+pub(super) fn overview_within(place: &Place, timeout: Duration) -> Result<Overview, Error> {
     admin::Client::connect(&place.data_socket())?;
     let request = files::Call::Admin(Request { call: Some(Call::Overview(())) });
     let response = files::call(&place.data_socket(), request, Some(timeout));
@@ -87,7 +87,7 @@ pub fn has_only_metadata(place: &Place, node: u32) -> bool {
     })
 }
 
-/// How many files have the only current copy of some data on `node`, which may be DOWN.
+/// How many files have data on `node`, which may be DOWN, of which no other copy can be read now.
 ///
 /// # Errors
 /// The metadata server cannot be reached.
@@ -129,7 +129,18 @@ fn drain(place: &Place, node: u32) -> Result<u64, Error> {
         )));
     }
     let files = survey(place, Depth::Count, node)?.on_node;
-    administer(place, Call::Drain(node))?;
+    let request = files::Call::Admin(Request { call: Some(Call::Drain(node)) });
+    match super::try_call(place, request, "checking that the other stores have room")? {
+        Err(CallError::Failed { errno: libc::ENOSPC, .. }) => {
+            return Err(Error::Said(format!(
+                "the other stores that are in service cannot hold the data of node {node}; remove files, or add a node"
+            )));
+        }
+        Err(CallError::Failed { errno: libc::EPERM, .. }) => {
+            return Err(Error::Said(super::NOT_OWNER.into()));
+        }
+        drained => drained.map_err(Error::said)?,
+    };
     wait(|| {
         // Clients learn where new objects may go when they next call the server.
         let _ = call(place, files::Call::SyncCluster(()), "waiting for the disks");
@@ -178,7 +189,7 @@ impl Replace {
             let report = Report::fetch(place)?;
             let is_done = status_of(&report.overview, node).store() != StoreState::Failed
                 && report.overview.has_metadata_copies
-                && report.findings.degraded == 0;
+                && report.health.degraded == 0;
             Ok(if is_done { Ok(report) } else { Err(report.summary()) })
         });
         report?.print(self.json)
