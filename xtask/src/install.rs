@@ -7,6 +7,7 @@
 //! PREFIX/include/{ssi,sys}/cluster.h, ssi/process.h
 //! PREFIX/lib/ssi/libdlm{,_lt}.so.3             beside the distribution's, not over it: LD_LIBRARY_PATH=PREFIX/lib/ssi
 //! PREFIX/lib/systemd/system/ssi{,-monitor}.service
+//! PREFIX/share/ssi/ssi-alerts.yml              alert rules for Prometheus
 //! PREFIX/share/man/man{1,3,7}, PREFIX/share/bash-completion/completions/ssi
 //! ```
 //!
@@ -97,6 +98,7 @@ pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
         let source = place::root().join("capi/libssi/include").join(header);
         put(&source, &prefix.join("include").join(header), 0o644)?;
     }
+    put(&place::root().join("packaging/ssi-alerts.yml"), &prefix.join("share/ssi/ssi-alerts.yml"), 0o644)?;
     let ssi = prefix.join("bin/ssi");
     manual(&ssi, prefix)?;
     let completion = Run::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;

@@ -1,6 +1,7 @@
 //! A sample in Prometheus's text format.
 
 use super::sample::{Sample, busy_cores};
+use lustre_like_fs::health::{CauseKind, Health, Verdict};
 use prometheus::core::{Atomic, GenericCounterVec};
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 use std::time::SystemTime;
@@ -45,6 +46,7 @@ pub fn render(sample: &Sample) -> String {
     nodes(&metrics, sample);
     jobs(&metrics, sample);
     filesystem(&metrics, sample);
+    sample.health.iter().for_each(|health| self::health(&metrics, health));
     fabric(&metrics, sample);
     TextEncoder::new().encode_to_string(&metrics.0.gather()).expect("gathering leaves out empty families")
 }
@@ -104,6 +106,46 @@ fn filesystem(metrics: &Metrics, sample: &Sample) {
     count(&bytes, &["local"], stats.local_bytes);
     count(&bytes, &["inline"], stats.inline_bytes);
     count(&bytes, &["one_sided"], stats.one_sided_bytes);
+}
+
+fn health(metrics: &Metrics, health: &Health) {
+    let gauge = |name, help, value: f64| add(&metrics.gauge(name, help, &[]), &[], value);
+    let verdict = metrics.gauge("ssi_fs_health", "1 for the verdict of `ssi fs status`.", &["verdict"]);
+    for (known, name) in [(Verdict::Ok, "ok"), (Verdict::Warning, "warning"), (Verdict::Error, "error")] {
+        add(&verdict, &[name], health.verdict() == known);
+    }
+    let causes =
+        metrics.gauge("ssi_fs_health_causes", "How many causes of this kind the verdict has.", &["cause"]);
+    for kind in CauseKind::all() {
+        let found = health.causes.iter().filter(|cause| cause.kind() == kind).count();
+        add(&causes, &[serde_json::json!(kind).as_str().unwrap_or_default()], found as f64);
+    }
+    if health.causes.iter().any(|cause| cause.kind() == CauseKind::NoMetadata) {
+        return;
+    }
+    gauge("ssi_fs_files", "Regular files.", health.files as f64);
+    gauge("ssi_fs_degraded_files", "Files that lack a copy.", health.degraded as f64);
+    gauge(
+        "ssi_fs_unavailable_files",
+        "Files with data of which no copy is in service.",
+        health.unavailable as f64,
+    );
+    gauge("ssi_fs_damaged_files", "Files that no copy can repair.", health.damaged as f64);
+    gauge(
+        "ssi_fs_slow_requests",
+        "Requests that have waited for more than 30 s.",
+        health.slow_requests as f64,
+    );
+    gauge(
+        "ssi_fs_scrub_interval_seconds",
+        "How often the scrub starts; 0: never.",
+        health.scrub.interval_s as f64,
+    );
+    gauge(
+        "ssi_fs_scrub_finished_timestamp_seconds",
+        "When the last scrub ended; 0: none has.",
+        health.scrub.finished_s as f64,
+    );
 }
 
 fn fabric(metrics: &Metrics, sample: &Sample) {

@@ -3,6 +3,7 @@
 use super::sample::{History, POINTS_MAX, Sample, busy_cores};
 use crate::verb::human;
 use crate::verb::job::Row;
+use lustre_like_fs::health::Verdict;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -55,8 +56,15 @@ pub fn render(sample: &Sample, history: &History, interval: Duration) -> String 
     let unread =
         sample.sources.iter().filter_map(|(name, error)| Some(format!("{name}: {}", error.as_ref()?)));
     let stores = sample.stats.iter().flat_map(|stats| stats.errors.iter().cloned());
-    let errors: String =
-        unread.chain(stores).map(|error| format!("<p>{}</p>", status(false, &error).0)).collect();
+    let causes = sample.health.iter().flat_map(|health| &health.causes).map(|cause| {
+        let severity = if cause.kind().verdict() == Verdict::Error { "Error" } else { "Warning" };
+        format!("{severity}: {}. Remedy: {}.", cause.what, cause.remedy)
+    });
+    let errors: String = unread
+        .chain(stores)
+        .chain(causes)
+        .map(|error| format!("<p>{}</p>", status(false, &error).0))
+        .collect();
     let sections =
         [nodes(sample, history), jobs(sample), filesystem(sample, history), fabric(sample)].concat();
     format!(

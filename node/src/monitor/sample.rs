@@ -4,6 +4,7 @@ use crate::admin::files::{self, Call, Stats};
 use crate::verb::job::{self, Row};
 use admin::Place;
 use admin::wire::{Ask, Fabric, Load, Space, View};
+use lustre_like_fs::health::Health;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
@@ -21,6 +22,7 @@ pub struct Sample {
     pub loads: Vec<Load>,
     pub jobs: Vec<Row>,
     pub space: Vec<Space>,
+    pub health: Option<Health>,
     /// Of this node's object server.
     pub stats: Option<Stats>,
     /// Of this node's daemons.
@@ -51,7 +53,9 @@ impl Sample {
             jobs = record(&mut sources, "jobs", job::current(place));
             fabrics.extend(record(&mut sources, "control fabric", place.ask(Ask::Fabric(()))));
         }
+        let mut health = None;
         if stats.is_some() {
+            health = record(&mut sources, "health", crate::verb::fs::health(place, STATS_TIMEOUT));
             space = record(&mut sources, "space", place.ask_data(Ask::Space(()))).map(|answer| answer.space);
             fabrics.extend(record(&mut sources, "data fabric", place.ask_data(Ask::Fabric(()))));
         }
@@ -64,6 +68,7 @@ impl Sample {
             loads: loads.unwrap_or_default(),
             jobs: jobs.unwrap_or_default(),
             space: space.unwrap_or_default(),
+            health,
             stats,
             fabrics: fabrics.into_iter().filter_map(|answer| answer.fabric).collect(),
             sources,

@@ -66,6 +66,7 @@ fn metrics_and_page_follow_the_cluster() {
     let monitor = Monitor::start(&cluster);
     monitor.await_metric("ssi_node_state{", "state=\"UP\"", 2.0);
     monitor.await_metric("ssi_fs_server_up{", "", 2.0);
+    monitor.await_metric("ssi_fs_health{", "verdict=\"error\"", 0.0);
     cluster.ok(1, "ssi node drain 2");
     monitor.await_metric("ssi_node_drained{", "node=\"node2\"", 1.0);
     wait_until("the page shows the job as text", TIMEOUT, || {
@@ -76,6 +77,11 @@ fn metrics_and_page_follow_the_cluster() {
     {
         assert!(monitor.request(line, host).starts_with(&format!("HTTP/1.1 {status}")), "{line} {host}");
     }
+    cluster.ok(1, "seq 50000 > /ssi/f; sync /ssi/f");
+    cluster.kill_node(2);
+    monitor.await_metric("ssi_fs_degraded_files ", "", 1.0);
+    monitor.await_metric("ssi_fs_health_causes{", "store_out", 1.0);
+    assert!(monitor.get("/").contains("<span class=bad>Error: 1 file(s) lack a copy"));
     cluster.kill_node(1);
     monitor.await_metric("ssi_source_up{", "", 0.0);
     assert!(monitor.get("/").contains("no ssid answers"));
@@ -93,6 +99,9 @@ fn promtool_accepts_the_metrics_and_chromium_renders_the_page() {
     let dir = tempfile::tempdir().unwrap();
     let metrics = dir.path().join("metrics");
     std::fs::write(&metrics, monitor.get("/metrics")).unwrap();
+    let mut rules = Command::new(&promtool);
+    rules.args(["check", "rules", concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/ssi-alerts.yml")]);
+    assert_eq!(run(rules).code, 0);
     let mut check = Command::new(promtool);
     check.args(["check", "metrics"]).stdin(std::fs::File::open(metrics).unwrap());
     let checked = run(check);
