@@ -2,10 +2,12 @@
 
 mod cache;
 mod clients;
+mod disks;
 mod failover;
 mod history;
 mod locks;
 mod python;
+mod space;
 mod stores;
 
 use ssi_tests::{Cluster, cluster, kill, wait_until};

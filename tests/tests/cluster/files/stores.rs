@@ -1,4 +1,4 @@
-//! What happens to stores: they go missing, get damaged, lose power, or come from format 1.
+//! What happens to stores: they go missing, get damaged, lose power, or come from an earlier format.
 
 use super::python::Python;
 use super::{PATIENCE, data_log, is_root, keep_one_copy};
@@ -7,7 +7,7 @@ use ssi_tests::{Cluster, cluster, kill, wait_until};
 use std::path::Path;
 
 /// Kills the nodes, runs `script` in the cluster's directory, and starts them again.
-fn reboot(cluster: &Cluster, nodes: &[u32], script: &str) {
+pub fn reboot(cluster: &Cluster, nodes: &[u32], script: &str) {
     let networks = halt(cluster, nodes);
     on_host(cluster, script);
     networks.iter().for_each(|network| cluster.start_node(network));
@@ -29,6 +29,13 @@ pub fn await_up(cluster: &Cluster) {
 
 pub fn on_host(cluster: &Cluster, script: &str) -> String {
     cluster.inside_ok(None, &format!("set -e; cd {}; {script}", cluster.dir.display()))
+}
+
+/// Whether a node's objects are synced and have their versions, with no change since.
+pub fn is_confirmed(cluster: &Cluster, node: u32) -> bool {
+    let each = "$(od -An -tu8 -j32 -N8 $f | xargs) != 0 -a $(od -An -tu4 -j56 -N4 $f | xargs) = 0";
+    on_host(cluster, &format!("for f in node{node}/ost/checksums/*/*; do test {each} 2>&1 || echo no; done"))
+        .is_empty()
 }
 
 #[track_caller]
@@ -169,4 +176,30 @@ fn state_of_format_1_opens_whole_also_if_the_upgrade_is_killed() {
         cluster.ok(2, &format!("ssi fs migrate --copies 2 /ssi >&2; ssi fs check >&2; {copies}")),
         "2"
     );
+}
+
+/// The archive is made like that of format 1, by commit ad6680d. Node 3 was away when `dir/log` and `large` grew.
+#[test]
+fn state_of_format_2_opens_whole_and_gets_format_3() {
+    let cluster = cluster!(3);
+    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files");
+    let unpack = format!(
+        "rm -r node1 node2 node3; tar xzf {fixtures}/format2.tar.gz; mkdir expected; cd expected; sh {fixtures}/format1.sh; \
+         for f in dir/log large; do yes more | head -c 3000000 >> $f; done"
+    );
+    reboot(&cluster, &[1, 2, 3], &unpack);
+    let (expected, list) = (
+        cluster.dir.join("expected").display().to_string(),
+        "find . ! -type d -printf '%p %y %m %n %s\n' | sort",
+    );
+    assert_eq!(cluster.ok(3, &format!("cd /ssi; {list}")), cluster.ok(3, &format!("cd {expected}; {list}")));
+    cluster.ok(
+        3,
+        &format!(
+            "set -e; diff -r /ssi {expected}; ssi fs status --wait; ssi fs check; diff -r /ssi {expected}"
+        ),
+    );
+    wait_until("older builds are kept away", PATIENCE, || {
+        on_host(&cluster, "cat node?/?[sd]t/identity | cut -d' ' -f3- | uniq -c | xargs") == "6 format 3\n"
+    });
 }

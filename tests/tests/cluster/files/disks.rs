@@ -1,0 +1,206 @@
+//! Disks that roll back, rot, lose unsynced writes, hang or die, and what programs and the operator see of it.
+
+use super::python::Python;
+use super::stores::{await_up, halt, is_confirmed, on_host, reboot};
+use super::{PATIENCE, counter, data_log, is_root, keep_one_copy};
+use serde_json::Value;
+use ssi_tests::terminal::Terminal;
+use ssi_tests::{Cluster, cluster, wait_until};
+
+fn status(cluster: &Cluster, node: u32) -> Value {
+    serde_json::from_str(&cluster.sh(node, "ssi fs status --json").out).unwrap()
+}
+
+fn has_cause(status: &Value, cause: &str) -> bool {
+    status["causes"].as_array().unwrap().iter().any(|found| found["cause"] == cause)
+}
+
+/// A pattern for the data file of a file's object 0, below the cluster's directory.
+fn object(cluster: &Cluster, node: u32, name: &str) -> String {
+    cluster.ok(1, &format!("printf 'node{node}/ost/objects/*/%016x.0' $(stat -c %i /ssi/{name})"))
+}
+
+#[test]
+fn a_store_that_returns_with_older_contents_serves_none_of_them() {
+    let cluster = cluster!(3);
+    let fill = |letter: char, names: &str| {
+        let each = format!(
+            "head -c 300K /dev/zero | tr '\\0' {letter} | dd of=$f bs=1M iflag=fullblock conv=notrunc,fsync status=none"
+        );
+        cluster.ok(2, &format!("cd /ssi; for f in {names}; do {each}; done"));
+        wait_until("the objects are confirmed", PATIENCE, || is_confirmed(&cluster, 3));
+    };
+    let create = "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 -i 3 .; for f in sole same; do ssi fs setstripe -c 1 -i 3 --copies 1 $f; done";
+    cluster.ok(2, create);
+    fill('A', "shared sole same");
+    reboot(&cluster, &[3], "cp -a node3/ost earlier");
+    cluster.ok(2, "ssi fs status --wait");
+    fill('B', "shared sole");
+    reboot(&cluster, &[3], "mv node3/ost later; mv earlier node3/ost");
+
+    let letters = |name: &str| format!("tr -s AB < /ssi/{name}");
+    assert_eq!([cluster.ok(3, &letters("shared")), cluster.ok(3, &letters("same"))], ["B", "A"]);
+    assert!(cluster.sh(1, &letters("sole")).err.contains("Input/output error"));
+    wait_until("only that file is left damaged", PATIENCE, || {
+        let status = status(&cluster, 1);
+        status["damaged"] == 1 && status["degraded"] == 0 && !has_cause(&status, "rolled_back")
+    });
+    assert_eq!(on_host(&cluster, &format!("tr -s AB < $(echo {})", object(&cluster, 3, "shared"))), "B");
+
+    reboot(&cluster, &[3], "rm -r node3/ost; mv later node3/ost");
+    assert_eq!(cluster.ok(1, &format!("ssi fs status --wait >&2; {}", letters("sole"))), "B");
+}
+
+#[test]
+fn a_rebuild_sends_only_what_differs_and_mends_its_source() {
+    let cluster = cluster!(3);
+    cluster.ok(3, "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 -i 1 .; seq 1000000 > f; sync f");
+    wait_until("the objects are confirmed", PATIENCE, || is_confirmed(&cluster, 1));
+    let rot =
+        format!("printf rot | dd of=$(echo {}) bs=1 seek=1500000 conv=notrunc", object(&cluster, 1, "f"));
+    let networks = halt(&cluster, &[2]);
+    on_host(&cluster, &rot);
+    cluster.ok(3, "echo 1000001 >> /ssi/f; sync /ssi/f");
+    assert!(
+        has_cause(&status(&cluster, 3), "degraded")
+            && cluster.sh(3, "ssi doctor").out.contains("1 file(s) lack a copy")
+    );
+
+    assert_eq!(cluster.sh(3, "ssi node ok-to-stop 1").code, 1);
+    let stop = format!("ssi node stop --dir {}", cluster.node_dir(1).display());
+    let (said, code) = Terminal::bash(&cluster, 1).run(&stop);
+    assert!(code == 1 && said.contains("only current copy of data of 1 file"), "{said}");
+
+    cluster.start_node(&networks[0]);
+    await_up(&cluster);
+    cluster.ok(3, "ssi fs status --wait; ssi node ok-to-stop 1");
+    // The appended block, and the one that node 1 had lost.
+    assert!(counter(&cluster, 2, "inline_bytes") + counter(&cluster, 2, "one_sided_bytes") <= 3 * 4_096);
+    for node in [1, 2] {
+        on_host(&cluster, &format!("seq 1000001 | cmp - {}", object(&cluster, node, "f")));
+    }
+}
+
+#[test]
+fn the_scrub_repairs_rot_and_keeps_copies_that_differ() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 -i 1 .; seq 50000 | tee rotten > split; seq 50000 | tr 1 X > other");
+    wait_until("the objects are confirmed", PATIENCE, || is_confirmed(&cluster, 2));
+    let [rotten, split, other] = ["rotten", "split", "other"].map(|name| object(&cluster, 2, name));
+    let [split_sums, other_sums] = [&split, &other].map(|data| data.replace("objects", "checksums"));
+    let damage = format!(
+        "printf X | dd of=$(echo {rotten}) bs=1 seek=9000 conv=notrunc; dd if=$(echo {other}) of=$(echo {split}) bs=4096 count=1 conv=notrunc; \
+         dd if=$(echo {other_sums}) of=$(echo {split_sums}) bs=4 skip=16 seek=16 count=1 conv=notrunc; cksum {split}"
+    );
+    let before = on_host(&cluster, &damage);
+    assert!(cluster.ok(2, "ssi fs config").contains("scrub interval   7days"));
+    cluster.ok(2, "ssi fs config --scrub-interval 1s");
+    wait_until("the scrub has been there", PATIENCE, || {
+        status(&cluster, 2)["damaged"] == 1
+            && on_host(&cluster, &format!("seq 50000 | cmp -s - {rotten} && echo same || true")) == "same\n"
+    });
+    assert!(cluster.sh(2, "ssi fs check --repair").out.contains("nothing tells which is newer"));
+    assert_eq!(on_host(&cluster, &format!("cksum {split}")), before);
+    cluster.ok(2, "seq 9 > /ssi/split; ssi fs status --wait");
+}
+
+#[test]
+fn every_descriptor_hears_that_a_write_was_lost_but_not_after_an_orderly_stop() {
+    let cluster = cluster!(3);
+    keep_one_copy(&cluster);
+    cluster.ok(2, "ssi fs setstripe -c 1 -i 3 /ssi");
+    let mut writer = Python::on(&cluster, 2, "f");
+    writer.eval("os.write(f, b'A' * 50000), os.fsync(f), (g := opened('f')), (h := opened('f')), os.write(f, b'B' * 50000), os.close(os.dup(f))");
+    let network = cluster.network(3);
+    cluster.sh(3, &format!("ssi node stop --dir {}", cluster.node_dir(3).display()));
+    writer.start("os.fsync(f)");
+    cluster.wait_state(1, 3, "DOWN", PATIENCE);
+    cluster.start_node(&network);
+    assert_eq!(writer.result(), "ok", "it waits for the node, and nothing is lost");
+
+    // Writes go on until the crash, or the store would have synced them and know that.
+    writer.start("[os.pwrite(f, b'C' * 4096, 0) + os.fstat(f).st_size + len(os.pread(f, 1, 0)) for _ in iter(lambda: os.path.exists('/ssi/stop'), True)] and None");
+    wait_until("it writes", PATIENCE, || {
+        on_host(&cluster, &format!("head -c 1 {}", object(&cluster, 3, "f"))) == "C"
+    });
+    reboot(&cluster, &[3], "true");
+    cluster.ok(1, "touch /ssi/stop");
+    assert_eq!(writer.result(), "ok");
+    super::restart_daemon(&cluster, 2, "ssid-data");
+    let results = ["os.fsync(g)", "os.fsync(f)", "os.fsync(f)", "os.close(h)", "os.fsync(opened('f'))"]
+        .map(|call| writer.eval(call));
+    assert_eq!(results, ["EIO", "EIO", "ok", "EIO", "ok"]);
+}
+
+#[test]
+fn a_node_is_not_removed_while_the_other_copy_cannot_be_read() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 -i 2 .; seq 50000 > f; sync f");
+    wait_until("the objects are confirmed", PATIENCE, || is_confirmed(&cluster, 3));
+    for damage in
+        ["mv node3/ost saved".into(), format!("mv saved node3/ost; rm {}", object(&cluster, 3, "f"))]
+    {
+        reboot(&cluster, &[3], &damage);
+        assert!(cluster.sh(1, "ssi rmnode --force 2").err.contains("only copy of data of 1 file"));
+    }
+}
+
+/// Thaws the disk also if the test fails.
+struct Frozen<'a>(&'a Cluster);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        self.0.inside_sh(None, &format!("fsfreeze -u {}/m3", self.0.dir.display()));
+    }
+}
+
+#[test]
+fn a_disk_that_hangs_or_dies_goes_out_of_service_and_the_other_copies_serve() {
+    if !is_root() || !std::path::Path::new("/dev/loop-control").exists() {
+        return println!("skipped: needs root and loop devices");
+    }
+    let cluster = cluster!(3);
+    reboot(
+        &cluster,
+        &[3],
+        "truncate -s 512M disk3; mkfs.ext4 -q disk3; mkdir m3; mount -o loop disk3 m3; mv node3/ost m3; ln -s ../m3/ost node3/ost",
+    );
+    cluster.ok(2, "cd /ssi; ssi fs status --wait; seq 600000 > f; sync f");
+    let rewrite = |first: u32| {
+        format!("cd /ssi; seq {first} 600000 | tee new > f; sync f new; seq {first} 600000 | cmp - f")
+    };
+    let store = || status(&cluster, 1)["nodes"][2]["store"].clone();
+
+    let frozen = Frozen(&cluster);
+    on_host(&cluster, "fsfreeze -f m3");
+    cluster.ok(2, &rewrite(2));
+    assert!(store() == "failed" && data_log(&cluster, 3).contains("its disk has not completed a request"));
+    drop(frozen);
+    wait_until("it returns by itself", PATIENCE, || store() == "up");
+    cluster.ok(1, "ssi fs status --wait; ssi fs check");
+
+    let shut_down = "import fcntl, os, struct; assert os.path.ismount(\"m3\"); fcntl.ioctl(os.open(\"m3\", 0), 0x8004587d, struct.pack(\"I\", 2))";
+    on_host(&cluster, &format!("python3 -c '{shut_down}'"));
+    wait_until("an idle disk is found dead", PATIENCE, || store() == "failed");
+    cluster.ok(2, &rewrite(3));
+    let status = status(&cluster, 1);
+    assert!(status["verdict"] == "error" && has_cause(&status, "store_out"), "{status}");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_request_that_waits_for_30_s_is_logged_and_reported() {
+    let cluster = cluster!(3);
+    keep_one_copy(&cluster);
+    cluster.ok(2, "cd /ssi; ssi fs setstripe -c 1 -i 3 .; seq 50000 > f; sync f");
+    let (mut reader, networks) = (Python::on(&cluster, 2, "f"), halt(&cluster, &[3]));
+    reader.start("len(os.read(f, 100000))");
+    wait_until("it is reported", 2 * PATIENCE, || has_cause(&status(&cluster, 1), "slow_requests"));
+    assert!(
+        data_log(&cluster, 2)
+            .lines()
+            .any(|line| line.contains("for the store of node 3") && line.contains("\"/f\""))
+    );
+    cluster.start_node(&networks[0]);
+    assert_eq!(reader.result(), "100000");
+}

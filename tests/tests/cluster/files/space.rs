@@ -1,0 +1,93 @@
+//! Object stores that are full or uneven, and racks.
+
+use super::PATIENCE;
+use super::stores::{on_host, reboot};
+use ssi_tests::{Cluster, cluster, wait_until};
+
+/// Moves the object stores of the three nodes to disks of their own, of so many MiB.
+fn use_small_disks(cluster: &Cluster, mib: [u32; 3]) {
+    let each = |(node, mib)| {
+        format!(
+            "mkdir m{node}; mount -t tmpfs -o size={mib}m small m{node}; mv node{node}/ost m{node}; ln -s ../m{node}/ost node{node}/ost; "
+        )
+    };
+    cluster.ok(1, "ssi fs status --wait");
+    reboot(cluster, &[1, 2, 3], &(1..).zip(mib).map(each).collect::<String>());
+    cluster.ok(1, "ssi fs status --wait");
+}
+
+fn used_mib(cluster: &Cluster, node: u32) -> u32 {
+    on_host(cluster, &format!("du -sm m{node}/ost/objects | cut -f1")).trim().parse().unwrap()
+}
+
+#[test]
+fn a_file_outgrows_its_store_and_the_stores_are_evened_out() {
+    let cluster = cluster!(3);
+    use_small_disks(&cluster, [64, 160, 160]);
+    let fill = "ssi fs config --copies 1; cd /ssi; ssi fs setstripe -c 1 -i 1 .; head -c 70M /dev/zero > large; sync large; ssi fs getstripe large";
+    assert!(!cluster.ok(2, fill).contains("copies of object 0: 1"));
+    assert_eq!(cluster.ok(3, "tr -d '\\0' < /ssi/large; stat -c %s /ssi/large; rm /ssi/large"), "73400320");
+
+    cluster.ok(2, "cd /ssi; ssi fs setstripe -c 1 -i 2 .; ssi fs migrate --copies 1 .");
+    wait_until("all stores take objects", PATIENCE, || {
+        (1..=3).all(|node| used_mib(&cluster, node) < 2)
+            && !cluster.ok(1, "ssi fs status").contains("warning")
+    });
+    cluster
+        .ok(2, "cd /ssi; for i in $(seq 20); do yes $i | head -c 4M > f$i; done; sync f*; md5sum f* > sums");
+    wait_until("the stores are even", PATIENCE, || {
+        cluster.ok(3, "ssi fs rebalance");
+        let shares = [(1, 64), (2, 160), (3, 160)].map(|(node, mib)| used_mib(&cluster, node) * 100 / mib);
+        shares.iter().max().unwrap() - shares.iter().min().unwrap() <= 12
+    });
+    cluster.ok(1, "cd /ssi; md5sum -c sums");
+
+    on_host(&cluster, "head -c 200M /dev/zero > m3/filler 2>&1 || true");
+    let refused = cluster.sh(1, "ssi fs drain 2");
+    assert!(refused.code == 1 && refused.err.contains("cannot hold"), "{refused:?}");
+    let placed = "cd /ssi; ssi fs setstripe -c 0 .; head -c 3M /dev/zero > new; sync new; ssi fs getstripe new | grep 'copies of'";
+    assert!(!cluster.ok(2, placed).contains(": 3"));
+    assert!(cluster.ok(1, "ssi fs status").contains("warning: the store of node 3 has only 0 MiB left"));
+}
+
+#[test]
+fn write_itself_reports_a_disk_that_another_user_has_just_filled() {
+    let cluster = cluster!(3);
+    // More than a client needs to buffer its writes. Nothing but the other user's allocation takes memory.
+    use_small_disks(&cluster, [1_300, 8, 8]);
+    let script = r#"
+import errno, os
+def fill():
+    for shift in range(30, 15, -1):
+        try: os.posix_fallocate(os.open(f"hog{shift}", os.O_WRONLY | os.O_CREAT), 0, 1 << shift)
+        except OSError: pass
+file, written = os.open("file", os.O_WRONLY | os.O_CREAT), 0
+written += os.write(file, bytes(1 << 20))
+fill()
+try:
+    while written < 1 << 30: written += os.write(file, bytes(1 << 20))
+except OSError as error: print(errno.errorcode[error.errno])
+os.fsync(file)
+print(os.fstat(file).st_size == written)
+"#;
+    let run =
+        format!("cd /ssi; ssi fs config --copies 1 >&2; ssi fs setstripe -c 1 -i 1 .; python3 -c '{script}'");
+    assert_eq!(cluster.ok(2, &run), "ENOSPC\nTrue");
+}
+
+#[test]
+fn copies_go_to_different_racks() {
+    let cluster = cluster!(4);
+    cluster.ok(1, "cd /ssi; ssi fs status --wait; head -c 4M /dev/zero > old; sync old");
+    cluster.ok(1, "for node in 1 2 3 4; do ssi node describe $node rack=r$(((node + 1) / 2)); done");
+    let shared =
+        |name| format!("ssi fs getstripe /ssi/{name} | grep -cE 'copies of.*: (1 2|2 1|3 4|4 3)$' || true");
+    assert_eq!(cluster.ok(2, &shared("old")), "2");
+    wait_until("the old file is spread", PATIENCE, || {
+        cluster.ok(2, &format!("ssi fs rebalance >&2; {}", shared("old"))) == "0"
+    });
+    assert_eq!(
+        cluster.ok(2, &format!("head -c 4M /dev/zero > /ssi/new; sync /ssi/new; {}", shared("new"))),
+        "0"
+    );
+}
