@@ -3,6 +3,7 @@
 
 mod client;
 mod copies;
+mod faults;
 mod moosefs;
 mod passthrough;
 mod scaling;
@@ -80,8 +81,8 @@ const ROWS: [Row; 6] = [
     },
 ];
 /// `encrypted` repeats the chosen rows above on an encrypted cluster, and `passthrough` on a bare FUSE mount.
-const OTHER_ROWS: [&str; 7] =
-    ["encrypted", "passthrough", "copies", "failover", "scaling", "memory", "million"];
+const OTHER_ROWS: [&str; 9] =
+    ["encrypted", "passthrough", "copies", "failover", "hang", "repair", "scaling", "memory", "million"];
 
 /// Measures and prints the named rows, or all.
 pub fn run(names: &[&str]) -> Result<(), Error> {
@@ -92,7 +93,7 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     let chosen = |name| names.is_empty() || names.contains(&name);
     tempfile::env::override_temp_dir(Path::new("/dev/shm")).map_err(|_| "cannot put the stores on tmpfs")?;
     println!(
-        "# TCP, stores on tmpfs, one copy except in fs.copies and fs.failover; ours is authenticated unless a line says encrypted"
+        "# TCP, stores on tmpfs, one copy except in fs.copies, .failover, .hang and .repair; ours is authenticated unless a line says encrypted"
     );
     let rows: Vec<&Row> = ROWS
         .iter()
@@ -106,6 +107,12 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     }
     if chosen("failover") {
         copies::failover()?;
+    }
+    if chosen("hang") {
+        faults::hangs()?;
+    }
+    if chosen("repair") {
+        faults::repair()?;
     }
     if chosen("scaling") {
         scaling::run()?;

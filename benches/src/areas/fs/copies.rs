@@ -33,7 +33,7 @@ const ROWS: [Row; 3] = [
     },
 ];
 
-fn replicated(flags: &[&str]) -> Result<Cluster, Error> {
+pub fn replicated(flags: &[&str]) -> Result<Cluster, Error> {
     let cluster = cluster(3, &[&["--no-shm", "--security", "authenticated"], flags].concat())?;
     cluster.ok(1, "ssi fs status --wait");
     Ok(cluster)

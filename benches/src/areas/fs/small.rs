@@ -63,6 +63,8 @@ pub fn million() -> Result<(), Error> {
         per_second(files * prefixes.len() as u64, &tasks)
     };
     client.shell("mkdir empty large $(seq 18)")?;
+    create(&["first".into()], 1_000)?;
+    let status_of_few = status_times(&cluster);
     let empty = create(&["empty/".into()], TIMED)?;
     create(&["large/".into()], 100_000)?;
     for pair in 0..9 {
@@ -72,10 +74,24 @@ pub fn million() -> Result<(), Error> {
     let full = create(&["large/more".into()], TIMED)?;
     let rates = ssi_benches::Blocks { ours: vec![full], peer: vec![empty] };
     crate::areas::print("fs.million.create", &rates, "empty", Unit::PerSecond, Target::AtLeast(0.7));
+    let times = ssi_benches::Blocks { ours: status_times(&cluster), peer: status_of_few };
+    crate::areas::print("fs.million.status", &times, "thousand", Unit::Micros, Target::AtMost(2.0));
     let peak = Figure::alone("fs.million.daemon_peak_rss", &[peak_rss_kib(&cluster)?], Unit::Kib)
         .ok_or("no result")?;
     println!("{}", peak.with_target(Target::Limit(1024.0 * 1024.0)));
     snapshot(&cluster, client)
+}
+
+/// Of `ssi fs status`, in microseconds.
+fn status_times(cluster: &Cluster) -> Vec<f64> {
+    let time = |_| {
+        let (mut status, started) = (cluster.ssi_on(2), std::time::Instant::now());
+        status.args(["fs", "status"]);
+        assert_eq!(ssi_tests::run(status).code, 0);
+        started.elapsed().as_secs_f64() * 1e6
+    };
+    cluster.ok(2, "ssi fs sync");
+    (0..21).map(time).collect()
 }
 
 /// Two other nodes stream the metadata from the server while it serves a client.

@@ -1,0 +1,87 @@
+//! What partial failures cost: a disk or a data daemon that hangs, and a copy that has missed a few writes.
+
+use super::client::{Client, run_workers};
+use super::copies::replicated;
+use crate::Error;
+use rustix::process::Signal;
+use ssi_benches::{Blocks, Figure, Target, Unit};
+use ssi_tests::{Cluster, let_pass, wait_until};
+use std::time::Duration;
+
+const STALL_MAX: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const FILE_BYTES: u64 = 1 << 30;
+
+/// The longest stall of writers on nodes 1 and 2, while something of node 3 hangs.
+pub fn hangs() -> Result<(), Error> {
+    let cluster = replicated(&["--failure-timeout", "15s"])?;
+    stall(&cluster, "fs.hang.daemon.stall", || {
+        ssi_tests::faults::signal(&cluster.process(3, "ssid-data"), Signal::STOP)
+    })?;
+    drop(cluster);
+    if !rustix::process::geteuid().is_root() {
+        println!("# fs.hang.disk.stall needs root, for a loop device");
+        return Ok(());
+    }
+    let cluster = replicated(&["--failure-timeout", "15s"])?;
+    let on_host =
+        |script: &str| cluster.inside_sh(None, &format!("cd {} && {script}", cluster.dir.display()));
+    restart(&cluster, 3, || {
+        on_host(
+            "truncate -s 1G disk; mkfs.ext4 -q disk; mkdir m; mount -o loop disk m; mv node3/ost m; ln -s ../m/ost node3/ost",
+        );
+    });
+    let stalled = stall(&cluster, "fs.hang.disk.stall", || drop(on_host("mountpoint m && fsfreeze -f m")));
+    on_host("mountpoint m && fsfreeze -u m");
+    stalled
+}
+
+fn stall(cluster: &Cluster, name: &str, hang: impl FnOnce()) -> Result<(), Error> {
+    let stalls = std::thread::scope(|scope| {
+        let workers = scope.spawn(|| {
+            let [one, two] = [1, 2].map(|node| Client::in_view(cluster.node_dir(node)));
+            run_workers(&[(&one, "stall . 1 40".into()), (&two, "stall . 2 40".into())])
+                .map_err(|error| error.to_string())
+        });
+        let_pass(Duration::from_secs(3));
+        hang();
+        workers.join().map_err(|_| "a worker panicked".to_owned())?
+    })?;
+    let longest = Figure::alone(name, &[stalls.concat().into_iter().fold(0.0, f64::max) * 1e6], Unit::Micros)
+        .ok_or("no result")?;
+    println!("{}", longest.with_target(Target::Limit(STALL_MAX.as_micros() as f64)));
+    Ok(())
+}
+
+/// Kills a node, and starts it again after `meanwhile`. Returns when all have their copies.
+fn restart(cluster: &Cluster, node: u32, meanwhile: impl FnOnce()) {
+    let network = cluster.network(node);
+    cluster.kill_node(node);
+    wait_until("the node has ended", START_TIMEOUT, || cluster.pids(node).is_empty());
+    meanwhile();
+    cluster.start_node(&network);
+    wait_until("the node is back", START_TIMEOUT, || cluster.sh(node, "ssi fs status --wait").code == 0);
+}
+
+/// All that a node's network interface carries from its start until its copy of a large file is current again.
+pub fn repair() -> Result<(), Error> {
+    let cluster = replicated(&["--failure-timeout", "3s"])?;
+    cluster.ok(
+        1,
+        &format!("cd /ssi; ssi fs setstripe -c 1 -i 2 f; head -c {FILE_BYTES} /dev/urandom > f; sync f"),
+    );
+    let (network, mut before) = (cluster.network(3), 0.0);
+    let carried = || {
+        let bytes =
+            cluster.inside_ok(Some(&network), "awk '$1 == \"eth0:\" { print $2 + $10 }' /proc/net/dev");
+        bytes.trim().parse::<f64>().unwrap_or(f64::NAN)
+    };
+    restart(&cluster, 3, || {
+        // 256 blocks, each in another MiB.
+        cluster.ok(1, "cd /ssi; for i in $(seq 0 255); do dd if=/dev/urandom of=f bs=4K seek=$((i * 1024)) count=1 conv=notrunc status=none; done; sync f");
+        before = carried();
+    });
+    let kib = Blocks { ours: vec![(carried() - before) / 1024.0], peer: vec![FILE_BYTES as f64 / 1024.0] };
+    crate::areas::print("fs.repair.bytes", &kib, "file", Unit::Kib, Target::AtMost(0.05));
+    Ok(())
+}
