@@ -43,6 +43,12 @@ pub trait Disk {
     /// What the system says; a part may have been written then.
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
+    /// Writes over bytes that the file has already.
+    ///
+    /// # Errors
+    /// What the system says.
+    fn overwrite(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
     /// Cuts a file off.
     ///
     /// # Errors
@@ -52,7 +58,8 @@ pub trait Disk {
     /// Makes the bytes of a file safe.
     ///
     /// # Errors
-    /// What the system says. The file must not be written on after that: what is in it nobody knows.
+    /// What the system says. The unsynced bytes may stay readable although no later sync stores them, unless they are
+    /// overwritten.
     fn sync(&mut self, name: &str) -> io::Result<()>;
 
     /// Gives a file another name, in place of one that has it.
@@ -137,6 +144,13 @@ impl Disk for Directory {
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         self.file(name)?.write_all(bytes)
+    }
+
+    fn overwrite(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        // Linux ignores the offset on a descriptor with O_APPEND, such as the one that syncs. That is opened first, so that
+        // it sees write-back errors.
+        self.file(name)?;
+        OpenOptions::new().write(true).open(self.path.join(name))?.write_all_at(bytes, offset)
     }
 
     fn truncate(&mut self, name: &str, length: u64) -> io::Result<()> {

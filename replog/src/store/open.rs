@@ -1,6 +1,7 @@
 //! Opening a store: what was written is read again, from the oldest segment to the newest.
 //!
 //! Invariant: nothing that was told to be safe is left out: it is read, or opening fails and says where the damage is.
+//! What is returned is durable, also if the last process was killed before its sync, or that sync failed.
 
 use super::disk::Disk;
 use super::frame::{Record, frame_at, later_frame, records};
@@ -11,6 +12,7 @@ use crate::error::Error;
 use crate::ids::{DiskId, Index, Stamp};
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// Bytes before the first frame of a segment.
 const SEGMENT_HEADER_BYTES: usize = 36;
@@ -95,11 +97,16 @@ impl<D: Disk> Store<D> {
         }
         let bytes = disk.read(IDENTITY).map_err(|source| failed("read", IDENTITY, source))?;
         let id = identity_of(&bytes).ok_or_else(|| damaged(IDENTITY, 0, "no identity"))?;
+        // A snapshot or segment whose name is not durable yet must not replace older ones.
+        disk.sync_dir().map_err(|source| failed("sync", "the directory", source))?;
         let snapshot = newest_snapshot(&mut disk, &names)?;
         let mut replay = Replay::default();
         let (segments, length) = read_segments(&mut disk, &names, id, &mut replay)?;
-        let frame = replay.frame.map_or(1, |last| last + 1);
+        let (frame, was_empty) = (replay.frame.map_or(1, |last| last + 1), replay.entries.is_empty());
         let (entries, fits) = behind(&snapshot.meta, replay.entries, segments.front())?;
+        // An empty log that ends at the snapshot needs no reset, so it opens on a full disk too.
+        let fits =
+            fits || was_empty && replay.next.is_none_or(|next| next == snapshot.meta.stamp.index.next());
         let hard = replay.hard;
         let recovered = Recovered { hard, snapshot: snapshot.meta.clone(), entries };
         let mut store = Store {
@@ -171,10 +178,14 @@ fn read_segments<D: Disk>(
             segments.push_back(segment);
             continue;
         }
-        let (segment, end) = read_frames(id, segment, &bytes, is_last, replay)?;
+        let (segment, Range { start, end }) = read_frames(id, segment, &bytes, is_last, replay)?;
         if end < bytes.len() {
             disk.truncate(&name, end as u64).map_err(|source| failed("cut off", &name, source))?;
-            disk.sync(&name).map_err(|source| failed("sync", &name, source))?;
+        }
+        if is_last {
+            // After a failed sync Linux keeps the pages in its cache and marks them clean, so a sync alone would skip them.
+            let written = disk.overwrite(&name, start as u64, &bytes[start..end]);
+            written.and_then(|()| disk.sync(&name)).map_err(|source| failed("sync", &name, source))?;
         }
         length = end as u64;
         segments.push_back(segment);
@@ -185,15 +196,16 @@ fn read_segments<D: Disk>(
     Ok((segments, length))
 }
 
+/// Also returns where the last whole frame is, or the header if there is none.
 fn read_frames(
     id: DiskId,
     mut segment: Segment,
     bytes: &Bytes,
     is_last: bool,
     replay: &mut Replay,
-) -> Result<(Segment, usize), Error> {
+) -> Result<(Segment, Range<usize>), Error> {
     let name = Segment::name_of(segment.number);
-    let mut at = SEGMENT_HEADER_BYTES;
+    let (mut last_at, mut at) = (0, SEGMENT_HEADER_BYTES);
     while at < bytes.len() {
         let Some((number, body, end)) = frame_at(id, bytes, at) else {
             let later = later_frame(id, bytes, at, replay.frame.unwrap_or(0));
@@ -217,9 +229,9 @@ fn read_frames(
             let index = replay.take(record).map_err(|why| damaged(&name, at as u64, why))?;
             segment.last = segment.last.max(index);
         }
-        at = end;
+        (last_at, at) = (at, end);
     }
-    Ok((segment, at))
+    Ok((segment, last_at..at))
 }
 
 /// The entries that follow the snapshot; and whether the log on disk goes on from them.

@@ -91,6 +91,33 @@ fn after_a_full_disk_nothing_more_is_written_and_nothing_is_lost() {
 }
 
 #[test]
+fn what_opening_returns_is_durable_after_a_failed_or_missing_sync() {
+    for seed in 0..40 {
+        let mut store = fresh();
+        store.write(&write(1, 3, 1));
+        if seed % 2 == 0 {
+            store.flush().unwrap();
+        } else {
+            store.disk.failing.set(true);
+            store.commit().unwrap_err();
+            assert!(Store::open(store.disk.clone()).is_err(), "the disk still fails");
+            store.disk.failing.set(false);
+        }
+        let (mut store, recovered) = again(store);
+        assert_eq!(indices(&recovered), [1, 2, 3]);
+        store.disk.crash(&mut Prng::new(seed));
+        assert_eq!(again(store).1, recovered, "seed {seed}");
+    }
+}
+
+#[test]
+fn an_empty_log_opens_on_a_full_disk() {
+    let store = fresh();
+    store.disk.full.set(true);
+    assert_eq!(again(store).1.entries, []);
+}
+
+#[test]
 fn a_broken_end_is_cut_off_and_a_broken_middle_is_told() {
     let mut store = fresh();
     store.write(&write(1, 3, 1));

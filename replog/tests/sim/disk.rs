@@ -8,12 +8,17 @@ use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::rc::Rc;
 
 #[derive(Clone, Default, Debug)]
 struct File {
     bytes: Vec<u8>,
     synced: usize,
+    /// Bytes whose sync failed. As on Linux they stay readable until a crash, and later syncs skip them.
+    dropped: Vec<Range<usize>>,
+    /// Those of them that were overwritten since.
+    dirty_again: Vec<Range<usize>>,
 }
 
 #[derive(Clone, Debug)]
@@ -32,6 +37,8 @@ pub struct SimDisk {
     next: u64,
     /// While it is set nothing more fits on it.
     pub full: Rc<Cell<bool>>,
+    /// While it is set, syncs of files fail.
+    pub failing: Rc<Cell<bool>>,
     pub syncs: u64,
     /// It says that all is safe, and does nothing.
     pub lies: bool,
@@ -67,6 +74,9 @@ impl SimDisk {
         self.namings.clear();
         self.names = self.safe_names.clone();
         for file in self.files.values_mut() {
+            for lost in file.dropped.drain(..).chain(file.dirty_again.drain(..)) {
+                file.bytes[lost].fill(0);
+            }
             let unsynced = file.bytes.len() - file.synced;
             let left = file.synced + prng.below(unsynced as u64 + 1) as usize;
             file.bytes.truncate(left);
@@ -135,8 +145,21 @@ impl Disk for SimDisk {
         room
     }
 
+    fn overwrite(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let (file, start) = (self.file(name)?, offset as usize);
+        let end = start + bytes.len();
+        assert!(file.bytes[start..end] == *bytes, "a crash could tear what was durable");
+        file.dirty_again
+            .extend(file.dropped.extract_if(.., |range| start <= range.start && range.end <= end));
+        Ok(())
+    }
+
     fn truncate(&mut self, name: &str, length: u64) -> io::Result<()> {
         let file = self.file(name)?;
+        for ranges in [&mut file.dropped, &mut file.dirty_again] {
+            ranges.iter_mut().for_each(|range| range.end = range.end.min(length as usize));
+            ranges.retain(|range| !range.is_empty());
+        }
         file.bytes.truncate(length as usize);
         file.synced = file.synced.min(length as usize);
         Ok(())
@@ -147,8 +170,14 @@ impl Disk for SimDisk {
         if self.lies {
             return Ok(());
         }
-        let file = self.file(name)?;
+        let (fails, file) = (self.failing.get(), self.file(name)?);
+        file.dirty_again.push(file.synced..file.bytes.len());
         file.synced = file.bytes.len();
+        let written = file.dirty_again.drain(..).filter(|range| !range.is_empty());
+        if fails {
+            file.dropped.extend(written);
+            return Err(io::Error::other("input/output error"));
+        }
         Ok(())
     }
 
