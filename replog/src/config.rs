@@ -35,6 +35,9 @@ pub struct Config {
     pub keep_bytes: usize,
     /// A new voter must have caught up within this time, or the change is given up.
     pub catch_up: Duration,
+    /// A member whose disk completes no write for so long stands for no election. A leader resigns then, if the others
+    /// have committed what it lacks.
+    pub disk_timeout: Duration,
 }
 
 impl Config {
@@ -55,6 +58,7 @@ impl Config {
             snapshot_after_bytes: 16 << 20,
             keep_bytes: 2 << 20,
             catch_up: Duration::from_secs(30),
+            disk_timeout: Duration::from_secs(5),
         }
     }
 }

@@ -76,6 +76,8 @@ pub struct Core {
     /// After a failure: not before then.
     snapshot_again: Time,
     writes: Writes,
+    /// Since when the disk has had work without completing any, and the last write that it completed.
+    disk_busy: Option<(Time, Ticket)>,
     unsaved: Unsaved,
     holding: Vec<Envelope>,
     held: Vec<(Ticket, Envelope)>,
@@ -112,6 +114,7 @@ impl Core {
             making_snapshot: false,
             snapshot_again: Time(0),
             writes: Writes::new(last),
+            disk_busy: None,
             unsaved: Unsaved::default(),
             holding: Vec::new(),
             held: Vec::new(),
@@ -213,9 +216,22 @@ impl Core {
     fn tick(&mut self, now: Time) {
         match &self.part {
             Part::Leader(_) => self.tick_leader(now),
-            _ if now >= self.election_at && self.may_stand() => self.canvass(now, true, false),
-            _ => {}
+            _ if now < self.election_at || !self.may_stand() => {}
+            // It could not store its own vote, and its higher term would depose the next leader.
+            _ if self.disk_hangs(now) => self.election_at = now + self.config.heartbeat,
+            _ => self.canvass(now, true, false),
         }
+    }
+
+    fn disk_hangs(&self, now: Time) -> bool {
+        let (done, timeout) = (self.writes.done(), self.config.disk_timeout);
+        self.disk_busy.is_some_and(|(since, last)| last == done && now.since(since) >= timeout)
+    }
+
+    fn note_disk_progress(&mut self, now: Time) {
+        let done = self.writes.done();
+        let unchanged = self.disk_busy.filter(|(_, last)| *last == done);
+        self.disk_busy = (done < self.writes.last()).then(|| unchanged.unwrap_or((now, done)));
     }
 
     /// Enters a later term as a follower of nobody yet.
@@ -242,6 +258,9 @@ impl Core {
             self.count_matches();
             self.advance_change(now);
             self.advance_handover();
+            if self.disk_hangs(now) && self.commit > self.writes.safe() {
+                self.step_down();
+            }
         }
         self.deliver();
         if matches!(self.part, Part::Leader(_)) {
@@ -251,6 +270,7 @@ impl Core {
         }
         self.want_snapshot();
         self.seal();
+        self.note_disk_progress(now);
         self.release(now);
         self.tell();
     }

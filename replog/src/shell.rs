@@ -28,7 +28,7 @@ use crate::ids::{DiskId, Index, Member};
 use crate::session::Sessions;
 use crate::store::{Directory, Store};
 use crate::voters::Voters;
-use applying::{Applier, Query, Waiter};
+use applying::{Applier, Busy, Query, Waiter};
 use base::NodeId;
 use bytes::Bytes;
 use handle::News;
@@ -158,8 +158,9 @@ pub fn start<S: StateMachine>(start: Start, exchange: Arc<Exchange>, machine: S)
     let (voters_out, voters) = watch::channel(Voters::default());
     let (ended_out, ended) = watch::channel(None);
     let keeper = Keeper { store, me, log, exchange: exchange.clone(), inbox: inbox.clone() };
+    let (sessions, busy) = (Sessions::default(), Busy::default());
     let applier =
-        Applier { machine, sessions: Sessions::default(), log, orders: orders.clone(), inbox: inbox.clone() };
+        Applier { machine, sessions, log, orders: orders.clone(), inbox: inbox.clone(), busy: busy.clone() };
     let mut threads = Threads::default();
     threads.spawn("replog-disk", on_thread_start, move || keeper.run(&ordered))?;
     threads.spawn("replog-apply", on_thread_start, move || applier.run(&tasked))?;
@@ -174,6 +175,8 @@ pub fn start<S: StateMachine>(start: Start, exchange: Arc<Exchange>, machine: S)
         orders: Some(orders),
         tasks: Some(tasks),
         threads,
+        busy,
+        leads_since: None,
         waiters: Default::default(),
         queries: Default::default(),
         proposals: Vec::new(),

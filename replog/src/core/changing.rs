@@ -152,11 +152,16 @@ impl Core {
         let Part::Leader(reign) = &mut self.part else { return };
         reign.peers.retain(|peer, _| members.contains(peer));
         if leaves {
-            if let Some(to) = self.best_successor() {
-                self.send(to, Message::TakeOver);
-            }
-            self.resign();
+            self.step_down();
         }
+    }
+
+    /// Resigns, and spares the others the election timeout.
+    pub(super) fn step_down(&mut self) {
+        if let Some(to) = self.best_successor() {
+            self.send(to, Message::TakeOver);
+        }
+        self.resign();
     }
 
     /// Another shall lead.

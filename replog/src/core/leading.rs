@@ -126,7 +126,10 @@ impl Core {
     /// Time passes for a leader.
     pub(super) fn tick_leader(&mut self, now: Time) {
         let Part::Leader(reign) = &mut self.part else { return };
-        reign.handover.take_if(|handover| now >= handover.until);
+        // After a handover that failed it would lead without ever having a lease again.
+        if reign.handover.take_if(|handover| now >= handover.until).is_some() && reign.lease_given_up {
+            return self.resign();
+        }
         let Part::Leader(reign) = &self.part else { return };
         if now >= self.heard_quorum(reign).max(reign.since) + self.config.lease {
             self.resign();

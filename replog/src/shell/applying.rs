@@ -5,14 +5,17 @@
 
 use super::handle::Outcome;
 use super::keeping::Work;
-use super::{Input, StateMachine};
+use super::{Input, StateMachine, clock};
 use crate::entry::{Committed, Payload, SnapshotMeta};
 use crate::error::Error;
 use crate::event::Event;
 use crate::order::Order;
 use crate::session::{Sessions, Turn};
+use base::Time;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender};
 use tokio::sync::oneshot;
 
@@ -37,6 +40,21 @@ pub(super) struct Applier<S> {
     pub(super) log: u64,
     pub(super) orders: Sender<Work>,
     pub(super) inbox: SyncSender<Input>,
+    pub(super) busy: Busy,
+}
+
+/// Since when the state machine has been at its present step, if it is at one.
+#[derive(Clone, Default)]
+pub(super) struct Busy(Arc<AtomicU64>);
+
+impl Busy {
+    fn set(&self, since: Option<Time>) {
+        self.0.store(since.unwrap_or_default().0, Ordering::Relaxed);
+    }
+
+    pub(super) fn since(&self) -> Option<Time> {
+        Some(Time(self.0.load(Ordering::Relaxed))).filter(|since| *since > Time(0))
+    }
 }
 
 impl<S: StateMachine> Applier<S> {
@@ -50,6 +68,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     fn execute(&mut self, task: Task) -> Result<(), String> {
+        self.busy.set(Some(clock::now()));
         match task {
             Task::Apply(entries) => {
                 entries.into_iter().try_for_each(|(committed, waiter)| self.apply(&committed, waiter))?;
@@ -66,10 +85,12 @@ impl<S: StateMachine> Applier<S> {
                 restored.map_err(|error| format!("cannot restore the snapshot: {error}"))?;
             }
         }
+        self.busy.set(None);
         Ok(())
     }
 
     fn apply(&mut self, committed: &Committed, waiter: Option<Waiter>) -> Result<(), String> {
+        self.busy.set(Some(clock::now()));
         let index = committed.entry.stamp.index;
         let bytes = match &committed.entry.payload {
             Payload::Blank => Bytes::new(),

@@ -2,7 +2,7 @@
 //!
 //! Invariant: whoever asked is answered once, also at the end.
 
-use super::applying::{Query, Task, Waiter};
+use super::applying::{Busy, Query, Task, Waiter};
 use super::exchange::Exchange;
 use super::handle::Leadership;
 use super::keeping::{self, Work};
@@ -13,6 +13,7 @@ use crate::event::{Effect, Event, Proposal, Refusal};
 use crate::ids::RequestId;
 use crate::order::Order;
 use crate::voters::Voters;
+use base::Time;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,6 +64,8 @@ pub(super) struct Runner {
     pub(super) orders: Option<Sender<Work>>,
     pub(super) tasks: Option<Sender<Task>>,
     pub(super) threads: Threads,
+    pub(super) busy: Busy,
+    pub(super) leads_since: Option<Time>,
     pub(super) waiters: BTreeMap<RequestId, Waiter>,
     pub(super) queries: BTreeMap<RequestId, Query>,
     pub(super) proposals: Vec<Proposal>,
@@ -115,11 +118,23 @@ impl Runner {
             if self.core.next_deadline().is_some_and(|deadline| deadline <= clock::now()) {
                 self.handle(Event::Tick);
             }
+            self.transfer_if_stuck();
             if let Some(why) = self.core.halted() {
                 return why;
             }
         }
         "it was stopped".into()
+    }
+
+    /// A leader whose state machine hangs on its own disk answers no request, although the log works.
+    fn transfer_if_stuck(&mut self) {
+        let Some((busy, leads)) = self.busy.since().zip(self.leads_since) else { return };
+        let now = clock::now();
+        if now.since(busy.max(leads)) >= self.core.config().disk_timeout {
+            tracing::warn!("log {}: the state machine has been busy for {:.0?}", self.log, now.since(busy));
+            self.leads_since = Some(now);
+            self.handle(Event::Transfer(None));
+        }
     }
 
     fn take(&mut self, input: Input) {
@@ -200,6 +215,7 @@ impl Runner {
             }
             Effect::Leadership { leader, term } => {
                 tracing::info!("log {}: term {term}, leader {leader:?}", self.log);
+                self.leads_since = (leader == Some(self.core.config().me)).then(clock::now);
                 self.leadership.send_replace(Leadership { leader, term });
             }
             Effect::Voters(voters) => {

@@ -20,6 +20,7 @@ pub struct Machine {
     pub alarm: Option<Time>,
     pub commit: Index,
     pub disk_us_max: u64,
+    pub disk_hangs_until: Time,
 }
 
 impl Machine {
@@ -35,6 +36,7 @@ impl Machine {
             alarm: None,
             commit: Index(0),
             disk_us_max: 500,
+            disk_hangs_until: Time(0),
         }
     }
 

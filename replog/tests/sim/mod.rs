@@ -1,10 +1,11 @@
 //! The core in a simulated world, seed by seed, in virtual time: crashes that lose or tear what was not synced, cuts
-//! (also one-way), closed connections to a leader that lives or not, pauses, clocks that drift, losses, doubles, reordering, changes of voters, wiped and full disks,
+//! (also one-way), closed connections to a leader that lives or not, pauses, clocks that drift, losses, doubles, reordering, changes of voters, wiped, full, failing and hanging disks,
 //! snapshots under load. The oracles (oracle.rs) look after every step.
 //!
 //! A failure prints its seed. `REPLOG_SEED=N` runs that seed alone; `REPLOG_SEEDS=N` runs so many of each test.
 
 pub mod disk;
+mod disk_faults;
 mod machine;
 mod network;
 mod oracle;

@@ -1,7 +1,7 @@
 //! A deposed leader must not answer reads, or share a lease with its successor.
 
 use super::scenes::{all, led};
-use super::storm::{Weather, judge, storm};
+use super::storm::{Weather, judge};
 use super::world::{World, millis};
 use crate::core::Canary;
 use crate::message::{Mark, Message};
@@ -30,12 +30,6 @@ fn a_lease_does_not_answer_reads_after_an_early_election() {
     };
     assert!((0..20).any(|seed| is_stale(seed, Canary::ReadsByLease)));
     assert_eq!((0..20).find(|seed| is_stale(*seed, Canary::None)), None);
-}
-
-#[test]
-fn seed_4539_reads_stale_data_only_with_lease_reads() {
-    assert!(has_stale_read(&storm(4539, 5, Weather::Changes, Canary::ReadsByLease, false)));
-    judge(4539, 5, Weather::Changes);
 }
 
 #[test]

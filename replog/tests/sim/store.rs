@@ -17,20 +17,32 @@ pub struct SimStore {
     /// What is not carried out yet, and which ticket it has.
     ordered: VecDeque<(Ticket, Order)>,
     pub full: Rc<Cell<bool>>,
+    pub failing: Rc<Cell<bool>>,
 }
 
 impl SimStore {
     pub fn new(id: DiskId, first: Option<Voters>) -> SimStore {
         let mut disk = SimDisk::default();
         Store::create(&mut disk, id, first).expect("an empty disk takes a store");
-        SimStore { store: None, full: disk.full.clone(), disk, ordered: VecDeque::new() }
+        SimStore {
+            store: None,
+            full: disk.full.clone(),
+            failing: disk.failing.clone(),
+            disk,
+            ordered: VecDeque::new(),
+        }
     }
 
     pub fn open(&mut self) -> Result<Recovered, Error> {
         self.full.set(false);
+        self.failing.set(false);
         let (store, recovered) = Store::open(std::mem::take(&mut self.disk))?;
         self.store = Some(store);
         Ok(recovered)
+    }
+
+    pub fn is_faulty(&self) -> bool {
+        self.full.get() || self.failing.get()
     }
 
     fn opened(&mut self) -> &mut Store<SimDisk> {
@@ -66,6 +78,12 @@ impl SimStore {
 
     /// The power fails. Some of what was ordered was just being written.
     pub fn crash(&mut self, prng: &mut Prng) {
+        self.kill(prng);
+        self.disk.crash(prng);
+    }
+
+    /// The process ends, and the page cache stays.
+    pub fn kill(&mut self, prng: &mut Prng) {
         let Some(mut store) = self.store.take() else { return };
         let begun = prng.below(self.ordered.len() as u64 + 1) as usize;
         for (_, order) in self.ordered.drain(..begun) {
@@ -79,6 +97,5 @@ impl SimStore {
         // On a full disk this fails, and half of it is there.
         let _ = store.flush();
         self.disk = store.into_disk();
-        self.disk.crash(prng);
     }
 }

@@ -53,7 +53,7 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
     let other = 1 + world.prng.below(nodes) as u32;
     let leader = world.leader().unwrap_or(one);
     let after = millis(world.prng.below(400));
-    match world.prng.below(19) {
+    match world.prng.below(22) {
         0 | 1 => {
             world.crash(one);
             world.plan(after, What::Start { node: one });
@@ -107,6 +107,16 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
         // Somebody on the way has closed connections to a leader that lives: all of them, or some.
         16 => world.close_links(leader, 0),
         17 => world.close_links(leader, 2),
+        19 => world.restart(one),
+        20 => {
+            world.machines[&one].store.failing.set(true);
+            world.run(after / 4);
+            world.restart(one);
+        }
+        21 => {
+            let until = world.now + after * 2;
+            world.machines.entry(leader).and_modify(|machine| machine.disk_hangs_until = until);
+        }
         14 if weather == Weather::Changes => disturb_disk(world, one, after, wiped),
         _ => world.network.cut.clear(),
     }

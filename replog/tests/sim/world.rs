@@ -134,6 +134,7 @@ impl World {
             snapshot_after_bytes: 3_000,
             keep_bytes: 500,
             catch_up: millis(2_000),
+            disk_timeout: millis(150),
             ..Config::new(me, self.prng.next_u64())
         }
     }
@@ -167,6 +168,14 @@ impl World {
         machine.core = None;
         machine.store.crash(&mut self.prng);
         self.note(|| format!("crash {node}"));
+    }
+
+    /// Restarts a machine's process, which finds the page cache as it was left.
+    pub fn restart(&mut self, node: u32) {
+        let Some(machine) = self.machines.get_mut(&node) else { return };
+        machine.core = None;
+        machine.store.kill(&mut self.prng);
+        self.start(node);
     }
 
     /// Takes a machine's disk away and gives it an empty one: it is somebody else now.

@@ -19,8 +19,7 @@ impl World {
             Effect::ReadReady { request, index } => self.read_ready(node, request, index),
             Effect::Halted(why) => {
                 self.note(|| format!("halted {node} {why}"));
-                let full = self.machines[&node].store.full.get();
-                if !full {
+                if !self.machines[&node].store.is_faulty() {
                     self.oracle.fault(self.now, format!("node {node} stops: {why}"));
                 }
             }
@@ -64,7 +63,8 @@ impl World {
     fn plan_sync(&mut self, node: u32, ticket: Ticket) {
         let machine = &self.machines[&node];
         let (run, slowest) = (machine.run, machine.disk_us_max);
-        let after = Duration::from_micros(20 + self.prng.below(slowest));
+        let hang = machine.disk_hangs_until.since(self.now);
+        let after = hang + Duration::from_micros(20 + self.prng.below(slowest));
         self.plan(after, What::Synced { node, run, ticket });
     }
 
@@ -72,10 +72,10 @@ impl World {
         &mut self.machines.get_mut(&node).expect("only machines that run want something").store
     }
 
-    /// What a full disk does not take ends the member's part; nothing else may go wrong.
+    /// What a full or failing disk does not take ends the member's part; nothing else may go wrong.
     fn unless_full(&mut self, node: u32, outcome: Result<(), Error>) -> bool {
         let Err(error) = outcome else { return true };
-        if !self.machines[&node].store.full.get() {
+        if !self.machines[&node].store.is_faulty() {
             self.oracle.fault(self.now, format!("node {node}: {error}"));
         }
         self.give(node, Event::StoreFailed(error.to_string()));
