@@ -20,6 +20,7 @@ mod healing;
 mod leading;
 mod logging;
 mod opinions;
+mod probing;
 mod watching;
 
 pub use canary::Canary;
@@ -30,7 +31,7 @@ use crate::detection::Detector;
 use crate::heartbeat::Heartbeat;
 use crate::machine::Machine;
 use crate::table::{self, Feed, Table};
-use crate::talk::{Answer, Ask, Condition, Hello, Noted, Request, Say};
+use crate::talk::{Answer, Ask, Condition, DataDaemon, Hello, Noted, Request, Say};
 use crate::timeouts::Timeouts;
 use crate::timings::Timings;
 use crate::watch::{Pace, Station, station};
@@ -104,12 +105,15 @@ impl Core {
         settings.snapshot_after_bytes = config.snapshot_after_bytes;
         settings.keep_bytes = config.snapshot_after_bytes / 4;
         settings.catch_up = config.timings.heal_after * 2;
+        // A master that cannot apply what is committed grants no leases.
+        settings.disk_timeout = config.timings.election_min * 2;
         let pace = Pace::default();
         let mut core = Core {
             condition: Condition {
                 data_up: true,
                 daemon: config.daemon,
                 lock_version: config.row.lock_version,
+                data_daemon: DataDaemon::Working.into(),
             },
             log: replog::Core::new(now, settings, disk.log),
             machine: Machine::default(),
@@ -263,6 +267,7 @@ impl Core {
                 }
             }
             Event::DataUp(data_up) => self.condition.data_up = data_up,
+            Event::DataDaemon(state) => self.condition.set_data_daemon(state),
             Event::Log(envelope) => self.drive(now, replog::Event::Message(envelope)),
             Event::Stored(ticket) => self.drive(now, replog::Event::Persisted(ticket)),
             Event::StoreFailed(why) => self.drive(now, replog::Event::StoreFailed(why)),
@@ -312,6 +317,11 @@ impl Core {
         }
         if let Err(why) = table::check_row(&row) {
             return Say::Refused(why);
+        }
+        if self.view().node(from).is_some_and(|known| {
+            known.incarnation < row.incarnation && self.detector.returning(known).is_none()
+        }) {
+            self.probe_again(now, from);
         }
         self.detector.hello(from, row.clone());
         if self.view().node(from).is_some_and(|known| known.incarnation < row.incarnation) {

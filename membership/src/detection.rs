@@ -7,7 +7,8 @@
 //! |---|---|---|---|
 //! | beats | linked, answers | there | UP |
 //! | beats | link lost, or no answer for `stall_after` | any | STALLED |
-//! | beats | link lost, or no answer, for `stuck_after` | any | DOWN |
+//! | beats | no answer to a path probe for `stall_after` | any | STALLED; unfit after `stuck_after` |
+//! | beats | answers | failed | unfit |
 //! | beats | linked | away | STALLED |
 //! | silent for `down_after` | answers | any | STALLED |
 //! | silent for `down_after` | no answer for `witness` | any | DOWN |
@@ -16,7 +17,8 @@
 //! | silent | was granted a lease less than `down_after` ago | any | not DOWN |
 //! | never heard here since this node came into the court, so perhaps not aimed at it | no answer | any | STALLED; DOWN after `hung_after` |
 //!
-//! Every time that leads to DOWN is longer by the grace that the cluster's failure timeout adds.
+//! Every time that leads to DOWN is longer by the grace that the cluster's failure timeout adds. An unfit node is granted no
+//! lease, and is DOWN once its last one has ended.
 //!
 //! Where only this node does not hear a supervisor (their link is cut), others tell it what they hear: [`Detector::told`].
 //!
@@ -26,7 +28,8 @@
 //! declared DOWN for being slow.
 
 use crate::heartbeat::{Heartbeat, Replay};
-use crate::talk::{Condition, Hearsay};
+use crate::path_probe::PathProbe;
+use crate::talk::{Condition, DataDaemon, Hearsay};
 use crate::timings::Timings;
 use crate::wire::{Node, NodeState};
 use base::{Incarnation, NodeId, Time};
@@ -35,6 +38,8 @@ use std::time::Duration;
 
 /// After so many heartbeats that did not come others are asked who has heard them.
 const MISSED: u32 = 3;
+/// How long a link may take to work again after an outage as long as the failure timeout.
+const RECONNECT_TIME: Duration = Duration::from_secs(3);
 
 /// What is known about one other node.
 #[derive(Clone, Debug)]
@@ -52,6 +57,11 @@ struct Peer {
     /// Its supervisor may not know yet that this node hears it: it was not heard since this node came into the court.
     unaimed: bool,
     hello: Option<Node>,
+    /// The incarnation in the view, which `probe` is about.
+    incarnation: u64,
+    probe: PathProbe,
+    /// Its data daemon has failed, and has not worked since in any incarnation.
+    data_has_failed: bool,
 }
 
 /// What this node hears.
@@ -83,7 +93,7 @@ impl Detector {
     pub fn track<'a>(&mut self, rows: impl Iterator<Item = &'a Node> + Clone) {
         let listened = self.listened;
         for row in rows.clone() {
-            self.peers.entry(row.node_id()).or_insert_with(|| Peer {
+            let peer = self.peers.entry(row.node_id()).or_insert_with(|| Peer {
                 replay: Replay::default(),
                 heard: listened,
                 linked: false,
@@ -93,7 +103,13 @@ impl Detector {
                 granted: None,
                 unaimed: false,
                 hello: None,
+                incarnation: row.incarnation,
+                probe: PathProbe::default(),
+                data_has_failed: false,
             });
+            if std::mem::replace(&mut peer.incarnation, row.incarnation) != row.incarnation {
+                peer.probe = PathProbe::default();
+            }
         }
         self.peers.retain(|id, _| rows.clone().any(|row| row.id == id.0));
     }
@@ -182,6 +198,39 @@ impl Detector {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         (peer.answered, peer.witness) = (now, Some(now));
         peer.condition = Some(condition);
+        if condition.data_daemon() != DataDaemon::Starting {
+            peer.data_has_failed = condition.data_daemon() == DataDaemon::Failed;
+        }
+    }
+
+    pub(crate) fn probe(&self, node: NodeId) -> PathProbe {
+        self.peers.get(&node).map(|peer| peer.probe).unwrap_or_default()
+    }
+
+    pub(crate) fn probe_mut(&mut self, node: NodeId) -> Option<&mut PathProbe> {
+        self.peers.get_mut(&node).map(|peer| &mut peer.probe)
+    }
+
+    /// True if a path probe to `node` has waited for `stall_after`.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        self.probe(node).failing_for() >= self.timings.stall_after
+    }
+
+    /// True if `node` reports that its data daemon has failed.
+    pub(crate) fn lacks_data_daemon(&self, node: NodeId) -> bool {
+        let condition = self.peers.get(&node).and_then(|peer| peer.condition);
+        condition.is_some_and(|condition| condition.data_daemon() == DataDaemon::Failed)
+    }
+
+    /// True if `node` must leave the cluster although it may be heard.
+    pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
+        let limit = self.timings.stuck_after.max(self.timings.down_after + self.grace + RECONNECT_TIME);
+        self.probe(node).failing_for() >= limit || self.lacks_data_daemon(node)
+    }
+
+    /// When this node last granted a lease to `node`.
+    pub(crate) fn granted(&self, node: NodeId) -> Option<Time> {
+        self.peers.get(&node)?.granted
     }
 
     /// How the node in `row` last said it is, if its link still stands.
@@ -202,6 +251,7 @@ impl Detector {
         for peer in self.peers.values_mut() {
             peer.condition = None;
             peer.answered = now;
+            peer.probe = PathProbe::default();
         }
     }
 
@@ -210,10 +260,14 @@ impl Detector {
         self.peers.get(&row.node_id())?.hello.as_ref().filter(|hello| hello.incarnation > row.incarnation)
     }
 
-    /// True if everything is there for the life described in `hello` to be UP: beats, and a link.
+    /// True if everything is there for the life described in `hello` to be UP: beats, a link, a path for large
+    /// packets, and a data daemon if that failed before.
     pub fn is_present(&self, hello: &Node) -> bool {
         self.peers.get(&hello.node_id()).is_some_and(|peer| {
             peer.linked
+                && peer.probe.passed().is_some()
+                && peer.probe.failing_for() < self.timings.stall_after
+                && !peer.data_has_failed
                 && peer.replay.incarnation() == Some(hello.incarnation())
                 && self.silence(peer) < self.timings.down_after
         })
@@ -226,7 +280,8 @@ impl Detector {
             return NodeState::Down;
         }
         let hangs = now.since(peer.answered) >= self.timings.stall_after
-            || self.silence(peer) >= self.timings.stall_silence();
+            || self.silence(peer) >= self.timings.stall_silence()
+            || self.is_unreachable(row.node_id());
         self.standing(row, hangs)
     }
 
@@ -254,11 +309,9 @@ impl Detector {
 
     /// True if a node may be granted a lease: not if it will be declared DOWN although it answers.
     pub fn may_be_granted(&self, node: NodeId) -> bool {
-        let Timings { down_after, hung_after, stuck_after, .. } = self.timings;
-        self.peers.get(&node).is_some_and(|peer| {
-            self.silence(peer) + down_after < hung_after
-                && self.listened.since(peer.answered) + down_after < stuck_after
-        })
+        let Timings { down_after, hung_after, .. } = self.timings;
+        self.peers.get(&node).is_some_and(|peer| self.silence(peer) + down_after < hung_after)
+            && !self.is_unfit(node)
     }
 
     /// A node is granted a lease on what it said at `at`.
@@ -306,8 +359,7 @@ impl Detector {
         };
         // It may serve until its lease is over, whatever else is heard or not.
         let leased = peer.granted.is_some_and(|at| now.since(at) < self.timings.down_after + self.grace);
-        let is_stuck = now.since(peer.answered) >= self.timings.stuck_after + self.grace;
-        outlived || ((self.silence(peer) >= patience + self.grace || is_stuck) && !leased)
+        outlived || (self.silence(peer) >= patience + self.grace && !leased)
     }
 }
 

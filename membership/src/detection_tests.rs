@@ -16,7 +16,7 @@ fn detector() -> Detector {
     let mut detector = Detector::new(Timings::default(), Time(0));
     detector.track([row(NodeState::Up)].iter());
     detector.link(NodeId(2), true, Time(0));
-    detector.answered(NodeId(2), Condition { data_up: true, daemon: 1, lock_version: 0 }, Time(0));
+    detector.answered(NodeId(2), Condition { data_up: true, daemon: 1, ..Condition::default() }, Time(0));
     detector
 }
 
@@ -41,7 +41,11 @@ fn a_silent_supervisor_whose_ssid_answers_is_stalled_and_down_only_when_it_stays
     let mut detector = detector();
     for at in (0..3_000).step_by(25) {
         listen(&mut detector, at, at);
-        detector.answered(NodeId(2), Condition { data_up: true, daemon: 1, lock_version: 0 }, Time(at * MS));
+        detector.answered(
+            NodeId(2),
+            Condition { data_up: true, daemon: 1, ..Condition::default() },
+            Time(at * MS),
+        );
         let opinion = detector.opinion(&row(NodeState::Up), Time(at * MS));
         assert_eq!(opinion, if at < 600 { NodeState::Up } else { NodeState::Stalled }, "{at} ms");
     }
@@ -76,32 +80,35 @@ fn a_lost_link_or_an_absent_data_daemon_is_stalled_until_it_reports_again() {
     assert_eq!(detector.opinion(&row(NodeState::Up), Time(MS)), NodeState::Stalled);
     detector.link(NodeId(2), true, Time(2 * MS));
     assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(2 * MS)), NodeState::Stalled);
-    detector.answered(NodeId(2), Condition { data_up: false, daemon: 2, lock_version: 0 }, Time(3 * MS));
+    detector.answered(
+        NodeId(2),
+        Condition { data_up: false, daemon: 2, ..Condition::default() },
+        Time(3 * MS),
+    );
     assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(3 * MS)), NodeState::Stalled);
-    detector.answered(NodeId(2), Condition { data_up: true, daemon: 2, lock_version: 0 }, Time(4 * MS));
+    detector.answered(
+        NodeId(2),
+        Condition { data_up: true, daemon: 2, ..Condition::default() },
+        Time(4 * MS),
+    );
     assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(4 * MS)), NodeState::Up);
 }
 
 /// Its locks are in everybody's way. First it is granted no lease any more.
 #[test]
-fn a_node_whose_ssid_stays_away_is_down_though_its_supervisor_beats() {
+fn a_node_whose_ssid_stays_away_is_unfit_though_its_supervisor_beats() {
     let mut detector = detector();
     detector.link(NodeId(2), false, Time(MS));
-    let mut granted = 0;
-    for (sequence, at) in (0..=60_025).step_by(25).enumerate() {
+    for (sequence, at) in (0..=18_000).step_by(25).enumerate() {
         let now = Time(at * MS);
         detector.heard(&[beat(sequence as u64 + 1)], now);
-        if detector.may_be_granted(NodeId(2)) {
-            detector.grant(NodeId(2), now);
-            granted = at;
-        }
-        let opinion = detector.opinion(&row(NodeState::Stalled), now);
-        assert_eq!(opinion, if at < 60_025 { NodeState::Stalled } else { NodeState::Down }, "{at} ms");
+        detector.probe_mut(NodeId(2)).unwrap().send(now);
+        assert_eq!(detector.opinion(&row(NodeState::Stalled), now), NodeState::Stalled, "{at} ms");
+        assert_eq!(detector.is_unfit(NodeId(2)), at == 18_000, "{at} ms");
+        assert_eq!(detector.may_be_granted(NodeId(2)), at < 18_000, "{at} ms");
     }
-    assert!((59_000..60_025 - 600).contains(&granted), "{granted} ms");
     // And if it is there in time, nothing has happened.
-    detector.link(NodeId(2), true, Time(60_030 * MS));
-    assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(60_030 * MS)), NodeState::Stalled);
+    detector.probe_mut(NodeId(2)).unwrap().pass(Time(18_005 * MS));
     assert!(detector.may_be_granted(NodeId(2)));
 }
 
@@ -163,5 +170,8 @@ fn a_later_life_ends_the_one_in_the_table() {
     assert_eq!(detector.opinion(&row(NodeState::Up), Time(MS)), NodeState::Down);
     detector.hello(NodeId(2), Node { incarnation: 8, ..row(NodeState::Up) });
     let hello = detector.returning(&row(NodeState::Down)).unwrap();
+    assert!(!detector.is_present(hello), "it has passed no path probe");
+    let hello = &hello.clone();
+    detector.probe_mut(NodeId(2)).unwrap().pass(Time(1));
     assert!(detector.is_present(hello));
 }

@@ -7,7 +7,7 @@ use crate::history::{History, Transitions};
 use crate::lease::Lease;
 use crate::shell::random_number;
 use crate::shell::{Ended, Input, Shared};
-use crate::talk::{Ask, Change, Decided, Replace, Say};
+use crate::talk::{Ask, Change, DataDaemon, Decided, Replace, Say};
 use crate::wire::{Node, Property, View};
 use base::{Epoch, NodeId, PidBlock};
 use std::sync::atomic::Ordering;
@@ -78,6 +78,11 @@ impl Handle {
         self.shared.data_up.store(up, Ordering::Relaxed);
         // Only to be looked at sooner: the next tick would see it too.
         let _ = self.shared.inbox.try_send(Input::Wake);
+    }
+
+    /// Tells the master what has become of the data daemon. If it has failed, this node loses its lease and is declared DOWN.
+    pub fn set_data_daemon(&self, state: DataDaemon) {
+        self.shared.data_daemon.store(state.into(), Ordering::Relaxed);
     }
 
     /// Takes heartbeats that are signed with any of these keys, from now on.

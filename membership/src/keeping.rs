@@ -5,9 +5,10 @@
 //! a little older than what was published, so it is written when some transitions have come together.
 
 use crate::core::Event;
+use crate::log_disk::LogDisk;
 use crate::shell::{Input, Shared};
 use crate::table::Table;
-use replog::{CHUNK_BYTES, Directory, Disk, Done, Error, Member, Order, Store, Ticket};
+use replog::{CHUNK_BYTES, Disk, Done, Error, Member, Order, Store, Ticket};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
@@ -34,7 +35,7 @@ pub(crate) struct Keeper<D> {
     pub(crate) shared: Arc<Shared>,
 }
 
-impl Keeper<Directory> {
+impl Keeper<LogDisk> {
     /// Starts the thread; it ends when the sender is gone.
     pub(crate) fn start(self, on_thread_start: fn()) -> std::io::Result<(Sender<Work>, JoinHandle<()>)> {
         let (orders, ordered) = channel();

@@ -7,8 +7,8 @@
 //!  ssi-clms-disk --Stored-+                             +--> ssi-clms-disk: log, table
 //! ```
 //!
-//! Invariant: effects are carried out in their order by one thread, which waits for nothing but its inbox; if the log cannot
-//! be written this node's membership ends, because it could break its word.
+//! Invariant: effects are carried out in their order by one thread, which waits for nothing but its inbox; if the log's
+//! disk fails this node's membership ends, because it could break its word.
 
 mod driven;
 mod inbox;
@@ -26,8 +26,10 @@ use crate::history::History;
 use crate::joining::log_dir;
 use crate::keeping::Keeper;
 use crate::lease::Lease;
+use crate::log_disk::LogDisk;
 use crate::receiver::Receiver;
 use crate::table::Table;
+use crate::talk::DataDaemon;
 use crate::timings::Timings;
 use crate::wire::{Node, View};
 use crate::{Error, links, saved};
@@ -37,7 +39,7 @@ use replog::{Directory, Member, Recovered, Store};
 use runner::{Hands, Outlets, Runner};
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI32};
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::Waker;
 use tokio::sync::watch;
@@ -88,6 +90,8 @@ pub(crate) struct Shared {
     pub(crate) stopping: Arc<AtomicBool>,
     pub(crate) leaving: AtomicBool,
     pub(crate) data_up: AtomicBool,
+    /// A [`DataDaemon`].
+    pub(crate) data_daemon: AtomicI32,
     /// The keys with which heartbeats may be signed.
     pub(crate) keys: Arc<Mutex<Vec<[u8; 32]>>>,
 }
@@ -99,6 +103,7 @@ impl Shared {
         endpoint: Endpoint,
         table: &Table,
         key: [u8; 32],
+        stopping: Arc<AtomicBool>,
         by_hand: Option<(Clock, Waker)>,
     ) -> (Arc<Shared>, Outlets, mpsc::Receiver<Input>) {
         let (clock, bell) = by_hand.unzip();
@@ -114,9 +119,10 @@ impl Shared {
             lease,
             over,
             ended,
-            stopping: Arc::default(),
+            stopping,
             leaving: AtomicBool::new(false),
             data_up: AtomicBool::new(true),
+            data_daemon: AtomicI32::new(DataDaemon::Starting.into()),
             keys: Arc::new(Mutex::new(vec![key])),
         });
         (shared, Outlets { lessor, ended: ended_out, over: over_out }, events)
@@ -145,9 +151,11 @@ impl Membership {
             return Err(Error::NotInTable(id));
         }
         check_life(table.view(), &local)?;
-        let (store, log) = open_log(&log_dir(&state_dir), id)?;
+        let stopping = Arc::default();
+        let (store, log) = open_log(&log_dir(&state_dir), id, &stopping)?;
         let member = Member { node: id, disk: store.id() };
-        let (shared, outlets, events) = Shared::new(local.clone(), endpoint.clone(), &table, key, None);
+        let (shared, outlets, events) =
+            Shared::new(local.clone(), endpoint.clone(), &table, key, stopping, None);
         let inbox = shared.inbox.clone();
         let start_error = |what| move |source| Error::Start { what, source };
         let save = Box::new(move |table: &Table| saved::save(&state_dir, table));
@@ -181,11 +189,15 @@ impl Membership {
 }
 
 /// Opens the store of the log. Every node has one: it may be asked to vote at any time.
-fn open_log(dir: &Path, node: NodeId) -> Result<(Store<Directory>, Recovered), Error> {
+fn open_log(
+    dir: &Path,
+    node: NodeId,
+    stopping: &Arc<AtomicBool>,
+) -> Result<(Store<LogDisk>, Recovered), Error> {
     let open = || {
         let file = dir.display().to_string();
         let at = Directory::at(dir).map_err(|source| replog::Error::Disk { action: "open", file, source })?;
-        Store::open(at)
+        Store::open(LogDisk::new(at, stopping.clone()))
     };
     match open() {
         Err(replog::Error::NoStore) => {

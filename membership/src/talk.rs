@@ -72,6 +72,21 @@ pub struct Lead {
     /// Nodes whose supervisors the master does not hear: who else does?
     #[prost(uint32, repeated, tag = "6")]
     pub missed: Vec<u32>,
+    /// Makes this a path probe, whose reply is padded too.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub padding: Bytes,
+}
+
+/// What `ssid` has seen of its node's data daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum DataDaemon {
+    /// It sends heartbeats, or has not missed them for long. An older `ssid` always says this.
+    Working = 0,
+    /// It has sent none yet.
+    Starting = 1,
+    /// It hangs or is absent, and restarting it has not helped. Other nodes wait for it until this one is DOWN.
+    Failed = 2,
 }
 
 /// How a node is, by its own account.
@@ -86,6 +101,9 @@ pub struct Condition {
     /// See [`Node::lock_version`].
     #[prost(uint32, tag = "3")]
     pub lock_version: u32,
+    /// Whether its data daemon is given up.
+    #[prost(enumeration = "DataDaemon", tag = "4")]
+    pub data_daemon: i32,
 }
 
 /// "Here I am (again)."
@@ -199,6 +217,9 @@ pub struct Followed {
     /// The newest heartbeats of those whom the master misses.
     #[prost(message, repeated, tag = "9")]
     pub heard: Vec<Hearsay>,
+    /// Empty unless it answers a path probe. Absent from an older `ssid`.
+    #[prost(bytes = "bytes", optional, tag = "10")]
+    pub padding: Option<Bytes>,
 }
 
 /// A heartbeat that came to somebody else.

@@ -94,6 +94,11 @@ impl Timeouts {
         ms(self.lease_ms) / 8
     }
 
+    /// Between two path probes of a node.
+    pub(crate) fn probe_interval(&self) -> Duration {
+        (ms(self.failure_ms) / 4).max(Duration::from_secs(2))
+    }
+
     /// What is added to each lease.
     pub(crate) fn lease_extension(&self) -> Duration {
         ms(self.lease_ms.saturating_sub(LEASE_MIN_MS))

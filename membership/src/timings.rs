@@ -30,8 +30,8 @@ pub struct Timings {
     pub master_after: Duration,
     /// A node whose `ssid` is connected but has not answered the master for so long is STALLED.
     pub stall_after: Duration,
-    /// A node whose `ssid` has not answered for so long is DOWN, though its supervisor beats: nobody replaces it there, or nothing reaches it, and all wait for
-    /// what it has locked.
+    /// A node whose `ssid` has answered no path probe for so long, or for a little more than the failure timeout if that is
+    /// longer, loses its lease although its supervisor beats. It leaves time to replace an `ssid` that hangs.
     pub stuck_after: Duration,
     /// When one node is found dead, others that will be within this time are waited for: one cut is one transition.
     pub settle: Duration,
@@ -94,7 +94,7 @@ impl Default for Timings {
             lease: ms(400),
             master_after: ms(600),
             stall_after: ms(2_000),
-            stuck_after: ms(60_000),
+            stuck_after: ms(18_000),
             settle: ms(50),
             election_min: ms(500),
             election_spread: ms(150),

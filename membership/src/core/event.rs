@@ -3,7 +3,7 @@
 use crate::command::Fenced;
 use crate::heartbeat::{Echo, Heartbeat};
 use crate::table::{Feed, Table};
-use crate::talk::{Answer, Request};
+use crate::talk::{Answer, DataDaemon, Request};
 use crate::timings::Timings;
 use crate::wire::{Node, View};
 use base::{Epoch, NodeId, Time};
@@ -81,6 +81,8 @@ pub enum Event {
     },
     /// `ssid --data` of this node is there, or is not.
     DataUp(bool),
+    /// What its heartbeats say of it.
+    DataDaemon(DataDaemon),
     /// A message of another voter's log; its sender is authentic.
     Log(Envelope),
     /// The write with this ticket, and all before it, are on disk.

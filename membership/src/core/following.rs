@@ -4,8 +4,9 @@
 
 use super::event::Effect;
 use super::{Core, lives_in};
+use crate::path_probe::PADDING;
 use crate::table::Feed;
-use crate::talk::{Ask, Followed, Hello, Lead};
+use crate::talk::{Ask, DataDaemon, Followed, Hello, Lead};
 use crate::wire::{Node, NodeState};
 use base::{NodeId, Time};
 use std::collections::BTreeSet;
@@ -64,6 +65,7 @@ impl Core {
             disk_high: (disk >> 64) as u64,
             unheard: self.unheard(),
             heard: self.detector.hearsay(&lead.missed),
+            padding: Some(if lead.padding.is_empty() { lead.padding } else { PADDING }),
         }
     }
 
@@ -146,7 +148,9 @@ impl Core {
     fn is_as_known(&self) -> bool {
         let row = self.view().node(self.me()).filter(|_| self.view().is_watched());
         row.is_none_or(|row| {
-            row.daemon == self.condition.daemon && (row.state() == NodeState::Up) == self.condition.data_up
+            row.daemon == self.condition.daemon
+                && (row.state() == NodeState::Up) == self.condition.data_up
+                && self.condition.data_daemon() != DataDaemon::Failed
         })
     }
 

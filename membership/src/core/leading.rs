@@ -36,7 +36,7 @@ pub(super) enum Purpose {
 #[derive(Clone, Debug)]
 pub(super) struct Reign {
     pub(super) followers: BTreeMap<NodeId, Follower>,
-    next_beat: Time,
+    pub(super) next_beat: Time,
     told: u64,
     /// Until when the master before may have granted leases, at the latest.
     pub(super) inherited: Time,
@@ -127,6 +127,7 @@ impl Core {
             return;
         }
         self.extend_own_lease(now);
+        self.transfer_if_unfit(now);
         self.form_opinions(now);
         self.heal(now);
         self.fence(now);
@@ -174,11 +175,14 @@ impl Core {
         reign.next_beat = now + self.config.timings.interval;
         reign.told = epoch;
         let missed = self.missed();
-        for row in self.audience() {
-            let lead = Lead { missed: missed.clone(), ..self.lead_for(&row) };
+        let audience = self.audience();
+        for row in &audience {
+            let padding = self.padding_for(now, row.node_id());
+            let lead = Lead { missed: missed.clone(), padding, ..self.lead_for(row) };
             let request = self.request(Ask::Lead(lead));
             self.out.push(Effect::Ask { to: row.node_id(), request });
         }
+        self.probe_others(now, &audience);
     }
 
     /// Whom this master does not hear, though others may: in a watched view that is the stations' business.
@@ -230,6 +234,7 @@ impl Core {
             return;
         }
         self.detector.told(&followed.heard);
+        self.note_probe_reply(now, from, followed);
         let Some(reign) = &mut self.reign else { return };
         let follower = reign.followers.entry(from).or_default();
         let first = follower.life != followed.incarnation;

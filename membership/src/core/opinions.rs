@@ -12,6 +12,9 @@ use base::{NodeId, Time};
 
 const SILENT: &str = "neither its supervisor nor its daemon is heard";
 const OUTLIVED: &str = "a later life of it has begun";
+const UNREACHABLE: &str =
+    "it sends heartbeats, but its daemon is away, receives nothing or loses large packets";
+const NO_DATA_DAEMON: &str = "its data daemon hangs or cannot start";
 const STALLED: &str = "a daemon of it is away or does not answer";
 
 /// What the rows should become.
@@ -19,6 +22,8 @@ const STALLED: &str = "a daemon of it is away or does not answer";
 struct Opinions {
     silent: Vec<Life>,
     outlived: Vec<Life>,
+    unreachable: Vec<Life>,
+    without_data: Vec<Life>,
     stalled: Vec<Life>,
     recovered: Vec<Life>,
     runs: Vec<Run>,
@@ -53,9 +58,12 @@ impl Core {
         } else {
             self.wait_for_fading(now, &mut opinions.silent);
         }
-        let Opinions { silent, outlived, stalled, recovered, runs, risen } = opinions;
+        let Opinions { silent, outlived, unreachable, without_data, stalled, recovered, runs, risen } =
+            opinions;
         self.doom(now, silent, SILENT);
         self.doom(now, outlived, OUTLIVED);
+        self.doom(now, unreachable, UNREACHABLE);
+        self.doom(now, without_data, NO_DATA_DAEMON);
         if !stalled.is_empty() {
             let lives = Lives { lives: stalled, why: STALLED.into() };
             self.propose(now, Act::Stall(lives), None, Purpose::Opinion);
@@ -117,6 +125,12 @@ impl Core {
         match opinion {
             NodeState::Down if self.detector.is_outlived(row) => opinions.outlived.push(life(row)),
             NodeState::Down => opinions.silent.push(life(row)),
+            _ if self.must_leave(row.node_id(), now) => {
+                match self.detector.lacks_data_daemon(row.node_id()) {
+                    true => opinions.without_data.push(life(row)),
+                    false => opinions.unreachable.push(life(row)),
+                }
+            }
             NodeState::Stalled if row.state() == NodeState::Up => opinions.stalled.push(life(row)),
             NodeState::Up if row.state() == NodeState::Stalled => opinions.recovered.push(life(row)),
             _ => {}

@@ -35,7 +35,10 @@ impl Core {
     /// Tells the station something and takes up what it wants.
     pub(super) fn tell_station(&mut self, now: Time, event: station::Event<'_>) {
         let not_before = self.extended_leases_end();
+        let is_masters_tick = matches!(event, station::Event::Tick) && self.station.cut().is_some();
+        let unfit = is_masters_tick.then(|| self.unfit_nodes());
         if let Some(cut) = self.station.cut_mut() {
+            unfit.into_iter().for_each(|unfit| cut.set_unfit(unfit));
             cut.delay_verdicts(self.timeouts.grace(), not_before);
         }
         self.station.tree_mut().accept_leases_from(self.recorded_in.unwrap_or(u64::MAX));

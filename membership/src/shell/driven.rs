@@ -64,7 +64,8 @@ impl<D: Disk> Driven<D> {
         let mut local = config.row.clone();
         local.daemon = config.daemon;
         let by_hand = Some((clock.clone(), bell));
-        let (shared, outlets, events) = Shared::new(local, endpoint.clone(), &table, [0; 32], by_hand);
+        let (shared, outlets, events) =
+            Shared::new(local, endpoint.clone(), &table, [0; 32], Arc::default(), by_hand);
         let keeper = Keeper { store, me: config.member, save, shared: shared.clone() };
         let (orders, ordered) = channel();
         let (guard, wanted) = unbounded_channel();

@@ -12,7 +12,7 @@ use crate::lease::Lessor;
 use crate::peers;
 use crate::receiver::prefer_this_thread;
 use crate::table::Feed;
-use crate::talk::{Answer, Request};
+use crate::talk::{Answer, DataDaemon, Request};
 use crate::wire::{Node, View};
 use base::{NodeId, Time};
 use bytes::Bytes;
@@ -55,6 +55,7 @@ pub(crate) struct Runner {
     waiting: HashMap<RequestId, oneshot::Sender<Answer>>,
     next_id: u64,
     data_up: bool,
+    data_daemon: DataDaemon,
     hands: Hands,
 }
 
@@ -70,6 +71,7 @@ impl Runner {
             waiting: HashMap::new(),
             next_id: 0,
             data_up: true,
+            data_daemon: DataDaemon::Working,
             hands,
         }
     }
@@ -93,6 +95,7 @@ impl Runner {
 
     fn run(mut self, events: Receiver<Input>, disk_thread: JoinHandle<()>) {
         prefer_this_thread();
+        self.look_around();
         self.serve(&events);
         self.hands.outlets.lessor.set(None);
         self.hands.outlets.over.send_replace(true);
@@ -169,6 +172,12 @@ impl Runner {
         if data_up != self.data_up {
             self.data_up = data_up;
             self.handle(Event::DataUp(data_up));
+        }
+        let data_daemon =
+            DataDaemon::try_from(self.shared.data_daemon.load(Ordering::Relaxed)).unwrap_or_default();
+        if data_daemon != self.data_daemon {
+            self.data_daemon = data_daemon;
+            self.handle(Event::DataDaemon(data_daemon));
         }
     }
 

@@ -88,6 +88,7 @@ pub struct Cut {
     grace: Duration,
     /// No node is declared before then.
     not_before: Time,
+    unfit: BTreeSet<NodeId>,
 }
 
 impl Cut {
@@ -104,12 +105,23 @@ impl Cut {
             declared: BTreeMap::new(),
             grace: Duration::ZERO,
             not_before: Time(0),
+            unfit: BTreeSet::new(),
         }
     }
 
     /// Applies the cluster's timeouts.
     pub(crate) fn delay_verdicts(&mut self, grace: Duration, not_before: Time) {
         (self.grace, self.not_before) = (grace, not_before);
+    }
+
+    /// These nodes count as [`Cut::hung`] too.
+    pub(crate) fn set_unfit(&mut self, unfit: BTreeSet<NodeId>) {
+        self.unfit = unfit;
+    }
+
+    /// When the lease of `node` ends at the latest, without the cluster's extension.
+    pub(crate) fn lease_end(&self, node: NodeId) -> Time {
+        self.leases.end(node)
     }
 
     /// Something has happened.
@@ -138,7 +150,8 @@ impl Cut {
     /// Nodes whose supervisors hang: their leases must run out, so that they can be declared.
     pub fn hung(&self, now: Time) -> BTreeSet<NodeId> {
         let long = |doubt: &Doubt| doubt.sure && now.since(doubt.since) >= self.pace.hung;
-        self.doubts.iter().filter(|(_, doubt)| long(doubt)).map(|(node, _)| *node).collect()
+        let hung = self.doubts.iter().filter(|(_, doubt)| long(doubt)).map(|(node, _)| node);
+        hung.chain(&self.unfit).copied().collect()
     }
 
     fn follow(&mut self, roster: Arc<Roster>) {

@@ -3,7 +3,7 @@
 use super::disk::SimDisk;
 use super::ground::{Drift, row};
 use crate::core::{Config, OnDisk};
-use crate::talk::Answer;
+use crate::talk::{Answer, DataDaemon};
 use crate::watch::{Aim, Beats, Pace};
 use crate::{Core, Heartbeat, Node, RequestId, Table, Timings};
 use base::{Incarnation, NodeId, Prng, Time};
@@ -45,6 +45,8 @@ pub struct Machine {
     pub beats: Beats,
     /// The supervisor hangs: it beats for nobody.
     pub hangs: bool,
+    /// What each `ssid` of this machine sees of the data daemon at its start.
+    pub data_daemon: DataDaemon,
     pub inbox: Vec<Heartbeat>,
     pub waiting: BTreeMap<RequestId, (u32, u64)>,
     pub downs: BTreeSet<NodeId>,
@@ -75,6 +77,7 @@ impl Machine {
             aim: None,
             beats: Beats::new(Time(0)),
             hangs: false,
+            data_daemon: DataDaemon::Working,
             inbox: Vec::new(),
             waiting: BTreeMap::new(),
             downs: BTreeSet::new(),

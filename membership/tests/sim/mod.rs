@@ -22,6 +22,7 @@ mod seeds;
 mod storm;
 mod timeouts;
 mod tokens;
+mod unfit;
 mod watched;
 mod what;
 mod world;

@@ -1,7 +1,7 @@
 //! The network: how long messages take, how many are lost or doubled, and which ways are cut.
 
 use base::{Prng, Time};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// What the network does to a message.
@@ -63,5 +63,31 @@ impl Cuts {
     /// Since when the link between two nodes is cut, one way at least.
     pub fn since(&self, one: u32, other: u32) -> Option<Time> {
         [(one, other), (other, one)].iter().filter_map(|way| self.0.get(way)).min().copied()
+    }
+}
+
+/// The ways that drop large packets. A connection that has lost one delivers nothing until TCP gives it up.
+#[derive(Default)]
+pub struct BlackHoles {
+    pub ways: BTreeSet<(u32, u32)>,
+    /// Until when, by the node that opened the connection, its peer, and the end that sends.
+    blocked: BTreeMap<(u32, u32, u32), Time>,
+}
+
+impl BlackHoles {
+    const MTU: usize = 1_400;
+    const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Whether a message passes; a reply uses the connection of its request.
+    pub fn passes(&mut self, now: Time, (from, to): (u32, u32), is_reply: bool, bytes: usize) -> bool {
+        if !self.ways.contains(&(from, to)) {
+            return true;
+        }
+        let connection = if is_reply { (to, from, from) } else { (from, to, from) };
+        let until = self.blocked.entry(connection).or_default();
+        if *until <= now && bytes > Self::MTU {
+            *until = now + Self::TCP_TIMEOUT;
+        }
+        *until <= now
     }
 }

@@ -133,6 +133,10 @@ fn strike(world: &mut World, size: u32) {
                 world.set_way(one, id, true);
             }
             world.run(length);
+            if world.prng.one_in(2) {
+                // Nor does the old master tell it, and still renews that node's lease.
+                world.isolate_all(&[master, one], true);
+            }
             world.lose_links(master, 0);
         }
         _ => world.heal(),

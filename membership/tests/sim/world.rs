@@ -8,7 +8,7 @@ mod sending;
 use super::agenda::Agenda;
 use super::ground::row;
 use super::machine::Machine;
-use super::network::{Air, Cuts};
+use super::network::{Air, BlackHoles, Cuts};
 use super::oracle::Oracle;
 use super::what::What;
 use crate::core::Canary;
@@ -26,6 +26,7 @@ pub struct World {
     pub now: Time,
     pub prng: Prng,
     pub air: Air,
+    pub black_holes: BlackHoles,
     pub machines: BTreeMap<u32, Machine>,
     pub oracle: Oracle,
     /// Crashes may strike between two effects, one time in so many; 0: never.
@@ -61,6 +62,7 @@ impl World {
             now: Time(1),
             prng: Prng::new(seed),
             air: Air::default(),
+            black_holes: BlackHoles::default(),
             machines: BTreeMap::new(),
             oracle: Oracle::default(),
             torn_one_in: 0,
@@ -214,6 +216,7 @@ impl World {
     /// Heals all cuts; daemons that could not reach each other connect.
     pub fn heal(&mut self) {
         self.cuts.heal();
+        self.black_holes = BlackHoles::default();
         let running: Vec<u32> =
             self.machines.iter().filter(|(_, machine)| machine.daemon.is_some()).map(|(&id, _)| id).collect();
         running.into_iter().for_each(|node| self.tell_links(node, true));

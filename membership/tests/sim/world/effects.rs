@@ -7,6 +7,7 @@ use crate::sim::machine::Daemon;
 use crate::sim::what::What;
 use crate::talk::{Answer, Request};
 use base::NodeId;
+use prost::Message;
 use replog::{Done, Envelope};
 use std::time::Duration;
 
@@ -132,6 +133,9 @@ impl World {
         if self.machines[&from].downs.contains(&NodeId(to)) || !self.machines.contains_key(&to) {
             return;
         }
+        if !self.black_holes.passes(self.now, (from, to), false, 0) {
+            return;
+        }
         for delay in self.arrivals(from, to) {
             self.plan(delay, What::Log { to, envelope: envelope.clone() });
         }
@@ -139,6 +143,9 @@ impl World {
 
     fn send(&mut self, from: u32, to: NodeId, request: &Request) {
         if self.machines[&from].downs.contains(&to) || !self.machines.contains_key(&to.0) {
+            return;
+        }
+        if !self.black_holes.passes(self.now, (from, to.0), false, request.encoded_len()) {
             return;
         }
         let run = self.machines[&from].run;
@@ -151,6 +158,9 @@ impl World {
         let Some((to, run)) = self.machine(from).waiting.remove(&id) else { return };
         if to == 0 {
             return self.machine(from).answers.push(answer);
+        }
+        if !self.black_holes.passes(self.now, (from, to), true, answer.encoded_len()) {
+            return;
         }
         for delay in self.arrivals(from, to) {
             self.plan(delay, What::Answer { to, run, from, answer: answer.clone() });

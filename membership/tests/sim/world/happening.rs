@@ -124,6 +124,10 @@ impl World {
         if let Some(daemon) = &mut machine.daemon {
             daemon.core.infect(*canary);
         }
+        let state = self.machines[&node].data_daemon;
+        if state != crate::DataDaemon::Working {
+            self.give(node, Event::DataDaemon(state));
+        }
         self.plan(Duration::ZERO, What::Tick { node, run });
         self.plan(Duration::ZERO, What::Listen { node, run });
         self.tell_links(node, true);

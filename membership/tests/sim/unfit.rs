@@ -1,0 +1,91 @@
+//! Nodes that send heartbeats but are of no use: they receive nothing, lose large packets, or have no data daemon.
+
+use super::scenes::all_say;
+use super::world::World;
+use crate::core::Canary;
+use crate::{Act, DataDaemon, Event, NodeState, Timeouts};
+
+/// Two failure timeouts of `Timeouts::TOLERANT`.
+const DOWN_WITHIN_MS: u32 = 30_000;
+
+/// Over twelve seeds: the master, another voter and the last node, in small and large clusters.
+fn expect_removal(down_within_ms: u32, fault: impl Fn(&mut World, u32)) {
+    for seed in super::seeds(0, 12) {
+        let (size, direct_max) = [(3, 32), (5, 32), (4, 3), (8, 3)][seed as usize % 4];
+        let mut world = World::settled_to(seed, size, direct_max, Canary::None);
+        let master = world.master().unwrap();
+        world.change(master, Act::Timeouts(Timeouts::TOLERANT));
+        let offset = world.prng.below(4_000) as u32;
+        world.run(8_000 + offset);
+        let culprit = [master, 1 + master % 3, size][seed as usize % 3];
+        fault(&mut world, culprit);
+        let is_down = |world: &World| all_say(world, culprit, NodeState::Down);
+        assert!(world.run_until(down_within_ms, is_down), "seed {seed}: {}", world.describe());
+        world.run(1_000);
+        let is_disturbed = |world: &World| {
+            !is_down(world) || (1..=size).any(|node| node != culprit && !world.is_leased(node))
+        };
+        assert!(!world.run_until(25_000, is_disturbed), "seed {seed}: {}", world.describe());
+        world.heal();
+        world.machines.get_mut(&culprit).unwrap().data_daemon = DataDaemon::Working;
+        world.give(culprit, Event::DataDaemon(DataDaemon::Working));
+        assert!(world.run_until(8_000, World::at_rest), "seed {seed}: {}", world.describe());
+        assert_eq!(world.oracle.ends.len(), 1, "seed {seed}: {:?}", world.oracle.ends);
+        super::check(&world, seed);
+    }
+}
+
+fn others(world: &World, node: u32) -> Vec<u32> {
+    world.machines.keys().copied().filter(|other| *other != node).collect()
+}
+
+#[test]
+fn a_node_that_receives_nothing_is_down_until_it_does() {
+    expect_removal(DOWN_WITHIN_MS, |world, culprit| {
+        others(world, culprit).into_iter().for_each(|other| world.set_way(other, culprit, true));
+    });
+}
+
+fn drop_large_packets(world: &mut World, culprit: u32, inbound: bool, outbound: bool) {
+    for other in others(world, culprit) {
+        world.black_holes.ways.extend(inbound.then_some((other, culprit)));
+        world.black_holes.ways.extend(outbound.then_some((culprit, other)));
+    }
+}
+
+#[test]
+fn a_node_that_receives_no_large_packets_is_down_until_it_does() {
+    expect_removal(DOWN_WITHIN_MS + 2_000, |world, culprit| drop_large_packets(world, culprit, true, false));
+}
+
+#[test]
+fn a_node_that_sends_no_large_packets_is_down_until_it_does() {
+    expect_removal(DOWN_WITHIN_MS, |world, culprit| drop_large_packets(world, culprit, false, true));
+}
+
+#[test]
+fn a_node_that_loses_large_packets_both_ways_is_down_until_that_ends() {
+    expect_removal(DOWN_WITHIN_MS, |world, culprit| drop_large_packets(world, culprit, true, true));
+}
+
+#[test]
+fn a_node_whose_data_daemon_has_failed_is_down_until_it_works() {
+    expect_removal(9_000, |world, culprit| {
+        world.machines.get_mut(&culprit).unwrap().data_daemon = DataDaemon::Starting;
+        world.give(culprit, Event::DataUp(false));
+        world.give(culprit, Event::DataDaemon(DataDaemon::Failed));
+    });
+}
+
+#[test]
+fn an_ssid_that_is_replaced_after_a_hang_ends_no_node() {
+    for seed in super::seeds(0, 6) {
+        let mut world = World::settled_to(seed, 7, [32, 3][seed as usize % 2], Canary::None);
+        let node = 1 + seed as u32 % 7;
+        world.kill_daemon(node);
+        world.start_daemon(node, 15_000);
+        world.run(25_000);
+        assert!(world.at_rest() && world.oracle.ends.is_empty(), "seed {seed}: {}", world.describe());
+        super::check(&world, seed);
+    }
+}
