@@ -1,9 +1,11 @@
 //! This node's part in the metadata's Raft group. Any node can be asked to join; the leader runs the [`MetadataServer`].
 //!
-//! A member whose disk fails or is full ends, and is opened again until that succeeds.
+//! A member whose disk fails or is full ends, and is opened again until that succeeds. A leader whose disk hangs resigns.
 
 pub mod group;
 pub mod machine;
+pub mod reserve;
+mod salvage;
 mod storage;
 mod transfer;
 
@@ -22,17 +24,24 @@ use machine::{Applied, Machine};
 use parking_lot::Mutex;
 use prost::Message as _;
 use replog::{Exchange, Handle};
+use reserve::Reserve;
 use rustix::io::Errno;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{sleep, timeout};
 use transfer::{Exports, Fetcher};
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// A store that takes longer to open does not hold up the node's other servers and its client.
+const OPEN_WAIT: Duration = Duration::from_secs(10);
+/// Between two looks at the disk's space while the store does not grow: if space is tight, and otherwise.
+const SPACE_INTERVALS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
+const SPACE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// A new leader waits 2.5 s for the old one's kernel cache anyway, so a quicker election would gain nothing.
 fn tune(config: &mut replog::Config) {
@@ -55,6 +64,8 @@ pub struct Replica {
     member: watch::Sender<Result<Option<Arc<Member>>, String>>,
     server: Mutex<Option<Arc<MetadataServer>>>,
     is_stopping: watch::Sender<bool>,
+    /// The first attempt to open the store, if it outlasted [`Replica::start`].
+    opening: Mutex<Option<JoinHandle<Result<(), Error>>>>,
 }
 
 /// An open store, and its running log.
@@ -62,6 +73,7 @@ pub struct Member {
     pub log: Handle<Machine>,
     pub disk: Disk,
     pub directory: PathBuf,
+    reserve: Arc<Reserve>,
     generation: u64,
     exports: Exports,
     /// Sending ends a fetch.
@@ -91,8 +103,18 @@ impl Replica {
             member: watch::Sender::new(Ok(None)),
             server: Mutex::default(),
             is_stopping: watch::Sender::new(false),
+            opening: Mutex::default(),
         });
-        let opened = replica.open().await;
+        let this = replica.clone();
+        let mut opening = tokio::spawn(async move { this.open().await });
+        let opened = match timeout(OPEN_WAIT, &mut opening).await {
+            Ok(opened) => opened.unwrap_or(Err(Error::Stopped)),
+            Err(_) => {
+                tracing::warn!(store = %replica.directory.display(), "the metadata store is still being opened");
+                *replica.opening.lock() = Some(opening);
+                Ok(())
+            }
+        };
         replica.peers.endpoint.serve(fabric::service::METADATA, replica.clone());
         replica.peers.endpoint.serve(rpc::GROUP, Arc::new(GroupService(replica.clone())));
         (replica, opened)
@@ -116,6 +138,10 @@ impl Replica {
     pub async fn run(self: Arc<Self>) {
         let (mut stopping, mut invited) = (self.is_stopping.subscribe(), self.invited.subscribe());
         let departures = tokio::spawn(self.departures.clone().follow(self.peers.watch()));
+        let opening = self.opening.lock().take();
+        if let Some(opening) = opening {
+            let _ = opening.await;
+        }
         loop {
             let member = self.member.borrow().clone();
             let generation = member.iter().flatten().map(|member| member.generation).max().unwrap_or(0);
@@ -154,12 +180,16 @@ impl Replica {
     /// Blocks.
     fn open_member(&self, runtime: tokio::runtime::Handle) -> Result<Option<Member>, Error> {
         let (directory, node, invited) = (self.directory.clone(), self.peers.local(), *self.invited.borrow());
+        let has_failed = self.problem().is_some();
+        reserve::release_if_needed(&directory, has_failed);
+        salvage::resume(&directory)?;
         let mut registry = self.registry.lock();
         if invited > 0 {
             registry.add_replica()?;
         }
-        let opened = registry
-            .open(Kind::Metadata, &directory, |stage| storage::open(&directory, stage, node, invited))?;
+        let opened = registry.open(Kind::Metadata, &directory, |stage| {
+            storage::open(&directory, stage, node, invited, has_failed)
+        })?;
         let Some((disk, Some(generation))) = opened else { return Ok(None) };
         let (voters, (closing, open)) = (Arc::new(OnceLock::new()), watch::channel(()));
         let fetcher =
@@ -169,7 +199,8 @@ impl Replica {
         let log = replog::start(start, self.exchange.clone(), Machine::new(disk.clone(), fetcher)?);
         let log = log.map_err(Error::log(&dir))?;
         let _ = voters.set(log.voters());
-        Ok(Some(Member { log, disk, directory, generation, exports: Exports::default(), closing }))
+        let reserve = Arc::new(Reserve::new(directory.clone(), disk.clone()));
+        Ok(Some(Member { log, disk, directory, reserve, generation, exports: Exports::default(), closing }))
     }
 
     /// The database is closed when this returns.
@@ -214,8 +245,19 @@ impl Replica {
                 member.exports.drop_idle();
             }
         };
+        // The only member serves what it can still read.
+        let damaged = async {
+            loop {
+                member.disk.damaged().await;
+                if member.log.voters().borrow().members().len() > 1 {
+                    return "a record is damaged".to_owned();
+                }
+            }
+        };
         tokio::select! {
             why = lead => why,
+            why = damaged => why,
+            Err(error) = keep_space(member) => error.to_string(),
             why = sweep => why,
             why = ended.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()).unwrap_or_default(),
         }
@@ -280,7 +322,32 @@ impl Replica {
         let applied = Applied::of(&member.disk)?.filter(|applied| applied.generation == generation);
         let (disk, index) =
             (member.log.member().disk.0.to_le_bytes().into(), applied.map(|applied| applied.index));
-        Ok(GroupResponse { disk, index, ..GroupResponse::default() })
+        Ok(GroupResponse {
+            disk,
+            index,
+            spare_bytes: member.reserve.spare_bytes(),
+            ..GroupResponse::default()
+        })
+    }
+}
+
+/// Runs until the store fails.
+async fn keep_space(member: &Arc<Member>) -> Result<Infallible, Error> {
+    // Opening may have started a flush, which needs the room.
+    let opened = member.clone();
+    spawn_blocking(move || opened.disk.await_idle()).await.map_err(|_| Error::Stopped)??;
+    loop {
+        let this = member.clone();
+        let maintained = spawn_blocking(move || {
+            if Applied::of(&this.disk)?.is_some() {
+                salvage::discard_damaged(&this.directory);
+            }
+            this.reserve.maintain()
+        });
+        let is_tight = maintained.await.map_err(|_| Error::Stopped)??;
+        if timeout(SPACE_INTERVALS[usize::from(!is_tight)], member.disk.grown()).await.is_ok() {
+            sleep(SPACE_INTERVAL_MIN).await;
+        }
     }
 }
 

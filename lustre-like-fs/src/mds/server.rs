@@ -15,7 +15,6 @@ use super::store::Disk;
 use super::waiters::Waiters;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
-use crate::ost::space;
 use crate::peers::Peers;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, LockAction, LockRequest, MetadataCall,
@@ -434,9 +433,8 @@ impl MetadataServer {
         Ok(response)
     }
 
-    /// What the store may still grow by. It leaves half of what objects leave free, so they stop first.
+    /// What the fullest member's store may still grow by.
     fn spare_bytes(&self) -> u64 {
-        let disk = space::of(&self.directory).ok().filter(|disk| disk.total > 0);
-        disk.map_or(u64::MAX, |disk| disk.available.saturating_sub(space::reserve(disk.total) / 2))
+        self.group.lock().admissible_bytes(&self.directory)
     }
 }

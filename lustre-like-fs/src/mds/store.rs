@@ -3,11 +3,16 @@
 //! Two of them: [`Memory`] for tests of the core, [`Disk`] (fjall) for the server. A batch is in the operating system's
 //! hands when `commit` returns (it survives SIGKILL of the daemon) and on disk after `persist`.
 
+mod journal;
+pub(crate) mod upkeep;
+
 use crate::error::Error;
 use fjall::Readable;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::Arc;
+use upkeep::Activity;
 
 /// The records to write (`Some`) and to remove (`None`) together.
 pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -68,6 +73,7 @@ impl Store for Memory {
 pub struct Disk {
     database: fjall::Database,
     rows: fjall::Keyspace,
+    activity: Arc<Activity>,
 }
 
 /// The right to make a [`Disk`]'s commits durable from another thread.
@@ -77,14 +83,15 @@ pub struct Persist {
 }
 
 impl Disk {
-    /// Opens (or makes) the database in `directory`.
+    /// Opens (or makes) the database in `directory`. Batches that a power cut has torn are dropped, with all later ones.
     ///
     /// # Errors
     /// It cannot be opened, or somebody else has it open.
     pub fn open(directory: &Path) -> Result<Disk, Error> {
+        journal::prepare(directory)?;
         let database = fjall::Database::builder(directory).open()?;
         let rows = database.keyspace("metadata", fjall::KeyspaceCreateOptions::default)?;
-        Ok(Disk { database, rows })
+        Ok(Disk { database, rows, activity: Arc::default() })
     }
 
     /// Makes durable what was committed, from any thread.
@@ -142,7 +149,8 @@ impl Persist {
 
 impl Store for Disk {
     fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Ok(self.rows.get(key)?.map(|value| value.to_vec()))
+        let value = self.rows.get(key).map_err(|error| self.activity.note_error(error))?;
+        Ok(value.map(|value| value.to_vec()))
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
@@ -151,13 +159,14 @@ impl Store for Disk {
         let bounds = (Bound::Included(from.to_vec()), end_of(prefix));
         let mut found = Vec::new();
         for guard in self.rows.range::<Vec<u8>, _>(bounds).take(limit) {
-            let (key, value) = guard.into_inner()?;
+            let (key, value) = guard.into_inner().map_err(|error| self.activity.note_error(error))?;
             found.push((key.to_vec(), value.to_vec()));
         }
         Ok(found)
     }
 
     fn commit(&mut self, batch: Batch) -> Result<(), Error> {
+        self.activity.note_batch(&batch);
         let mut write = self.database.batch();
         for (key, value) in batch {
             match value {

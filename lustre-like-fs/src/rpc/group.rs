@@ -57,6 +57,9 @@ pub struct GroupResponse {
     /// Of the snapshot; none at its end.
     #[prost(message, repeated, tag = "37")]
     pub rows: Vec<Row>,
+    /// How many bytes of records its store may still take. Absent from an older daemon.
+    #[prost(uint64, optional, tag = "38")]
+    pub spare_bytes: Option<u64>,
 }
 
 impl Response for GroupResponse {

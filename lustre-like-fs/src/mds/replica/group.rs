@@ -2,6 +2,7 @@
 
 use super::Member;
 use super::machine::Applied;
+use super::reserve::{self, Budget, Reserve};
 use crate::admin::MetadataRole;
 use crate::error::Error;
 use crate::mds::server::MetadataServer;
@@ -10,11 +11,16 @@ use base::NodeId;
 use replog::{DiskId, Voters};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two looks at the group doubles from the first to the second, until something changes.
 const PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(5)];
+/// While a member has fewer spare bytes, the pause is at most [`LOW_SPACE_PAUSE`].
+const LOW_SPACE_BYTES: u64 = 256 << 20;
+const LOW_SPACE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The group as the leader last saw it.
 #[derive(Clone, Default)]
@@ -25,6 +31,21 @@ pub struct GroupStatus {
     pub is_settled: bool,
     /// Of the membership view.
     pub epoch: u64,
+    /// How many bytes of records each member's store may still take. Members without a complete copy, those that did not
+    /// answer and older daemons are left out.
+    pub spare_bytes: BTreeMap<NodeId, u64>,
+    /// Of the fullest member, against the writes of the leader's store.
+    budget: Option<Budget>,
+    leader: Weak<Reserve>,
+}
+
+impl GroupStatus {
+    /// What all members can still take. `directory` has the leader's store.
+    pub fn admissible_bytes(&self, directory: &Path) -> u64 {
+        let Some(leader) = self.leader.upgrade() else { return reserve::estimate_spare_bytes(directory) };
+        let fullest = self.budget.map(|budget| budget.left(leader.written_bytes()));
+        fullest.into_iter().chain(leader.spare_bytes()).min().unwrap_or(u64::MAX)
+    }
 }
 
 /// A node that should be a member.
@@ -39,12 +60,16 @@ struct Chosen {
 pub async fn maintain(server: &MetadataServer, member: &Member) {
     let applied = || Applied::of(&member.disk).ok().flatten().map(|applied| applied.index);
     let (mut views, mut pause, mut index) = (server.peers.watch(), PAUSE[0], applied());
+    server.group.lock().leader = Arc::downgrade(&member.reserve);
     loop {
         views.mark_unchanged();
         match adjust(server, member, std::mem::replace(&mut index, applied())).await {
             Ok(true) => pause = PAUSE[0],
             Ok(false) => pause = (pause * 2).min(PAUSE[1]),
             Err(error) => tracing::debug!(%error, "the metadata's group stays as it is for now"),
+        }
+        if server.group.lock().spare_bytes.values().any(|spare| *spare < LOW_SPACE_BYTES) {
+            pause = pause.min(LOW_SPACE_PAUSE);
         }
         tokio::select! {
             Ok(()) = views.changed() => pause = PAUSE[0],
@@ -67,16 +92,19 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
     nodes.sort_by_key(|row| {
         (Reverse((view.voters.contains(&row.id), known(row.node_id()).is_some())), row.id)
     });
-    let mut chosen = Vec::new();
+    let (mut chosen, mut spare_bytes, written) = (Vec::new(), BTreeMap::new(), member.disk.written_bytes());
     for node in nodes.iter().filter(|row| row.is_alive()).map(|row| row.node_id()) {
         if chosen.len() == size {
             break;
         }
         match server.peers.group(node, GroupCall::Join(member.generation), JOIN_TIMEOUT).await {
-            Ok(reply) => chosen.extend(reply.disk.try_into().ok().map(|disk| Chosen {
-                member: replog::Member { node, disk: DiskId(u128::from_le_bytes(disk)) },
-                has_copy: Some(reply.index.is_some() && reply.index >= index),
-            })),
+            Ok(reply) => {
+                spare_bytes.extend(reply.index.and(reply.spare_bytes).map(|spare| (node, spare)));
+                chosen.extend(reply.disk.try_into().ok().map(|disk| Chosen {
+                    member: replog::Member { node, disk: DiskId(u128::from_le_bytes(disk)) },
+                    has_copy: Some(reply.index.is_some() && reply.index >= index),
+                }));
+            }
             // Its store is out of service.
             Err(Error::Errno(_)) => {}
             Err(_) => chosen.extend(known(node).map(|member| Chosen { member, has_copy: None })),
@@ -95,6 +123,9 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
         is_complete: wanted == present && copies == size.min(nodes.len()),
         is_settled: wanted == present && chosen.iter().all(|chosen| chosen.has_copy != Some(false)),
         epoch: view.epoch,
+        budget: spare_bytes.values().min().map(|spare| Budget::new(*spare, written)),
+        spare_bytes,
+        leader: Arc::downgrade(&member.reserve),
     };
     if wanted == present {
         return Ok(false);

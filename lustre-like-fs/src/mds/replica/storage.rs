@@ -1,6 +1,7 @@
 //! A member's directory: the database, and the Raft log in `raft-GENERATION`. All functions block.
 
 use super::machine::{Applied, Entry};
+use super::salvage;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::identity::{Stage, failed};
@@ -32,9 +33,18 @@ fn generations(directory: &Path) -> Result<Vec<u64>, Error> {
 }
 
 /// Opens the database, and returns it with the generation of the log if there is one. It founds the group if `stage`
-/// says so, and otherwise replaces a log that is older than the `wanted` generation by an empty one.
-pub fn open(directory: &Path, stage: Stage, node: NodeId, wanted: u64) -> Result<(Disk, Option<u64>), Error> {
-    let (mut disk, generation) = (Disk::open(directory)?, generations(directory)?.pop());
+/// says so, and otherwise replaces a log that is older than the `wanted` generation by an empty one. A member that
+/// `has_failed` verifies its records.
+pub fn open(
+    directory: &Path,
+    stage: Stage,
+    node: NodeId,
+    wanted: u64,
+    has_failed: bool,
+) -> Result<(Disk, Option<u64>), Error> {
+    let generation = generations(directory)?.pop();
+    let log = generation.map(|generation| log_dir(directory, generation));
+    let mut disk = salvage::open(directory, log.as_deref(), node, has_failed)?;
     if generation.is_none() && matches!(stage, Stage::Create | Stage::Upgrade) {
         if stage == Stage::Upgrade {
             if !Namespace::exists_in(&disk)? {
