@@ -3,6 +3,7 @@
 mod changes;
 pub mod control;
 pub mod data;
+mod data_watch;
 mod desk;
 mod files;
 mod history;
@@ -10,11 +11,13 @@ mod host_sync;
 mod keyholder;
 mod lease;
 mod locks;
+mod log;
 pub mod membership;
 mod migration;
 mod pids;
 mod rekeying;
 mod report;
+pub(crate) mod reserve;
 mod table;
 pub(crate) mod timeouts;
 mod views;
@@ -52,10 +55,12 @@ where
 {
     crate::sys::set_name(name);
     raise_limit();
-    start_logging();
+    log::start().map_err(Error::step("start the log's thread"))?;
     let config = state.load()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
-    runtime.map_err(Error::step("start a runtime"))?.block_on(serve(state, config))
+    let result = runtime.map_err(Error::step("start a runtime"))?.block_on(serve(state, config));
+    log::flush();
+    result
 }
 
 /// Raises the soft limits on open files and on locked memory (for RDMA buffers) to their hard limits.
@@ -67,13 +72,17 @@ fn raise_limit() {
     }
 }
 
-/// Logs to standard error, which the keeper has turned into the daemon's log file; `RUST_LOG` chooses how much.
+/// Logs to standard error; `RUST_LOG` chooses how much.
 pub fn start_logging() {
+    log_to(std::io::stderr);
+}
+
+fn log_to<W: std::io::Write>(writer: impl Fn() -> W + Send + Sync + 'static) {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(writer)
         .with_ansi(false)
         // The log may be on a disk that is full: to complain of that would fail too, and end the thread that had something to say.
         .log_internal_errors(false)
@@ -180,7 +189,14 @@ fn exit_with_mount(served: Result<(), impl std::fmt::Display>) {
         Ok(()) => tracing::info!("the mount is gone"),
         Err(error) => tracing::error!(%error, "cannot serve the mount any longer"),
     }
-    std::process::exit(1)
+    log::exit(1)
+}
+
+/// The keeper of this node, if it lives. An orphan has another parent.
+fn keeper_pid() -> Option<rustix::process::Pid> {
+    let parent = rustix::process::getppid()?;
+    let name = std::fs::read_to_string(format!("/proc/{}/comm", parent.as_raw_nonzero())).ok()?;
+    (name.trim_end() == "ssi-keeper").then_some(parent)
 }
 
 /// The pid of the node's ssi-init in the caller's pid namespace.

@@ -25,6 +25,7 @@ mod reload;
 mod silence;
 mod unfence;
 
+pub(crate) use daemon::is_traced;
 pub(crate) use lease::tell as tell_lease;
 pub(crate) use reload::reload;
 
@@ -44,6 +45,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait, waitpid};
 use silence::Silence;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -100,6 +102,25 @@ fn running(state: &StateDir) -> Option<Pid> {
     keeper.filter(is_keeper)
 }
 
+/// Locks the state directory for this process.
+fn claim(state: &StateDir) -> Result<File, Error> {
+    let path = state.0.join("lock");
+    // Not emptied: it may be another keeper's.
+    let lock = File::options().create(true).truncate(false).write(true).open(&path);
+    let lock = lock.map_err(|source| Error::File { path: path.clone(), source })?;
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|_| {
+        Error::Said(format!(
+            "{} is in use by another node that is running (see `ssi nodes`); stop it first: ssi node stop --dir {}",
+            state.0.display(),
+            state.0.display()
+        ))
+    })?;
+    crate::daemon::reserve::adjust(state);
+    // For whoever is to end it when no ssid answers.
+    std::fs::write(&path, std::process::id().to_string()).map_err(|source| Error::File { path, source })?;
+    Ok(lock)
+}
+
 /// The keeper of one node.
 pub struct Keeper {
     state: StateDir,
@@ -113,7 +134,7 @@ pub struct Keeper {
     words: Leases,
     silence: Silence,
     watchdog: Option<Watchdog>,
-    _lock: File,
+    lock: File,
 }
 
 impl Keeper {
@@ -123,20 +144,7 @@ impl Keeper {
     /// No or bad configuration; the directory is in use; the binary cannot be found.
     pub fn new(state: StateDir) -> Result<Keeper, Error> {
         let config = state.load()?;
-        let path = state.0.join("lock");
-        // Not emptied: it may be another keeper's.
-        let lock = File::options().create(true).truncate(false).write(true).open(&path);
-        let lock = lock.map_err(|source| Error::File { path: path.clone(), source })?;
-        rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-            Error::Said(format!(
-                "{} is in use by another node that is running (see `ssi nodes`); stop it first: ssi node stop --dir {}",
-                state.0.display(),
-                state.0.display()
-            ))
-        })?;
-        // For whoever is to end it when no ssid answers.
-        std::fs::write(&path, std::process::id().to_string())
-            .map_err(|source| Error::File { path: path.clone(), source })?;
+        let lock = claim(&state)?;
         let words = Leases::listen(&state)?;
         let binary = std::env::current_exe().map_err(Error::step("find the ssi binary"))?;
         Ok(Keeper {
@@ -149,7 +157,7 @@ impl Keeper {
             words,
             silence: Silence::default(),
             watchdog: None,
-            _lock: lock,
+            lock,
         })
     }
 
@@ -179,7 +187,11 @@ impl Keeper {
         let mut stood = false;
         loop {
             let born = Instant::now();
-            self.start_init()?;
+            if !stood {
+                self.start_init()?;
+            } else if !self.restart_init(signals) {
+                return Ok(());
+            }
             let end = self.live(signals);
             if matches!(end, End::Told) {
                 crate::admin::files::sync_nodes(std::slice::from_ref(&self.state));
@@ -200,6 +212,41 @@ impl Keeper {
             let pause = Timespec { tv_sec: i64::from(born.elapsed() < QUICK), tv_nsec: 0 };
             let _ = poll(&mut [PollFd::new(signals, PollFlags::IN)], Some(&pause));
         }
+    }
+
+    /// Tries until it succeeds, since the state directory's disk may have failed for a while. False if told to stop.
+    fn restart_init(&mut self, signals: &Signals) -> bool {
+        let mut reported = None;
+        loop {
+            let started = self.state.key().and_then(|_| self.reclaim()).and_then(|()| self.start_init());
+            let Err(error) = started.map_err(|error| error.to_string()) else { return true };
+            if reported.as_ref() != Some(&error) {
+                note!("ssi-keeper: {error}; waiting to start this node again");
+            }
+            reported = Some(error);
+            self.feed(Event::Tick);
+            let pause = Timespec { tv_sec: 0, tv_nsec: PAUSE_MAX.subsec_nanos().into() };
+            let _ = poll(&mut [PollFd::new(signals, PollFlags::IN)], Some(&pause));
+            if std::iter::from_fn(|| signals.take()).any(|signal| signal != libc::SIGCHLD) {
+                return false;
+            }
+        }
+    }
+
+    /// True if the state directory's filesystem was mounted anew, as after a repair.
+    fn was_remounted(&self) -> bool {
+        let identity =
+            |file: std::io::Result<std::fs::Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
+        identity(self.state.0.join("lock").metadata())
+            .is_some_and(|file| Some(file) != identity(self.lock.metadata()))
+    }
+
+    fn reclaim(&mut self) -> Result<(), Error> {
+        if self.was_remounted() {
+            self.lock = claim(&self.state)?;
+            self.words = Leases::listen(&self.state)?;
+        }
+        Ok(())
     }
 
     /// Opens the watchdog device that is configured, if it is there.
@@ -258,6 +305,10 @@ impl Keeper {
             }
             if let Some(end) = self.reap() {
                 return end;
+            }
+            // New daemons would not find ssi-init's socket.
+            if self.daemons.iter().any(|daemon| daemon.pid.is_none()) && self.was_remounted() {
+                return End::ViewGone;
             }
         }
     }

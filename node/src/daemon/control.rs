@@ -1,6 +1,7 @@
 //! `ssid`: membership, processes, load and the admin socket of one node.
 
 use super::Mount;
+use super::data_watch::DataWatch;
 use super::desk::ControlDesk;
 use super::keyholder::Keyholder;
 use super::membership::row;
@@ -54,6 +55,7 @@ pub fn run(state: StateDir, harmless_ms: u64) -> Result<(), Error> {
 
 async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<(), Error> {
     let began = Instant::now();
+    super::reserve::adjust(&state);
     let (link, welcome, fds) = super::connect_init(&state, false).await?;
     let held = hold(fds)?;
     let keyholder = Keyholder::start(&state, &config, Role::Control).await?;
@@ -120,6 +122,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     });
     tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
     let desk = ControlDesk {
+        data_watch: DataWatch::start(membership.clone()),
         membership,
         pm: pm.clone(),
         load,
@@ -206,7 +209,7 @@ async fn leave_when_evicted(membership: membership::Handle, node: NodeId) {
             1
         }
     };
-    std::process::exit(code);
+    super::log::exit(code);
 }
 
 /// What this node gives to the cluster.

@@ -1,6 +1,7 @@
 //! `ssid --data`: the filesystem's servers and client of one node.
 
 use super::Mount;
+use super::data_watch;
 use super::desk::DataDesk;
 use super::files::Files;
 use super::keyholder::Keyholder;
@@ -15,15 +16,12 @@ use pm::wire::init::Request;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::io::AsyncReadExt;
 
 /// Worker threads at most. Half of the cores are used, to leave the rest to the programs that do the I/O.
 const WORKERS_MAX: u32 = 16;
 const READ_AHEAD_KIB: &str = "4096";
 /// For the reply to `ssi fs replace`.
 const REPLY_TIME: Duration = Duration::from_millis(300);
-/// The pause between two tries to reach `ssid`.
-const RETRY: Duration = Duration::from_millis(20);
 
 /// Runs until killed.
 ///
@@ -39,11 +37,12 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     if fuse::Agreed::from_bytes(&welcome.fuse_state)
         .is_ok_and(|agreed| !lustre_like_fs::mount::can_serve(&agreed))
     {
+        data_watch::send_one_heartbeat(&state.admin_socket()).await;
         return Err(Error::said(OldMount));
     }
     let keyholder = Keyholder::start(&state, &config, Role::Data).await?;
     let endpoint = keyholder.endpoint().clone();
-    tokio::spawn(be_present(state.admin_socket()));
+    tokio::spawn(data_watch::send_heartbeats(state.admin_socket()));
     let table = membership::saved_table(&state.0).map_err(Error::said)?;
     let view = table.view().clone();
     let control = Peer { node: config.node_id(), role: Role::Control };
@@ -83,7 +82,7 @@ async fn restart_when_replaced(files: Arc<Files>) {
     files.servers.replaced().await;
     tracing::info!("restarting to create empty stores in place of the lost ones");
     tokio::time::sleep(REPLY_TIME).await;
-    std::process::exit(0)
+    super::log::exit(0)
 }
 
 fn server_config(state: &StateDir, config: &NodeConfig, view: &View) -> lustre_like_fs::Config {
@@ -148,13 +147,3 @@ async fn raise_read_ahead(
      Stop every node (`ssi node stop`) and start it with this build, or put the old build back"
 )]
 struct OldMount;
-
-/// Holds a connection to the local `ssid`, over its restarts: its end tells `ssid` that this daemon is gone.
-async fn be_present(socket: PathBuf) {
-    loop {
-        if let Ok(mut stream) = super::connect_service(&socket, "data").await {
-            let _ = stream.read(&mut [0]).await;
-        }
-        tokio::time::sleep(RETRY).await;
-    }
-}

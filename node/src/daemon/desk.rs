@@ -1,12 +1,11 @@
 //! What stands behind the two admin sockets of a node.
 
+use super::data_watch::{self, DataWatch};
 use super::keyholder::Keyholder;
 use super::rekeying::Rekeying;
 use super::report;
 use super::{changes, history, table};
-use crate::admin::server::{
-    Answering, Connection, Desk, is_owner, not_permitted, refuse, refuse_because, watch_presence,
-};
+use crate::admin::server::{Answering, Connection, Desk, is_owner, not_permitted, refuse, refuse_because};
 use admin::wire::{Answer, Ask, Layout, Load, PlacementRequest, SetStripe, Space, Why};
 use base::{NodeId, Pid};
 use fabric::Endpoint;
@@ -41,6 +40,7 @@ pub struct ControlDesk {
     pub rekeying: Arc<Rekeying>,
     /// This node's state directory.
     pub state: crate::config::StateDir,
+    pub data_watch: DataWatch,
 }
 
 /// False if the peer has given this right up (`ssi cap`).
@@ -114,9 +114,11 @@ impl Desk for ControlDesk {
             super::timeouts::SERVICE => {
                 tokio::spawn(super::timeouts::serve(connection, self.membership.clone()));
             }
-            "data" if is_owner(connection.peer) => {
-                let membership = self.membership.clone();
-                tokio::spawn(watch_presence(connection.stream, move |up| membership.set_data_up(up)));
+            data_watch::PRESENCE if is_owner(connection.peer) => {
+                tokio::spawn(self.data_watch.clone().serve_presence(connection.stream));
+            }
+            data_watch::HEARTBEAT if is_owner(connection.peer) => {
+                tokio::spawn(self.data_watch.clone().serve_heartbeats(connection.stream));
             }
             super::pids::SERVICE if is_owner(connection.peer) => {
                 tokio::spawn(super::pids::serve(connection, self.pm.clone()));
@@ -134,13 +136,6 @@ impl Desk for ControlDesk {
 /// How long the others may take to agree that this node leaves; without a majority it goes all the same.
 const LEAVE_WITHIN: Duration = Duration::from_secs(2);
 
-/// The keeper of this node, if it lives. An orphan's parent is somebody else, who must not be told to end.
-fn keeper() -> Option<rustix::process::Pid> {
-    let parent = rustix::process::getppid()?;
-    let name = std::fs::read_to_string(format!("/proc/{}/comm", parent.as_raw_nonzero())).ok()?;
-    (name.trim_end() == "ssi-keeper").then_some(parent)
-}
-
 impl ControlDesk {
     /// Ends the node: its processes first, so that nothing of them is left when others get their locks; then its life in the cluster; then the rest of it,
     /// through the keeper, or by itself if that was killed.
@@ -152,7 +147,7 @@ impl ControlDesk {
         if let Err(error) = tokio::time::timeout(LEAVE_WITHIN, self.membership.leave()).await {
             tracing::warn!(%error, "timed out waiting for the cluster to commit this node's departure");
         }
-        match keeper() {
+        match super::keeper_pid() {
             Some(keeper) => {
                 if let Err(error) = rustix::process::kill_process(keeper, rustix::process::Signal::TERM) {
                     return refuse(format!("the keeper (pid {}): {error}", keeper.as_raw_nonzero()));

@@ -67,12 +67,12 @@ impl Daemon {
     /// It hangs: another one is to take its place. One that somebody debugs may stand still for as long as he likes.
     pub(super) fn replace(&mut self) {
         let Some(pid) = self.pid.filter(|pid| !is_traced(*pid)) else { return };
-        note!("ssi-keeper: {} hangs: no heartbeat for too long; restarting it", self.role);
         let _ = kill_process(pid, Signal::KILL);
+        note!("ssi-keeper: {} hangs: no heartbeat for too long; restarting it", self.role);
     }
 }
 
-fn is_traced(pid: Pid) -> bool {
+pub(crate) fn is_traced(pid: Pid) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
     tracer.is_some_and(|tracer| tracer.trim() != "0")
@@ -94,11 +94,13 @@ fn tell_death(state: &StateDir, role: &str) {
 
 fn start(binary: &Path, state: &StateDir, role: &str, harmless: Option<Duration>) -> Result<Pid, Error> {
     let path = state.log_file(role);
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(&path)
-        .map_err(|source| Error::File { path, source })?;
+    let log = match File::options().create(true).append(true).open(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+            File::options().write(true).open("/dev/null")
+        }
+        opened => opened,
+    };
+    let log = log.map_err(|source| Error::File { path, source })?;
     let error_log = log.try_clone().map_err(Error::step("duplicate the log"))?;
     let mut command = Command::new(binary);
     command.arg("daemon").arg("--dir").arg(&state.0);
