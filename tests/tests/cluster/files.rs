@@ -5,8 +5,10 @@ mod clients;
 mod failover;
 mod history;
 mod locks;
+mod metadata_disks;
 mod python;
 mod stores;
+mod unfit_nodes;
 
 use ssi_tests::{Cluster, cluster, kill, wait_until};
 use std::time::Duration;

@@ -1,0 +1,121 @@
+//! The disks of the metadata stores fill, hang, or lose pages.
+
+use super::stores::{await_up, halt, on_host, use_loop_devices};
+use super::{PATIENCE, data_log, keep_one_copy, leader};
+use ssi_tests::{Cluster, cluster, wait_until};
+
+/// Starts node 1 again after 4 KiB in the middle of the file that `pattern` names in its store were zeroed.
+fn damage(cluster: &Cluster, pattern: &str, page: u32) {
+    let networks = halt(cluster, &[1]);
+    let zero = format!("dd if=/dev/zero of=$file bs=4k seek={page} count=1 conv=notrunc");
+    on_host(cluster, &format!("for file in node1/mdt/{pattern}; do test -f $file; {zero}; done"));
+    cluster.start_node(&networks[0]);
+    await_up(cluster);
+}
+
+const FILL: &str =
+    "cd /ssi; for i in $(seq 20); do head -c 30000 /dev/urandom > f$i; done; md5sum f* > sums; ssi fs sync";
+
+#[test]
+fn the_only_metadata_store_opens_without_an_unsynced_page_of_its_journal() {
+    let cluster = cluster!(3);
+    keep_one_copy(&cluster);
+    cluster.ok(2, FILL);
+    damage(&cluster, "0.jnl", 50);
+    cluster.ok(1, "cd /ssi; md5sum -c sums");
+    assert!(data_log(&cluster, 1).contains("cutting off"));
+}
+
+#[test]
+fn a_damaged_database_is_fetched_again() {
+    let cluster = cluster!(3);
+    cluster.ok(2, &format!("ssi fs status --wait; {FILL}"));
+    damage(&cluster, "keyspaces/0/tables/*", 0);
+    wait_until("node 1 has a new copy", PATIENCE, || {
+        data_log(&cluster, 1)
+            .split_once("this copy is damaged")
+            .is_some_and(|(_, rest)| rest.contains("has a copy"))
+    });
+    keep_one_copy(&cluster);
+    assert_eq!(leader(&cluster, 1), 1);
+    cluster.ok(1, "cd /ssi; md5sum -c sums");
+}
+
+#[test]
+fn small_files_get_enospc_from_the_fullest_member_and_removing_them_makes_room() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "ssi fs status --wait; echo kept > /ssi/kept");
+    let follower = if leader(&cluster, 1) == 2 { 3 } else { 2 };
+    cluster.onto_small_disk(&cluster.network(follower), 24 << 10, PATIENCE);
+    await_up(&cluster);
+    cluster.ok(1, "ssi fs status --wait");
+    let filled = cluster.sh(1, "mkdir /ssi/run; head -c 40M /dev/urandom | split -a 5 -b 30K - /ssi/run/f");
+    assert!(filled.code != 0 && filled.err.contains("No space left"), "{filled:?}");
+    let count: u32 = cluster.ok(2, "ls /ssi/run | wc -l").parse().unwrap();
+    assert!(count > 100, "{count}");
+    assert_eq!(cluster.ok(3, "cat /ssi/kept && rm -r /ssi/run"), "kept");
+    wait_until("there is room again", PATIENCE, || {
+        cluster.sh(1, "head -c 600K /dev/urandom | split -b 30K - /ssi/g && sync /ssi/g*").code == 0
+    });
+    assert!(!data_log(&cluster, follower).contains("out of service"), "{}", data_log(&cluster, follower));
+}
+
+#[test]
+fn a_disk_that_another_program_fills_stops_neither_ssid_nor_rm() {
+    let cluster = cluster!(3);
+    for node in [2, 3] {
+        cluster.ok(1, "ssi fs status --wait");
+        cluster.onto_small_disk(&cluster.network(node), 16 << 10, PATIENCE);
+        await_up(&cluster);
+    }
+    cluster.ok(1, FILL);
+    let ssid = cluster.process(3, "ssid");
+    // A store gives part of its reserve away each time.
+    let fill = |node| {
+        drop(
+            cluster.inside_sh(None, &format!("cat /dev/zero >> {}/filler", cluster.node_dir(node).display())),
+        )
+    };
+    [2, 3].into_iter().for_each(fill);
+    cluster.ok(1, "cd /ssi; md5sum -c sums && rm f* && ssi fs sync");
+    cluster.make_room(2);
+    // More transitions than fit into the last page of node 3's log.
+    for round in 1..=10 {
+        fill(3);
+        cluster.ok(
+            1,
+            &format!("for i in $(seq 9); do ssi cluster timeouts --io-timeout {round}0${{i}}s || exit; done"),
+        );
+    }
+    cluster.make_room(3);
+    wait_until("writes work again", PATIENCE, || {
+        cluster.sh(1, "echo new > /ssi/new && sync /ssi/new").code == 0
+    });
+    assert_eq!(cluster.process(3, "ssid"), ssid);
+}
+
+struct Frozen<'a>(&'a Cluster, u32);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        self.0.inside_sh(None, &format!("fsfreeze -u {}/m{}", self.0.dir.display(), self.1));
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_resigns_and_catches_up_afterwards() {
+    let cluster = cluster!(3);
+    if !use_loop_devices(&cluster) {
+        return;
+    }
+    cluster.ok(1, "ssi fs status --wait");
+    let first = leader(&cluster, 1);
+    let other = 1 + first % 3;
+    let frozen = Frozen(&cluster, first);
+    on_host(&cluster, &format!("mountpoint m{first}; fsfreeze -f m{first}"));
+    cluster.ok(other, "timeout -s KILL 60 sh -c 'echo meanwhile > /ssi/file && sync /ssi/file'");
+    assert_eq!(cluster.ok(first, "timeout -s KILL 60 cat /ssi/file"), "meanwhile");
+    drop(frozen);
+    cluster.ok(other, "ssi fs status --wait");
+    assert_ne!(leader(&cluster, other), first);
+}
