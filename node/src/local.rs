@@ -150,6 +150,8 @@ pub(crate) fn stored_bytes(dir: &Path) -> u64 {
     fn size(entry: std::fs::DirEntry) -> u64 {
         match entry.metadata() {
             Ok(found) if found.is_dir() => entries(&entry.path()).map(size).sum(),
+            // The reserves are preallocated and empty.
+            Ok(found) if found.len() == 0 => 0,
             found => found.map_or(0, |file| file.blocks() * 512),
         }
     }
