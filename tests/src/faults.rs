@@ -215,6 +215,9 @@ impl Cluster {
     /// If something is left.
     pub fn fill_disk(&self, k: u32) {
         let filler = self.node_dir(k).join("filler").display().to_string();
+        // The metadata store would give its reserve back.
+        let store = self.node_dir(k).join("mdt").display().to_string();
+        self.inside_ok(None, &format!("test ! -d {store} || ln -sf /dev/null {store}/reserve"));
         let fill = format!(
             "dd if=/dev/zero of={filler} bs=4k 2>/dev/null; dd if=/dev/zero bs=1 count=4096 2>/dev/null >> {filler}; df --output=avail -k $(dirname {filler}) | tail -1"
         );
