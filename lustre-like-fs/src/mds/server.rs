@@ -18,7 +18,6 @@ use super::store::Store;
 use super::waiters::Waiters;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
-use crate::ost::space;
 use crate::peers::Peers;
 use crate::racks::Racks;
 use crate::rpc::{
@@ -475,9 +474,8 @@ impl MetadataServer {
         Ok(response)
     }
 
-    /// What the store may still grow by. It leaves half of what objects leave free, so they stop first.
+    /// What the fullest member's store may still grow by.
     fn spare_bytes(&self) -> u64 {
-        let disk = space::of(&self.directory).ok().filter(|disk| disk.total > 0);
-        disk.map_or(u64::MAX, |disk| disk.available.saturating_sub(space::reserve(disk.total) / 2))
+        self.group.lock().admissible_bytes(&self.directory)
     }
 }

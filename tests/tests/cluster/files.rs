@@ -6,9 +6,11 @@ mod disks;
 mod failover;
 mod history;
 mod locks;
+mod metadata_disks;
 mod python;
 mod space;
 mod stores;
+mod unfit_nodes;
 
 use ssi_tests::{Cluster, cluster, kill, wait_until};
 use std::time::Duration;
