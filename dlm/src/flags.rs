@@ -19,7 +19,7 @@ impl Flags {
     pub const IVVALBLK: Flags = Flags(0x0020);
     /// Conversion: in a conversion deadlock give up the granted mode (for NL) and wait on, rather than be refused.
     pub const CONVDEADLK: Flags = Flags(0x0040);
-    /// The lock outlives its owner: it becomes an orphan.
+    /// The lock outlives its owner: it becomes an orphan. A conversion with this flag makes it so once it is granted.
     pub const PERSISTENT: Flags = Flags(0x0080);
     /// This wait is never the victim of a deadlock, and is not looked at when one is searched for.
     pub const NODLCKWT: Flags = Flags(0x0100);
@@ -49,6 +49,14 @@ impl Flags {
     pub const YIELD: Flags = Flags(0x200_0000);
     /// (ours) The table does not grant it: somebody else decides, see [`crate::Event::Allow`] and [`crate::Event::Deny`].
     pub const AWAIT: Flags = Flags(0x400_0000);
+    /// (ours) Conversion: once it is granted, the lock is no longer PERSISTENT.
+    pub const TRANSIENT: Flags = Flags(0x800_0000);
+
+    /// The flags that a lock keeps after a conversion with the flags `conversion` is granted.
+    pub(crate) const fn converted(self, conversion: Flags) -> Flags {
+        let kept = if conversion.has(Flags::TRANSIENT) { self.without(Flags::PERSISTENT) } else { self };
+        Flags(kept.0 | conversion.0 & Flags::PERSISTENT.0)
+    }
 
     /// These without `other`.
     pub const fn without(self, other: Flags) -> Flags {

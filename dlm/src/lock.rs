@@ -62,7 +62,7 @@ pub struct Lock {
     pub pending: Option<Pending>,
     /// What it holds; while it waits, what it requires.
     pub scope: Scope,
-    /// The flags of its request that describe the lock for all its life.
+    /// The flags of its request that describe the lock. Only PERSISTENT can change, by a conversion.
     pub lasting: Flags,
     pub token: u64,
     /// The modes for which its holder has been called back since its last grant; for IBITS, about which aspects in each mode.

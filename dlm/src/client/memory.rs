@@ -130,6 +130,7 @@ impl Memory {
                 true => wrote.unwrap_or(before),
             };
             held.token = end.token;
+            held.lock.flags = Flags(held.lock.flags).converted(Flags(convert.flags)).0;
         }
         held.value = held.value.filter(|_| mode >= Mode::CW);
         held.mode = mode;

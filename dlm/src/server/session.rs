@@ -29,7 +29,7 @@ use std::time::Duration;
 /// Locks of one connection at most.
 const LOCKS_MAX: usize = 65_536;
 /// Flags that this server understands; a program's others are none of the table's business.
-const KNOWN: u32 = 0x7_fff9;
+const KNOWN: u32 = 0x7_fff9 | Flags::TRANSIENT.0;
 
 /// Who is at the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +61,8 @@ pub struct Doing {
     pub is_overtaken: bool,
     /// If it is cancelled: as the victim of a deadlock.
     pub as_deadlock: bool,
+    /// The flags of a conversion.
+    pub conversion: Flags,
 }
 
 /// A lock.
@@ -164,7 +166,8 @@ impl Session {
 
     fn begin(&mut self, tag: u64, lkid: u32, kind: Kind) -> u64 {
         self.last_tag += 1;
-        let doing = Doing { tag, lkid, kind, is_overtaken: false, as_deadlock: false };
+        let doing =
+            Doing { tag, lkid, kind, is_overtaken: false, as_deadlock: false, conversion: Flags::NONE };
         self.doing.insert(self.last_tag, doing);
         self.last_tag
     }
@@ -238,6 +241,7 @@ impl Session {
         };
         check_conversion(flags, granted, mode, deadline.is_some()).map_err(status::of)?;
         let tag = self.begin(tag, call.lkid, Kind::Convert);
+        self.doing.entry(tag).and_modify(|doing| doing.conversion = flags);
         if let Some(held) = self.locks.get_mut(&call.lkid) {
             (held.pending, held.wanted, held.since) = (Some(tag), Some(mode), now);
         }

@@ -74,7 +74,7 @@ fn granted(session: &mut Session, grant: &Grant, now: Time, told: &mut Told) {
     let Some(doing) = session.doing.remove(&grant.tag) else { return };
     let Some(held) = session.locks.get_mut(&doing.lkid) else { return };
     (held.granted, held.wanted, held.pending) = (Some(grant.mode), None, None);
-    held.since = now;
+    (held.since, held.flags) = (now, held.flags.converted(doing.conversion));
     if doing.kind == Kind::Declare {
         // Its program knows that, and by which token.
         return;

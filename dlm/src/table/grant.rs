@@ -114,6 +114,9 @@ impl Table {
         }
         let scope = if is_new { self.granted_scope(resource, mode, wish.scope) } else { wish.scope };
         self.set_granted(resource, lock, mode, scope);
+        if !is_new && scope == Scope::Plain {
+            self.locks[lock].lasting = self.locks[lock].lasting.converted(wish.flags);
+        }
         if moves == ValueMove::Write {
             self.write_value(resource, wish.flags, value);
         }

@@ -123,3 +123,21 @@ fn a_refused_conversion_leaves_the_lock_and_what_it_knows() {
     memory.told(&Notice { told: Some(Told::Completion(refused)) });
     assert_eq!(declared(&memory.plan()), Some((Mode::PR as u32, BLOCK.to_vec(), true)));
 }
+
+#[test]
+fn a_lock_is_declared_with_the_persistence_that_its_conversions_gave_it() {
+    let mut memory = with_lock(Mode::NL, &[]);
+    for (tag, (flags, is_persistent)) in
+        (2..).zip([(Flags::PERSISTENT, true), (Flags::NONE, true), (Flags::TRANSIENT, false)])
+    {
+        memory.called(
+            tag,
+            &What::Convert(Convert { lkid: 5, mode: Mode::EX as u32, flags: flags.0, ..Convert::default() }),
+        );
+        memory.told(&end(tag, 5, Mode::EX, &[]));
+        let Some(What::Declare(declare)) = memory.plan().declares.remove(0).what else {
+            panic!("a declaration")
+        };
+        assert_eq!(Flags(declare.lock.unwrap().flags).has(Flags::PERSISTENT), is_persistent);
+    }
+}

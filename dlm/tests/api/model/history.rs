@@ -56,6 +56,8 @@ const OF_CONVERSIONS: &[Flags] = &[
     Flags::NOQUEUE,
     Flags::VALBLK,
     Flags::QUECVT,
+    Flags::PERSISTENT,
+    Flags::TRANSIENT,
     Flags::IVVALBLK,
     Flags::CONVDEADLK,
     Flags::NODLCKWT,

@@ -216,6 +216,13 @@ impl Spec {
         let lock = self.at(key);
         lock.granted = Some(mode);
         lock.scope = scope;
+        if old.is_some() && scope == Scope::Plain {
+            if wish.flags.has(Flags::PERSISTENT) {
+                lock.lasting = lock.lasting | Flags::PERSISTENT;
+            } else if wish.flags.has(Flags::TRANSIENT) {
+                lock.lasting = lock.lasting.without(Flags::PERSISTENT);
+            }
+        }
         let was_demoted = std::mem::take(&mut lock.demoted);
         let moves = value_move(old, mode);
         if moves == ValueMove::Write {
