@@ -6,7 +6,8 @@
 
 use libc::{EINVAL, ENOTCONN, c_char, c_int};
 use libdlm_lt::{
-    Handle, Lksb, default_space, dlm_lock_wait, dlm_unlock_wait, fail, find, open_default, take_default,
+    Handle, Lksb, default_space, dlm_lock_wait, dlm_unlock_wait, fail, find, open_default, set_errno,
+    set_threaded, take_default,
 };
 use std::ffi::CStr;
 use std::ptr::null_mut;
@@ -15,6 +16,17 @@ use std::ptr::null_mut;
 const LKF_CONVERT: c_int = 0x4;
 /// The status of a lock that is gone, as it should be.
 const EUNLOCK: c_int = 0x1_0002;
+
+/// The dynamic loader calls it before the program can call the library.
+#[used]
+// SAFETY: the section holds pointers to C functions, which may ignore their arguments.
+#[unsafe(link_section = ".init_array")]
+static ON_LOAD: extern "C" fn() = {
+    extern "C" fn on_load() {
+        set_threaded();
+    }
+    on_load
+};
 
 fn outcome(result: Result<(), c_int>) -> c_int {
     result.map_or_else(fail, |()| 0)
@@ -90,7 +102,8 @@ pub unsafe extern "C" fn lock_resource(
     }
     // SAFETY: as above.
     unsafe { lockid.write(block.lkid.cast_signed()) };
-    if block.status == 0 { 0 } else { fail(block.status) }
+    set_errno(block.status);
+    if block.status == 0 { 0 } else { -1 }
 }
 
 /// Unlocks in the default lockspace and waits.
@@ -105,9 +118,9 @@ pub unsafe extern "C" fn unlock_resource(lockid: c_int) -> c_int {
     let mut block = Lksb { status: 0, lkid: 0, flags: 0, value: null_mut() };
     // SAFETY: the block lives until this returns, which is after the completion.
     let asked = unsafe { dlm_unlock_wait(lockid.cast_unsigned(), 0, &raw mut block) };
-    match (asked, block.status) {
-        (0, EUNLOCK) => 0,
-        (0, status) => fail(status),
-        (asked, _) => asked,
+    if asked != 0 {
+        return asked;
     }
+    set_errno(block.status);
+    if block.status == EUNLOCK { 0 } else { -1 }
 }

@@ -148,6 +148,8 @@ scenarios! {
     errors_are_those_of_the_manual: "threaded" "refusals";
     errors_are_those_of_the_manual_in_the_light_library: "light" "refusals";
     calls_that_wait_work_without_a_thread: "light" "waits";
+    calls_that_wait_leave_the_status_in_the_block_in_the_threaded_library: "threaded" "waits";
+    conversions_decide_persistence_and_orphans_are_adopted_at_once: "light" "orphans";
     lockspaces_are_made_shared_and_released: "threaded" "spaces";
     the_versions_are_told: "light" "versions";
     callbacks_come_in_a_thread_and_resources_are_locked: "threaded" "threads";

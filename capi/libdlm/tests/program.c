@@ -12,6 +12,12 @@
 
 #define MUST(what) do { if (!(what)) { fprintf(stderr, "%s:%d: %s (errno %d)\n", __FILE__, __LINE__, #what, errno); exit(1); } } while (0)
 #define FAILS(number, what) do { errno = 0; MUST((what) == -1); MUST(errno == (number)); } while (0)
+/* A waiting call that ends with this status: only the light library makes it the result. */
+#ifdef _REENTRANT
+#define ENDS(number, lksb, what) MUST((what) == 0 && (lksb).sb_status == (number))
+#else
+#define ENDS(number, lksb, what) do { FAILS(number, what); MUST((lksb).sb_status == (number)); } while (0)
+#endif
 
 struct lock {
 	struct dlm_lksb lksb;
@@ -141,6 +147,13 @@ static void refusals(void)
 	MUST(one->lksb.sb_status == 0);
 
 	FAILS(EINVAL, request(none, 6, 0, "refusals"));
+	MUST(none->lksb.sb_status == EINPROG);
+	FAILS(EINVAL, request(none, LKM_PRMODE, LKF_CANCEL, "refusals"));
+	FAILS(EINVAL, dlm_unlock(one->lksb.sb_lkid, LKF_NOQUEUE, &none->lksb, none));
+	FAILS(EINVAL, dlm_unlock(one->lksb.sb_lkid, LKF_CANCEL | LKF_FORCEUNLOCK, &none->lksb, none));
+	granted(two, LKM_EXMODE, LKF_IVVALBLK | LKF_FORCEUNLOCK | LKF_ALTPR | LKF_ALTCW, "refusals");
+	MUST(two->lksb.sb_flags == DLM_SBF_ALTMODE);
+	unlocked(two);
 	FAILS(EINVAL, request(none, LKM_PRMODE, LKF_QUECVT, "refusals"));
 	FAILS(EINVAL, request(none, LKM_PRMODE, LKF_EXPEDITE, "refusals"));
 	FAILS(EINVAL, dlm_lock(LKM_EXMODE, &none->lksb, 0, none->value, 65, 0, ast, none, NULL, NULL));
@@ -159,9 +172,13 @@ static void waits(void)
 {
 	struct dlm_lksb one = { 0 }, two = { 0 };
 	MUST(dlm_lock_wait(LKM_EXMODE, &one, 0, "waits", 5, 0, NULL, NULL, NULL) == 0 && one.sb_status == 0);
-	MUST(dlm_lock_wait(LKM_EXMODE, &two, LKF_NOQUEUE, "waits", 5, 0, NULL, NULL, NULL) == 0 && two.sb_status == EAGAIN);
+	ENDS(EAGAIN, two, dlm_lock_wait(LKM_EXMODE, &two, LKF_NOQUEUE, "waits", 5, 0, NULL, NULL, NULL));
 	MUST(dlm_lock_wait(LKM_PRMODE, &one, LKF_CONVERT, NULL, 0, 0, NULL, NULL, NULL) == 0 && one.sb_status == 0);
 	MUST(dlm_lock_wait(LKM_PRMODE, &two, LKF_NOQUEUE, "waits", 5, 0, NULL, NULL, NULL) == 0 && two.sb_status == 0);
+	ENDS(EAGAIN, two, dlm_lock_wait(LKM_EXMODE, &two, LKF_CONVERT | LKF_NOQUEUE, NULL, 0, 0, NULL, NULL, NULL));
+	struct lock *queued = fresh();
+	MUST(request(queued, LKM_EXMODE, 0, "waits") == 0);
+	ENDS(ECANCEL, queued->lksb, dlm_unlock_wait(queued->lksb.sb_lkid, LKF_CANCEL, &queued->lksb));
 	MUST(dlm_unlock_wait(one.sb_lkid, 0, &one) == 0 && one.sb_status == EUNLOCK);
 	MUST(dlm_unlock_wait(two.sb_lkid, 0, &two) == 0 && two.sb_status == EUNLOCK);
 
@@ -209,7 +226,8 @@ static void spaces(void)
 
 	first = dlm_open_lockspace("spaces");
 	MUST(first);
-	FAILS(EBUSY, dlm_release_lockspace("spaces", first, 0));
+	MUST(dlm_ls_deadlock_cancel(second, one->lksb.sb_lkid, LKF_CANCEL) == 0);
+	MUST(dlm_release_lockspace("spaces", first, 0) == 0 && errno == EBUSY);
 	MUST(dlm_ls_purge(second, 0, getpid()) == 0);
 	FAILS(ENOENT, dlm_ls_unlock(second, one->lksb.sb_lkid, 0, &one->lksb, one));
 	MUST(dlm_ls_lock(second, LKM_EXMODE, &two->lksb, LKF_PERSISTENT, "orphan", 6, 0, ast, two, bast, NULL) == 0);
@@ -225,6 +243,31 @@ static void spaces(void)
 	MUST(two->lksb.sb_status == 0);
 	MUST(dlm_release_lockspace("spaces", second, 1) == 0);
 	FAILS(ENOENT, dlm_open_lockspace("spaces") ? 0 : -1);
+}
+
+/* Each conversion decides anew whether a lock is persistent. Adoption is synchronous, and is called as lvmlockd does. */
+static void orphans(void)
+{
+	struct dlm_lksb lksb = { 0 };
+	void *unused = (void *)1;
+	dlm_lshandle_t space = dlm_create_lockspace("orphans", 0600);
+#define TAKE(mode, flags, name) MUST(dlm_ls_lock_wait(space, mode, &lksb, flags, name, 1, 0, NULL, NULL, NULL) == 0 && lksb.sb_status == 0)
+#define ADOPT(mode, name) dlm_ls_lockx(space, mode, &lksb, LKF_ORPHAN, name, 1, 0, unused, unused, unused, NULL, NULL)
+	TAKE(LKM_NLMODE, 0, "a");
+	TAKE(LKM_EXMODE, LKF_CONVERT | LKF_PERSISTENT, "a");
+	TAKE(LKM_EXMODE, LKF_PERSISTENT, "b");
+	TAKE(LKM_PRMODE, LKF_CONVERT, "b");
+	for (int round = 0; round < 2; round++) {
+		MUST(dlm_close_lockspace(space) == 0 && (space = dlm_open_lockspace("orphans")));
+		FAILS(ENOENT, ADOPT(LKM_PRMODE, "b"));
+		FAILS(EAGAIN, ADOPT(LKM_PRMODE, "a"));
+		MUST(ADOPT(LKM_EXMODE, "a") == 0 && lksb.sb_lkid != 0);
+	}
+	struct lock *next = fresh();
+	MUST(dlm_ls_lock(space, LKM_EXMODE, &next->lksb, 0, "a", 1, 0, ast, next, NULL, NULL) == 0);
+	MUST(dlm_ls_unlock_wait(space, lksb.sb_lkid, 0, &lksb) == 0 && lksb.sb_status == EUNLOCK);
+	until(dlm_ls_get_fd(space), &next->asts, 1);
+	MUST(next->lksb.sb_status == 0);
 }
 
 static void versions(void)
@@ -334,6 +377,7 @@ int main(int argc, char **argv)
 	else if (!strcmp(argv[1], "refusals")) refusals();
 	else if (!strcmp(argv[1], "waits")) waits();
 	else if (!strcmp(argv[1], "spaces")) spaces();
+	else if (!strcmp(argv[1], "orphans")) orphans();
 	else if (!strcmp(argv[1], "versions")) versions();
 	else if (!strcmp(argv[1], "hold")) hold();
 	else if (!strcmp(argv[1], "inherit")) inherit();

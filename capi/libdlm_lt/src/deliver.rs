@@ -51,6 +51,7 @@ impl Space {
         let overtaken = state.overtaken(&under, end);
         let callbacks = match under.kind {
             Ask::Lock => under.callbacks,
+            Ask::Adopt => Callbacks { ast: None, ..under.callbacks },
             Ask::Unlock => {
                 let pending = overtaken.as_ref().map(|(_, pending)| &pending.callbacks);
                 of_unlock(&under, pending.or_else(|| state.locks.get(&end.lkid)))
@@ -60,7 +61,7 @@ impl Space {
         match (under.kind, end.status, end.mode) {
             (Ask::Unlock, status::UNLOCKED, _) => drop(state.locks.remove(&end.lkid)),
             // Granted, or refused a conversion: the lock is there.
-            (Ask::Lock, _, Some(_)) => drop(state.locks.insert(end.lkid, under.callbacks)),
+            (Ask::Lock | Ask::Adopt, _, Some(_)) => drop(state.locks.insert(end.lkid, under.callbacks)),
             (Ask::Lock, ..) => drop(state.locks.remove(&end.lkid)),
             _ => {}
         }
@@ -100,7 +101,7 @@ impl Space {
             let end = Completion { tag, status: status::GONE, ..Completion::default() };
             if under.kind != Ask::Cancel {
                 fill(&under.callbacks, &end);
-                call(under.callbacks.ast, under.callbacks.ast_argument);
+                call(under.callbacks.ast.filter(|_| under.kind != Ask::Adopt), under.callbacks.ast_argument);
             }
             self.note_end(tag, &under);
         }

@@ -16,15 +16,18 @@
 
 mod deliver;
 mod errno;
+mod flags;
 mod lksb;
 mod lock;
 mod pump;
 mod registry;
 mod space;
 mod space_calls;
+mod waiting;
 
-pub use errno::fail;
+pub use errno::{fail, set as set_errno};
 pub use lksb::Lksb;
 pub use lock::{dlm_lock_wait, dlm_unlock_wait};
 pub use registry::{default_space, find, open_default, take_default};
 pub use space::{Handle, Space};
+pub use waiting::set_threaded;

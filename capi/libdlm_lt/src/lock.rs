@@ -3,19 +3,19 @@
 #![allow(unsafe_code)]
 
 use crate::errno::fail;
+use crate::flags::{self, CANCEL, CONVERT, WAIT};
 use crate::lksb::{Block, Lksb};
 use crate::registry::{default_handle, find, open_default};
 use crate::space::{Ask, Callback, Callbacks, Handle, Place, Space, Under};
+use crate::waiting;
 use dlm::client::status;
 use dlm::client::wire::{self, Purge, What};
 use dlm::{Flags, NAME_BYTES_MAX};
 use libc::{c_int, c_uint, c_void};
 use std::ptr::null_mut;
 
-const LKF_CANCEL: u32 = 0x2;
-const LKF_CONVERT: u32 = 0x4;
-/// Only between the functions of this library: wait for the completion.
-const LKF_WAIT: u32 = 0x8000_0000;
+/// No function lies in the first page. Programs that adopt a lock pass 1 for their callbacks, because Linux refuses null.
+const PLACEHOLDERS_END: usize = 4_096;
 
 /// The arguments of the functions that lock.
 struct LockArguments {
@@ -37,53 +37,58 @@ struct LockArguments {
 /// # Safety
 /// As `dlm_lock` has it: pointers are null or valid, the block until the completion.
 unsafe fn lock(space: &Space, arguments: &LockArguments) -> Result<(), c_int> {
-    let LockArguments { mode, flags, parent, .. } = *arguments;
+    let (mode, parent, given) = (arguments.mode, arguments.parent, Flags(arguments.flags));
     if !arguments.range.is_null() {
         return Err(libc::ENOSYS);
     }
     // SAFETY: the caller's promise.
     let block = unsafe { Block::new(arguments.lksb) }.ok_or(libc::EINVAL)?;
-    let waits = flags & LKF_WAIT != 0;
-    let lacks_value = Flags(flags).has(Flags::VALBLK) && !block.has_value();
-    if lacks_value || !waits && arguments.ast.is_none() {
+    if given.has(Flags::VALBLK) && !block.has_value() {
         return Err(libc::EINVAL);
     }
-    let flags = flags & !(LKF_WAIT | LKF_CONVERT | LKF_CANCEL);
-    let timeout_ms = if Flags(flags).has(Flags::TIMEOUT) { arguments.timeout.saturating_mul(10) } else { 0 };
-    let is_conversion = arguments.flags & LKF_CONVERT != 0;
+    let (waits, is_conversion) = (given.has(WAIT), given.has(CONVERT));
+    // SAFETY: the caller's promise.
+    let name =
+        if is_conversion { Vec::new() } else { unsafe { name(arguments.name, arguments.name_length) }? };
+    // It stays so if the call is refused, so that the block never shows an earlier success.
+    block.set_status(status::UNDER_WAY);
+    if !waits && arguments.ast.is_none() {
+        return Err(libc::EINVAL);
+    }
+    let Flags(flags) = flags::of_lock(given, mode)?;
+    let timeout_ms = if given.has(Flags::TIMEOUT) { arguments.timeout.saturating_mul(10) } else { 0 };
     let what = if is_conversion {
-        let value = block.value().filter(|_| Flags(flags).has(Flags::VALBLK));
+        let value = block.value().filter(|_| given.has(Flags::VALBLK));
         let value = value.map(|value| value.to_vec()).unwrap_or_default();
         What::Convert(wire::Convert { lkid: block.lkid(), mode, flags, value, timeout_ms })
     } else {
-        // SAFETY: the caller's promise.
-        let name = unsafe { name(arguments.name, arguments.name_length) }?;
         let transaction = arguments.transaction;
         What::Lock(wire::Lock { name, mode, flags, parent, timeout_ms, transaction })
     };
+    let is_function = |callback: &Callback| *callback as usize >= PLACEHOLDERS_END;
     let callbacks = Callbacks {
-        ast: arguments.ast.filter(|_| !waits),
+        ast: arguments.ast.filter(|_| !waits).filter(is_function),
         ast_argument: Place(arguments.argument),
-        bast: arguments.bast,
+        bast: arguments.bast.filter(is_function),
         bast_argument: Place(arguments.argument),
         block: Some(block),
     };
-    let before = block.status();
-    block.set_status(status::UNDER_WAY);
-    match space.begin(what, Under { kind: Ask::Lock, lkid: 0, callbacks, is_awaited: waits }) {
-        Ok((tag, lkid)) => {
-            if waits {
-                space.wait_for(tag);
-            } else if !is_conversion && block.status() == status::UNDER_WAY {
-                block.set_lkid(lkid);
-            }
-            Ok(())
-        }
-        Err(error) => {
-            block.set_status(before);
-            Err(error)
-        }
+    let is_adoption = Flags(flags).has(Flags::ORPHAN);
+    let kind = if is_adoption { Ask::Adopt } else { Ask::Lock };
+    let (tag, lkid) =
+        space.begin(what, Under { kind, lkid: 0, callbacks, is_awaited: waits || is_adoption })?;
+    if is_adoption {
+        space.wait_for(tag);
+        return if block.status() == status::OK { Ok(()) } else { Err(block.status().cast_signed()) };
     }
+    if waits {
+        space.wait_for(tag);
+        return waiting::result(Some(block));
+    }
+    if !is_conversion && block.status() == status::UNDER_WAY {
+        block.set_lkid(lkid);
+    }
+    Ok(())
 }
 
 /// # Safety
@@ -111,39 +116,41 @@ unsafe fn unlock(
     }
     // SAFETY: the caller's promise.
     let block = unsafe { Block::new(lksb) };
-    let is_awaited = flags & LKF_WAIT != 0;
+    let is_awaited = Flags(flags).has(WAIT);
+    let flags = flags::of_unlock(Flags(flags))?;
     let argument = Place(argument);
     let callbacks =
         Callbacks { ast: None, ast_argument: argument, bast: None, bast_argument: argument, block };
-    if flags & LKF_CANCEL != 0 {
-        return cancel(space, lkid, Under { kind: Ask::Cancel, lkid, callbacks, is_awaited });
+    if flags.has(CANCEL) {
+        return cancel(space, What::Cancel(lkid), Under { kind: Ask::Cancel, lkid, callbacks, is_awaited });
     }
-    let value = block.and_then(Block::value).filter(|_| Flags(flags).has(Flags::VALBLK));
+    let value = block.and_then(Block::value).filter(|_| flags.has(Flags::VALBLK));
     // Without a value there is none to write.
-    let flags = flags & !(LKF_WAIT | if value.is_none() { Flags::VALBLK.0 } else { 0 });
+    let Flags(flags) = if value.is_none() { flags.without(Flags::VALBLK) } else { flags };
     let value = value.map(|value| value.to_vec()).unwrap_or_default();
-    let before = block.map(Block::status);
     block.inspect(|block| block.set_status(status::UNDER_WAY));
     let what = What::Unlock(wire::Unlock { lkid, flags, value });
     match space.begin(what, Under { kind: Ask::Unlock, lkid, callbacks, is_awaited }) {
-        Ok((tag, _)) if is_awaited => space.wait_for(tag),
-        Ok(_) => {}
-        Err(error) => {
-            block.zip(before).inspect(|(block, before)| block.set_status(*before));
-            return Err(error);
+        Ok((tag, _)) if is_awaited => {
+            space.wait_for(tag);
+            waiting::result(block)
         }
+        Ok(_) => Ok(()),
+        Err(libc::EINPROGRESS) => Err(libc::EBUSY),
+        Err(error) => Err(error),
     }
-    Ok(())
 }
 
 /// The wait that ends tells of it. That nothing waits any more is no error: it was granted meanwhile.
-fn cancel(space: &Space, lkid: u32, under: Under) -> Result<(), c_int> {
-    match space.begin(What::Cancel(lkid), under) {
-        Ok((tag, _)) if under.is_awaited => space.wait_for(tag),
-        Ok(_) | Err(libc::EBUSY) => {}
-        Err(error) => return Err(error),
+fn cancel(space: &Space, what: What, under: Under) -> Result<(), c_int> {
+    match space.begin(what, under) {
+        Ok((tag, _)) if under.is_awaited => {
+            space.wait_for(tag);
+            waiting::result(under.callbacks.block)
+        }
+        Ok(_) | Err(libc::EBUSY) => Ok(()),
+        Err(error) => Err(error),
     }
-    Ok(())
 }
 
 fn outcome(result: Result<(), c_int>) -> c_int {
@@ -242,7 +249,7 @@ pub unsafe extern "C" fn dlm_ls_lock_wait(
     bastaddr: Option<Callback>,
     range: *mut c_void,
 ) -> c_int {
-    let flags = flags | LKF_WAIT;
+    let flags = flags | WAIT.0;
     // SAFETY: the caller's promise.
     unsafe { dlm_ls_lock(ls, mode, lksb, flags, name, namelen, parent, None, bastarg, bastaddr, range) }
 }
@@ -289,7 +296,7 @@ pub unsafe extern "C" fn dlm_lock_wait(
     bastaddr: Option<Callback>,
     range: *mut c_void,
 ) -> c_int {
-    let flags = flags | LKF_WAIT;
+    let flags = flags | WAIT.0;
     // SAFETY: the caller's promise.
     unsafe { dlm_lock(mode, lksb, flags, name, namelen, parent, None, bastarg, bastaddr, range) }
 }
@@ -317,7 +324,7 @@ pub unsafe extern "C" fn dlm_ls_unlock(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_unlock_wait(ls: Handle, lkid: u32, flags: u32, lksb: *mut Lksb) -> c_int {
     // SAFETY: the caller's promise.
-    unsafe { dlm_ls_unlock(ls, lkid, flags | LKF_WAIT, lksb, null_mut()) }
+    unsafe { dlm_ls_unlock(ls, lkid, flags | WAIT.0, lksb, null_mut()) }
 }
 
 /// Unlocks or cancels in the default lockspace.
@@ -340,7 +347,7 @@ pub unsafe extern "C" fn dlm_unlock(lkid: u32, flags: u32, lksb: *mut Lksb, asta
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_unlock_wait(lkid: u32, flags: u32, lksb: *mut Lksb) -> c_int {
     // SAFETY: the caller's promise.
-    unsafe { dlm_unlock(lkid, flags | LKF_WAIT, lksb, null_mut()) }
+    unsafe { dlm_unlock(lkid, flags | WAIT.0, lksb, null_mut()) }
 }
 
 /// Ends what a lock waits for, with EDEADLK.
@@ -354,7 +361,7 @@ pub unsafe extern "C" fn dlm_ls_deadlock_cancel(ls: Handle, lkid: u32, _flags: u
     let under = Under { kind: Ask::Cancel, lkid, callbacks, is_awaited: false };
     outcome(find(ls).and_then(|space| match lkid {
         0 => Err(libc::EINVAL),
-        lkid => space.begin(What::DeadlockCancel(lkid), under).map(drop),
+        lkid => cancel(&space, What::DeadlockCancel(lkid), under),
     }))
 }
 

@@ -57,6 +57,8 @@ pub(crate) struct Under {
 pub(crate) enum Ask {
     /// A new lock, or another mode: the callbacks become the lock's.
     Lock,
+    /// An orphan is taken over. As for `Lock`, but the call's result reports it and no AST is called.
+    Adopt,
     /// The lock goes; its AST stays what it was, its argument may change.
     Unlock,
     /// A wait is to end; that wait's own completion tells of it.

@@ -12,6 +12,8 @@ use std::ptr::null_mut;
 
 /// In the flags of `dlm_new_lockspace`: it must not be there.
 const DLM_LSFL_NEWEXCL: u32 = 0x8;
+/// The mode of a lockspace that is created with mode 0: what udev gives its device.
+const UDEV_MODE: u32 = 0o660;
 /// The version of the interface that we stand in for.
 const VERSION: [u32; 3] = [6, 0, 2];
 
@@ -26,13 +28,6 @@ unsafe fn name(name: *const c_char) -> Result<Vec<u8>, c_int> {
     if (1..=SPACE_BYTES_MAX).contains(&name.len()) { Ok(name.to_vec()) } else { Err(libc::EINVAL) }
 }
 
-/// What new files lack. Reading it from /proc changes nothing, unlike umask(2).
-fn umask() -> u32 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));
-    line.and_then(|octal| u32::from_str_radix(octal.trim(), 8).ok()).unwrap_or(0o077)
-}
-
 /// # Safety
 /// `name` is null, or a C string.
 unsafe fn open(bytes: *const c_char, create: Option<(mode_t, bool)>) -> Handle {
@@ -45,7 +40,7 @@ unsafe fn open(bytes: *const c_char, create: Option<(mode_t, bool)>) -> Handle {
         }
     };
     let (mode, exclusive) = create.unwrap_or((0, false));
-    let (create, mode) = (create.is_some(), mode & !umask());
+    let (create, mode) = (create.is_some(), if mode == 0 { UDEV_MODE } else { mode });
     registry::open(Open { name, create, exclusive, mode, pid: std::process::id(), keeps: true })
 }
 
@@ -108,7 +103,8 @@ pub unsafe extern "C" fn dlm_release_lockspace(lockspace: *const c_char, ls: Han
     let released = if ls.is_null() {
         Space::connect().and_then(|space| release(&space, name, force))
     } else {
-        registry::close(ls).and_then(|space| release(&space, name, force))
+        // Debian's library returns 0 once it has closed the handle. Only `errno` shows that the lockspace stays.
+        registry::close(ls).map(|space| release(&space, name, force).unwrap_or_else(set))
     };
     released.map_or_else(fail, |()| 0)
 }
