@@ -404,6 +404,20 @@ impl Tracee {
     }
 }
 
+/// Returns once a running thread has left the system call that it is in, if any. It stops for a moment.
+pub fn await_call_end(tid: u32) -> Result<(), Error> {
+    let stop_briefly = || {
+        let seized = native::ptrace(libc::PTRACE_SEIZE as _, tid, 0);
+        traced("trace the process", seized.and_then(|()| ptrace::interrupt(tid)))?;
+        await_interrupt(tid)?;
+        let mut registers = registers(tid)?;
+        registers.repeat_signal_wait();
+        set_registers(tid, &registers)?;
+        traced("continue the process", ptrace::detach(tid, 0))
+    };
+    stop_briefly().or_else(|error| if is_exiting(tid) { Ok(()) } else { Err(error) })
+}
+
 /// Waits for the stop that was requested, letting signals through that come first.
 fn await_interrupt(tid: u32) -> Result<Stop, Error> {
     loop {

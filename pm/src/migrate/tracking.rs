@@ -1,13 +1,16 @@
 //! Pre-copy: finds the pages that a running process has written, by asynchronous write protection.
 //!
 //! Areas are registered once. One that is remapped later loses its registration, and so is sent again whole.
+//!
+//! Direct I/O pins its pages when it starts and fills them later, past the page tables. So a page is sent only after every transfer
+//! that began before it was protected has ended. A later one faults when it pins the page, which marks the page as written.
 
 use super::image::Mapping;
 use super::memory::{self, Area};
 use super::process::Process;
 use super::ranges::{self, Range};
-use super::tracee::Tracee;
-use super::{Context, Error};
+use super::tracee::{Tracee, await_call_end};
+use super::{Context, Error, arch};
 use crate::sys::inject;
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
@@ -16,6 +19,7 @@ const USER_MODE_ONLY: u64 = 1;
 
 #[derive(Debug)]
 pub struct Tracker {
+    process: Process,
     /// Closing it ends the protection.
     _userfaultfd: OwnedFd,
     pagemap: File,
@@ -58,6 +62,7 @@ impl Tracker {
         let mappings = areas.iter().filter(registered).map(Area::mapping).collect();
         let pagemap = File::open(process.path("pagemap")).context("open the page map")?;
         Ok(Some(Tracker {
+            process,
             _userfaultfd: userfaultfd,
             pagemap,
             mappings,
@@ -74,6 +79,10 @@ impl Tracker {
                 inject::take_written(self.pagemap.as_fd(), mapping.range()).context("find written pages")?;
             found.into_iter().for_each(|range| ranges::push(&mut written, range));
         }
+        if !await_transfers(self.process)? {
+            self.unsent(&written);
+            return Ok(Vec::new());
+        }
         self.touched = ranges::union(&self.touched, &written);
         self.valid = ranges::union(&self.valid, &written);
         Ok(written)
@@ -89,4 +98,24 @@ impl Tracker {
         let current = ranges::intersect(&pages.clean, &self.valid);
         (ranges::subtract(&pages.all, &current), ranges::subtract(&self.touched, &pages.all))
     }
+}
+
+/// Waits for the transfers that are under way to the memory of `process`. False if it may have asynchronous ones, whose end is unknown.
+fn await_transfers(process: Process) -> Result<bool, Error> {
+    for tid in process.list("task")? {
+        // The number of the call in which it is blocked, or "running". A stop would disturb some of the calls that only wait.
+        let call = process.text(&format!("task/{tid}/syscall")).unwrap_or_default();
+        let number = call.split(' ').next().and_then(|number| number.parse().ok());
+        if !number.is_some_and(|number| arch::WAITING_CALLS.contains(&number)) {
+            await_call_end(tid)?;
+        }
+    }
+    let maps = process.text("maps")?;
+    let is_ring =
+        |number: &u32| process.link(&format!("fd/{number}")).is_ok_and(|path| path.ends_with(b"[io_uring]"));
+    let is_asynchronous = maps.contains("/[aio]")
+        || maps.contains("[io_uring]")
+        || process.list("fd")?.iter().any(is_ring)
+        || process.status()?.number("VmPin", 10) != 0;
+    Ok(!is_asynchronous)
 }

@@ -38,6 +38,11 @@ pub const RUN_LIST: [u8; 69] = [
     0xcc,                               // done: int3
 ];
 
+/// The calls in which a thread waits without a transfer to its memory under way: poll, select, pause, nanosleep, wait4, semop, msgrcv,
+/// rt_sigtimedwait, rt_sigsuspend, futex, restart_syscall, semtimedop, clock_nanosleep, epoll_wait, waitid, pselect6, ppoll and epoll_pwait.
+pub const WAITING_CALLS: [u64; 18] =
+    [7, 23, 34, 35, 61, 65, 70, 128, 130, 202, 219, 220, 230, 232, 247, 270, 271, 281];
+
 const R13: usize = 2;
 const R12: usize = 3;
 const RAX: usize = 10;
@@ -133,9 +138,7 @@ impl Registers {
     /// does not.
     pub fn detach_from_restart_block(&mut self, wait_channel: &str) -> bool {
         let [first, second, third, ..] = ARGUMENTS.map(|place| self.0[place]);
-        if self.0[ORIG_RAX] == SIGTIMEDWAIT && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
-            self.0[RAX] = RESTART_NO_HANDLER;
-        }
+        self.repeat_signal_wait();
         if self.0[RAX] != RESTART_BLOCK || self.0[ORIG_RAX] == u64::MAX {
             return true;
         }
@@ -157,6 +160,13 @@ impl Registers {
             self.0[RAX] = RESTART_NO_HANDLER;
         }
         true
+    }
+
+    /// Makes the kernel repeat a sigtimedwait(2) that only the stop has interrupted.
+    pub fn repeat_signal_wait(&mut self) {
+        if self.0[ORIG_RAX] == SIGTIMEDWAIT && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
+            self.0[RAX] = RESTART_NO_HANDLER;
+        }
     }
 
     /// The sleep to continue, if the thread is in one.
