@@ -324,6 +324,9 @@ fn set_registers(tracee: &mut Tracee, thread: &Thread) -> Result<(), Error> {
     {
         registers.complete();
     }
+    if arch::has_tiles(&thread.extended) {
+        tracee.use_tiles(thread.id)?;
+    }
     inject::set_registers(thread.id, arch::EXTENDED_SET, &thread.extended)
         .context("restore vector registers")?;
     tracee.threads.insert(thread.id, Saved { registers, blocked: thread.blocked });

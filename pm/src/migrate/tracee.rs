@@ -304,6 +304,27 @@ impl Tracee {
         Ok(registers(tid)?.result() != 0)
     }
 
+    /// Has a thread execute an AMX instruction. Until its first one, the kernel has no room for its tiles and refuses to set them.
+    pub fn use_tiles(&mut self, tid: u32) -> Result<(), Error> {
+        let (code, configuration) = (self.scratch + PAGE / 2, self.scratch + DATA_OFFSET);
+        self.write(code, &arch::USE_TILES)?;
+        self.write(configuration, arch::TILE_CONFIGURATION.map(u64::to_le_bytes).as_flattened())?;
+        set_registers(tid, &registers(tid)?.running(code, configuration, 0))?;
+        self.run_to_trap(tid, code + arch::USE_TILES.len() as u64).map(drop)
+    }
+
+    /// Continues a thread until the trap instruction that ends at `end`.
+    fn run_to_trap(&mut self, tid: u32, end: u64) -> Result<Registers, Error> {
+        loop {
+            self.run_until(tid, libc::PTRACE_CONT as _, Stop::Signal(libc::SIGTRAP))?;
+            let registers = registers(tid)?;
+            if registers.instruction() == end {
+                return Ok(registers);
+            }
+            self.deferred.push(libc::SIGTRAP);
+        }
+    }
+
     pub fn calls(&self) -> Calls {
         Calls { base: self.scratch + DATA_OFFSET, entries: Vec::new(), data: Vec::new() }
     }
@@ -320,14 +341,7 @@ impl Tracee {
                 entries.iter().flat_map(|(entry, _)| entry.map(u64::to_ne_bytes)).flatten().collect();
             self.write(first, &list)?;
             set_registers(tid, &registers(tid)?.running(self.scratch, first, first + list.len() as u64))?;
-            let position = loop {
-                self.run_until(tid, libc::PTRACE_CONT as _, Stop::Signal(libc::SIGTRAP))?;
-                let registers = registers(tid)?;
-                if registers.instruction() == self.scratch + arch::RUN_LIST.len() as u64 {
-                    break registers.list_position();
-                }
-                self.deferred.push(libc::SIGTRAP);
-            };
+            let position = self.run_to_trap(tid, self.scratch + arch::RUN_LIST.len() as u64)?.list_position();
             let done = self.read(first, position.saturating_sub(first).min(list.len() as u64) as usize)?;
             for (entry, (_, what)) in done.as_chunks::<8>().0.chunks_exact(8).zip(entries) {
                 let result = u64::from_ne_bytes(entry[7]);

@@ -38,6 +38,16 @@ pub const RUN_LIST: [u8; 69] = [
     0xcc,                               // done: int3
 ];
 
+/// Loads the tile configuration at r12 and writes a tile, then traps.
+#[rustfmt::skip]
+pub const USE_TILES: [u8; 12] = [
+    0xc4, 0xc2, 0x78, 0x49, 0x04, 0x24, // ldtilecfg [r12]
+    0xc4, 0xe2, 0x7b, 0x49, 0xc0,       // tilezero tmm0
+    0xcc,                               // int3
+];
+/// Palette 1, in which tile 0 has 16 rows of 64 bytes.
+pub const TILE_CONFIGURATION: [u64; 8] = [1, 0, 64, 0, 0, 0, 16, 0];
+
 /// The calls in which a thread waits without a transfer to its memory under way: poll, select, pause, nanosleep, wait4, semop, msgrcv,
 /// rt_sigtimedwait, rt_sigsuspend, futex, restart_syscall, semtimedop, clock_nanosleep, epoll_wait, waitid, pselect6, ppoll and epoll_pwait.
 pub const WAITING_CALLS: [u64; 18] =
@@ -192,6 +202,14 @@ pub fn extended_bytes() -> u32 {
     return crate::sys::inject::xsave_bytes();
     #[cfg(not(target_arch = "x86_64"))]
     0
+}
+
+/// True if an XSAVE area holds AMX tiles.
+pub fn has_tiles(extended: &[u8]) -> bool {
+    const HEADER: usize = 512;
+    let components =
+        extended.get(HEADER..).and_then(<[u8]>::first_chunk).copied().map_or(0, u64::from_le_bytes);
+    components >> OPTIONAL_FEATURE & 1 == 1
 }
 
 /// A static executable that calls pause(2) for ever.
