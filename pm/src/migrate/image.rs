@@ -51,6 +51,9 @@ pub struct Mapping {
     /// Writes were tracked since pre-copy began, so the pages already sent are valid.
     #[prost(bool, tag = "10")]
     pub tracked: bool,
+    /// Guard pages installed by madvise(2).
+    #[prost(message, repeated, tag = "11")]
+    pub guards: Vec<Range>,
 }
 
 impl Mapping {

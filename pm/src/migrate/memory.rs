@@ -22,18 +22,19 @@ const ADVICE: [(&str, i32); 8] = [
     ("mg", libc::MADV_MERGEABLE),
 ];
 /// Flags of `smaps` that prevent a move.
-const UNMOVABLE: [(&str, &str); 7] = [
+const UNMOVABLE: [(&str, &str); 6] = [
     ("io", "device memory"),
     ("pf", "device memory"),
     ("ht", "hugetlb memory"),
     ("ss", "a shadow stack"),
     ("sl", "sealed memory"),
-    ("gu", "guard pages set by madvise"),
     ("um", "memory that a userfaultfd handles"),
 ];
 const SPECIAL: [&[u8]; 3] = [b"[vdso]", b"[vvar]", b"[vvar_vclock]"];
 /// MAP_DROPPABLE, which the C library uses for the state of getrandom(3).
 const DROPPABLE: i32 = 0x08;
+/// Before Linux 6.19 `smaps` does not mark areas with guard pages, so untouched ones up to this size are searched too.
+const UNMARKED_GUARDED_BYTES_MAX: u64 = 16 << 20;
 
 /// An entry of `/proc/PID/smaps`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -60,6 +61,10 @@ impl Area {
 
     pub fn is_special(&self) -> bool {
         SPECIAL.contains(&&self.path[..])
+    }
+
+    fn may_have_guards(&self) -> bool {
+        self.has("gu") || self.inode == 0 && self.has("wr") && self.range.len() <= UNMARKED_GUARDED_BYTES_MAX
     }
 
     /// True for plain anonymous memory, which pre-copy can send.
@@ -102,6 +107,7 @@ impl Area {
             advice: ADVICE.iter().filter(|(flag, _)| self.has(flag)).map(|advice| advice.1 as u32).collect(),
             locked: self.has("lo"),
             tracked: self.has("uw"),
+            guards: Vec::new(),
         }
     }
 }
@@ -200,12 +206,15 @@ pub struct Pages {
     pub all: Vec<Range>,
     /// Those not written since they were last write-protected.
     pub clean: Vec<Range>,
+    /// Guard pages, which have no content.
+    pub guards: Vec<Range>,
 }
 
 /// Finds the pages of a stopped process. `mappings` correspond to `areas`.
 pub fn pages(process: Process, areas: &[Area], mappings: &[Mapping]) -> Result<Pages, Error> {
     const PRESENT_OR_SWAPPED: u64 = 0b11 << 62;
     const OF_FILE: u64 = 1 << 61;
+    const GUARD: u64 = 1 << 58;
     const PROTECTED: u64 = 1 << 57;
     let pagemap = File::open(process.path("pagemap")).context("open the page map")?;
     let memory = File::open(process.path("mem")).context("open the process's memory")?;
@@ -221,13 +230,16 @@ pub fn pages(process: Process, areas: &[Area], mappings: &[Mapping]) -> Result<P
             continue;
         }
         let mut address = area.range.start;
-        while area.private_bytes > 0 && !area.has("dp") && address < area.range.end {
+        let is_searched = (area.private_bytes > 0 || area.may_have_guards()) && !area.has("dp");
+        while is_searched && address < area.range.end {
             let length = ((area.range.end - address) / PAGE * 8).min(entries.len() as u64) as usize;
             pagemap.read_exact_at(&mut entries[..length], address / PAGE * 8).context("read the page map")?;
             // The flags are in the last byte of an entry.
             for run in entries[..length].as_chunks::<8>().0.chunk_by(|one, other| one[7] == other[7]) {
                 let (entry, end) = (u64::from_le_bytes(run[0]), address + run.len() as u64 * PAGE);
-                if entry & PRESENT_OR_SWAPPED != 0 && (area.inode == 0 || entry & OF_FILE == 0) {
+                if entry & GUARD != 0 {
+                    ranges::push(&mut pages.guards, Range { start: address, end });
+                } else if entry & PRESENT_OR_SWAPPED != 0 && (area.inode == 0 || entry & OF_FILE == 0) {
                     ranges::push(&mut pages.all, Range { start: address, end });
                     if mapping.tracked && entry & PROTECTED != 0 {
                         ranges::push(&mut pages.clean, Range { start: address, end });

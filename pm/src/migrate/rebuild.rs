@@ -13,6 +13,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 pub const MOVER: u64 = 3;
 /// Files that the stub has open at once while it maps them.
 const FILES_AT_ONCE: usize = 256;
+const MADV_GUARD_INSTALL: u64 = 102;
 
 #[derive(Debug)]
 pub struct Stub {
@@ -127,6 +128,13 @@ impl Stub {
             calls.must("close descriptors", libc::SYS_close_range, &[MOVER + 1, u32::MAX.into(), 0]);
         }
         plain.iter().for_each(|mapping| advise(&mut calls, mapping));
+        for guard in plain.iter().flat_map(|mapping| &mapping.guards) {
+            calls.must(
+                "install guard pages",
+                libc::SYS_madvise,
+                &[guard.start, guard.len(), MADV_GUARD_INSTALL],
+            );
+        }
         self.tracee.run(self.tracee.leader(), &calls).map(drop)
     }
 

@@ -6,7 +6,7 @@ use super::image::{Image, Kind};
 use super::memory::{self, Area};
 use super::process::Process;
 use super::protocol::{Hop, Offer, Order, Plan, Reply, Step};
-use super::ranges::Range;
+use super::ranges::{self, Range};
 use super::survey::{self, Survey};
 use super::tracee::Tracee;
 use super::tracking::Tracker;
@@ -286,6 +286,9 @@ impl Source {
         refuse_if_any(reasons)?;
         capture::capture(tracee, &mut image)?;
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
+        for mapping in image.mappings.iter_mut().filter(|_| !pages.guards.is_empty()) {
+            mapping.guards = ranges::intersect(&[mapping.range()], &pages.guards);
+        }
         let (unlisted, discard) = match &self.tracker {
             Some(tracker) => tracker.remainder(&pages),
             None => (pages.all, Vec::new()),
