@@ -23,6 +23,7 @@ mod process;
 pub(crate) mod protocol;
 pub(crate) mod ranges;
 mod rebuild;
+mod renamed;
 mod restore;
 mod source;
 mod survey;

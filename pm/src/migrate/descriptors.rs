@@ -1,6 +1,6 @@
 //! Sorts the descriptors of a process into what can be reopened, what the shadow relays, and what prevents a move.
 
-use super::files::{self, Files};
+use super::files::{self, Files, NoPath};
 use super::image::{Description, Descriptor, FileId, Image, Kind, Pipe};
 use super::process::{Process, Status, shown};
 use super::protocol::StreamPipe;
@@ -204,18 +204,11 @@ impl Classifier {
         }
         let shares_offset =
             sharer.filter(|_| !(open.flags.contains(OFlags::APPEND) && open.access() == OFlags::WRONLY));
-        let file = |files: &mut Files| {
-            let file = files.identify(&open.path).filter(|file| file.inode == open.metadata.ino());
-            file.map(|file| Description { file: Some(file), offset: open.offset, ..of_kind(Kind::File, 0) })
-        };
-        if is_own_stream {
-            let is_private = is_shared_file && shares_offset.is_none();
-            return Ok(is_private
-                .then(|| file(files))
-                .flatten()
-                .unwrap_or_else(|| of_kind(Kind::Stream, open.number)));
-        }
         let kind = open.metadata.file_type();
+        // A relayed stream becomes a pipe, so one that can seek is treated like any other descriptor.
+        if is_own_stream && !(kind.is_file() || kind.is_dir() || kind.is_block_device()) {
+            return Ok(of_kind(Kind::Stream, open.number));
+        }
         if open.path.starts_with(b"pipe:") {
             let ends = || all.iter().filter(|other| other.path == open.path).map(Open::access);
             let has_both = ends().any(|end| end != OFlags::WRONLY) && ends().any(|end| end != OFlags::RDONLY);
@@ -238,7 +231,17 @@ impl Classifier {
             _ if !is_shared_file && kind.is_dir() => "a node-local directory".into(),
             _ if !is_shared_file && open.access() != OFlags::RDONLY => "a writable node-local file".into(),
             Some(pid) => format!("a file whose offset is shared with process {pid}"),
-            None => return file(files).ok_or_else(|| "a deleted file".into()),
+            None => match files.locate(&open.path, &open.metadata) {
+                Ok(file) => {
+                    return Ok(Description {
+                        file: Some(file),
+                        offset: open.offset,
+                        ..of_kind(Kind::File, 0)
+                    });
+                }
+                Err(NoPath::Deleted) => "a deleted file".into(),
+                Err(what) => format!("a file that was {what}"),
+            },
         })
     }
 

@@ -2,7 +2,7 @@
 
 use super::image::FileId;
 use super::process::{Process, shown};
-use super::{Context, Error};
+use super::{Context, Error, renamed};
 use crate::sys::inject;
 use crate::wire::Credentials;
 use rustix::fs::{Mode, OFlags};
@@ -15,6 +15,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 /// Their files describe the node, whatever they contain now.
 const KERNEL_FILESYSTEMS: [&str; 3] = ["/proc", "/sys", crate::procfs::LOCAL_PROC];
@@ -37,6 +38,15 @@ pub fn reopen(file: &impl AsRawFd, flags: OFlags) -> rustix::io::Result<OwnedFd>
     )
 }
 
+/// Why an open file has no known path.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum NoPath {
+    #[error("deleted")]
+    Deleted,
+    #[error("renamed on another node (list its new path on this node first)")]
+    Renamed,
+}
+
 #[derive(Debug, Default)]
 pub struct Files {
     mount: Option<PathBuf>,
@@ -44,6 +54,10 @@ pub struct Files {
     pub compares_content: bool,
     /// By device, inode, size and modification time.
     digests: BTreeMap<(u64, u64, u64, i64), Vec<u8>>,
+    /// The new paths of renamed files, by inode.
+    renamed: BTreeMap<u64, PathBuf>,
+    /// How long the search for them has taken so far.
+    search_time: Duration,
 }
 
 impl Files {
@@ -60,6 +74,30 @@ impl Files {
     pub fn identify(&mut self, path: &[u8]) -> Option<FileId> {
         let handle = rustix::fs::open(as_path(path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
         self.describe(path, &handle.into())
+    }
+
+    /// The file that a process has open, whose path is `path` according to this node's kernel.
+    pub fn locate(&mut self, path: &[u8], metadata: &Metadata) -> Result<FileId, NoPath> {
+        let inode = metadata.ino();
+        let known = self.renamed.get(&inode).filter(|_| self.is_shared(path)).cloned();
+        let mut candidates =
+            std::iter::once(path).chain(known.iter().map(|path| path.as_os_str().as_bytes()));
+        if let Some(file) = candidates.find_map(|path| self.identify(path).filter(|file| file.inode == inode))
+        {
+            return Ok(file);
+        }
+        let mount = self
+            .mount
+            .as_ref()
+            .filter(|_| self.is_shared(path) && metadata.nlink() > 0)
+            .ok_or(NoPath::Deleted)?;
+        let began = Instant::now();
+        let deadline = began + renamed::SEARCH_TIME_MAX.saturating_sub(self.search_time);
+        let found = renamed::search(mount, as_path(path), inode, deadline);
+        self.search_time += began.elapsed();
+        self.renamed.extend(found.clone().map(|path| (inode, path)));
+        let file = found.and_then(|path| self.identify(path.as_os_str().as_bytes()));
+        file.filter(|file| file.inode == inode).ok_or(NoPath::Renamed)
     }
 
     fn describe(&mut self, path: &[u8], handle: &File) -> Option<FileId> {

@@ -1,7 +1,7 @@
 //! Inspects a process through procfs alone: what it consists of, and everything that prevents a move.
 
 use super::descriptors::Classifier;
-use super::files::Files;
+use super::files::{Files, NoPath};
 use super::image::{FileId, Image, Kind, Machine};
 use super::memory::{self, Area};
 use super::process::{Process, Status, shown};
@@ -44,18 +44,20 @@ pub fn survey(
     let mut reasons = Vec::new();
     check_process(process, &status, &image, is_frozen, &mut reasons)?;
     check_threads(process, &threads, &image, &mut reasons)?;
+    // First, because finding a renamed directory corrects the paths of the files in it.
+    let path = process.link("cwd")?;
+    let directory = std::fs::metadata(process.path("cwd")).map_err(|_| NoPath::Deleted);
+    match directory.and_then(|metadata| files.locate(&path, &metadata)) {
+        Ok(directory) => image.directory = Some(directory),
+        Err(what) => reasons.push(format!("its working directory was {what}")),
+    }
     let areas = memory::areas(process)?;
     image.mappings = memory::mappings(&areas, files, missing, &mut reasons);
     classifier.classify(files, is_frozen, &mut image, &mut reasons)?;
-    let mut linked = |name: &str| {
-        let inode = std::fs::metadata(process.path(name)).ok()?.ino();
-        files.identify(&process.link(name).ok()?).filter(|file| file.inode == inode)
-    };
-    image.program = linked("exe").filter(|program| !missing.contains(&program.path));
-    image.directory = linked("cwd");
-    if image.directory.is_none() {
-        reasons.push("its working directory was deleted".into());
-    }
+    let inode = std::fs::metadata(process.path("exe")).ok().map(|program| program.ino());
+    let program = process.link("exe").ok().and_then(|path| files.identify(&path));
+    image.program =
+        program.filter(|program| Some(program.inode) == inode && !missing.contains(&program.path));
     Ok(Survey { image, areas, status, threads, reasons })
 }
 
