@@ -97,6 +97,10 @@ pub struct NodeConfig {
     /// not there yet are not fenced for so long. Default 300.
     #[serde(default = "default_startup")]
     pub startup_s: u64,
+    /// Whether the migration stub is set-user-id root. Without that, only root's processes can migrate back to this node after they
+    /// have left it. Default true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setuid_stub: Option<bool>,
 }
 
 fn default_port() -> u16 {

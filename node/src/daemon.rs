@@ -121,6 +121,7 @@ pub fn init_config(
         regions: config.regions(),
         fs_mount: Some(config.mount.clone()),
         cluster_proc: true,
+        setuid_stub: config.setuid_stub.unwrap_or(true),
         cluster: config.cluster.clone(),
         key: *key.as_bytes(),
         incarnation: Incarnation(incarnation),

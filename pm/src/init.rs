@@ -150,6 +150,7 @@ fn start(config: InitConfig) -> Result<Server, Error> {
         commands: config.commands.clone(),
         fs_mount: config.fs_mount.clone(),
         cluster_proc: config.cluster_proc,
+        setuid_stub: config.setuid_stub,
     })?;
     let limits = raise_own_limits();
     crate::sys::signal::run_first();

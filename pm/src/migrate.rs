@@ -36,7 +36,7 @@ pub use crate::control::migration::api::{
 };
 pub use crate::control::migration::{Migration, MigrationConfig};
 
-/// A program that only waits. It is set-user-id root, because restoring thread ids and clocks needs capabilities that a shadow lacks.
+/// A program that only waits. It is set-user-id root unless `node.toml` says otherwise, because restoring thread ids and clocks needs capabilities that a shadow lacks.
 pub(crate) const STUB: &str = "/run/ssi/restore/ssi-stub";
 /// The first argument of `ssi-shadow` when a process that has just left executes it.
 pub const SHADOW_FLAG: &str = "--migrated";

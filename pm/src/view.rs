@@ -54,6 +54,8 @@ pub struct ViewConfig {
     pub fs_mount: Option<PathBuf>,
     /// Whether /proc is the cluster's.
     pub cluster_proc: bool,
+    /// See [`crate::init::InitConfig::setuid_stub`].
+    pub setuid_stub: bool,
 }
 
 /// The descriptors of a view that was entered.
@@ -222,7 +224,7 @@ fn make_run(config: &ViewConfig) -> Result<(), Error> {
         make_directory(&own.join(name), mode)?;
     }
     make_commands(config, &own.join("bin"))?;
-    make_stub(&config.scaffold.join(&crate::migrate::STUB[1..]))?;
+    make_stub(&config.scaffold.join(&crate::migrate::STUB[1..]), config.setuid_stub)?;
     symlink(config.node.to_string(), own.join("node"))
         .map_err(|error| failed("write the node's number", "", error))?;
     let directory = config.admin_socket.parent().unwrap_or(Path::new("/"));
@@ -349,11 +351,12 @@ fn switch_root(root: &Path) -> Result<(), Error> {
 }
 
 /// The stub gets a mount of its own, because /run ignores set-user-id.
-fn make_stub(path: &Path) -> Result<(), Error> {
+fn make_stub(path: &Path, is_setuid: bool) -> Result<(), Error> {
     let directory = path.parent().unwrap_or(path);
     make_directory(directory, 0o755)?;
-    mount_tmpfs(directory, "mode=0755", MountFlags::NODEV)?;
+    let (flags, mode) = if is_setuid { (MountFlags::empty(), 0o4555) } else { (MountFlags::NOSUID, 0o555) };
+    mount_tmpfs(directory, "mode=0755", MountFlags::NODEV | flags)?;
     let written = fs::write(path, crate::migrate::arch::stub_program())
-        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o4555)));
+        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)));
     written.map_err(|error| failed("write the migration stub", "", error))
 }

@@ -51,6 +51,7 @@ pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
         watchdog: None,
         fence: Vec::new(),
         startup_s: crate::config::default_startup(),
+        setuid_stub: None,
     };
     if k == 1 {
         crate::verb::cluster::make(&state, &config, plan.timeouts.over(membership::Timeouts::FAST)?)?;

@@ -176,6 +176,7 @@ impl Machine {
             watchdog: self.watchdog.clone().map(config::WatchdogConfig::new),
             fence: Vec::new(),
             startup_s: crate::config::default_startup(),
+            setuid_stub: None,
         }
     }
 }

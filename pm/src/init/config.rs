@@ -33,6 +33,8 @@ pub struct InitConfig {
     pub fs_mount: Option<PathBuf>,
     /// True: /proc of the view is the cluster's, served by `ssid`. False: it is the node's own.
     pub cluster_proc: bool,
+    /// Whether the migration stub is set-user-id root, so that the processes of all users can return to this node.
+    pub setuid_stub: bool,
     /// The cluster's name, part of every heartbeat.
     pub cluster: String,
     /// The cluster's key, for heartbeats.
@@ -71,6 +73,9 @@ struct Wire {
     incarnation: u64,
     #[prost(bytes = "vec", optional, tag = "14")]
     quick: Option<Vec<u8>>,
+    /// Inverted, because an older keeper leaves it out.
+    #[prost(bool, tag = "15")]
+    plain_stub: bool,
 }
 
 fn bytes_of(path: &Path) -> Vec<u8> {
@@ -95,6 +100,7 @@ impl InitConfig {
             region_size: self.regions.size(),
             fs_mount: self.fs_mount.as_deref().map(bytes_of),
             cluster_proc: self.cluster_proc,
+            plain_stub: !self.setuid_stub,
             cluster: self.cluster.clone(),
             key: self.key.to_vec(),
             incarnation: self.incarnation.0,
@@ -127,6 +133,7 @@ impl InitConfig {
             regions,
             fs_mount: wire.fs_mount.map(path_of),
             cluster_proc: wire.cluster_proc,
+            setuid_stub: !wire.plain_stub,
             cluster: wire.cluster,
             key,
             incarnation: Incarnation(wire.incarnation),
@@ -169,6 +176,7 @@ mod tests {
             regions: PidRegions::new(16_384).unwrap(),
             fs_mount: Some("/ssi".into()),
             cluster_proc: true,
+            setuid_stub: false,
             cluster: "demo".into(),
             key: [7; 32],
             incarnation: Incarnation(99),

@@ -5,6 +5,7 @@
 use super::arch::{self, Registers};
 use super::capture::{ACTION_BYTES, TIMER_BYTES};
 use super::image::{Credentials, Image, Kind, Thread};
+use super::process::Process;
 use super::rebuild::MOVER;
 use super::source::word;
 use super::tracee::{Calls, Saved, Tracee};
@@ -62,9 +63,9 @@ pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clo
         set_credentials(&mut calls, &credentials, &current, image.keeps_capabilities);
         set_thread(&mut calls, leader, thread);
         tracee.run(thread.id, &calls)?;
-    }
-    if tracee.process.status()?.credentials().uids != credentials.uids {
-        return Err(Error::refused("its credentials cannot be restored"));
+        if let Some(what) = difference(&credentials, &Process(thread.id).status()?.credentials()) {
+            return Err(Error::refused(format!("its {what} cannot be restored")));
+        }
     }
     let mut calls = tracee.calls();
     calls.must(
@@ -249,6 +250,7 @@ fn set_credentials(calls: &mut Calls, wanted: &Credentials, current: &Credential
         .map(|shift| [effective, permitted, inheritable].map(|set| ((set >> shift) as u32).to_ne_bytes()));
     let arguments = [calls.words(&[CAPABILITY_VERSION_3]), calls.bytes(halves.as_flattened().as_flattened())];
     calls.must("restore capabilities", libc::SYS_capset, &arguments);
+    prctl(calls, libc::PR_CAP_AMBIENT, [libc::PR_CAP_AMBIENT_CLEAR_ALL as u64, 0]);
     for capability in members(ambient) {
         prctl(calls, libc::PR_CAP_AMBIENT, [libc::PR_CAP_AMBIENT_RAISE as u64, capability]);
     }
@@ -256,6 +258,21 @@ fn set_credentials(calls: &mut Calls, wanted: &Credentials, current: &Credential
     if wanted.no_new_privs {
         prctl(calls, libc::PR_SET_NO_NEW_PRIVS, [1, 0]);
     }
+}
+
+/// What a restored thread has got wrong. This node may confine it further, by a smaller bounding set or by `no_new_privs`.
+fn difference(wanted: &Credentials, found: &Credentials) -> Option<&'static str> {
+    const BOUNDING: usize = 3;
+    let mut allowed = wanted.capabilities.clone();
+    allowed[BOUNDING] &= found.capabilities[BOUNDING];
+    let checks = [
+        (found.uids != wanted.uids, "user ids"),
+        (found.gids != wanted.gids, "group ids"),
+        (found.groups != wanted.groups, "supplementary groups"),
+        (found.capabilities != allowed, "capabilities"),
+        (wanted.no_new_privs && !found.no_new_privs, "no_new_privs flag"),
+    ];
+    checks.into_iter().find(|check| check.0).map(|check| check.1)
 }
 
 fn set_thread(calls: &mut Calls, leader: u32, thread: &Thread) {
@@ -331,4 +348,33 @@ fn set_registers(tracee: &mut Tracee, thread: &Thread) -> Result<(), Error> {
         .context("restore vector registers")?;
     tracee.threads.insert(thread.id, Saved { registers, blocked: thread.blocked });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_thread_may_differ_only_by_being_more_confined() {
+        let wanted = Credentials {
+            uids: vec![7; 4],
+            gids: vec![8; 4],
+            groups: vec![5, 6],
+            capabilities: vec![1, 1, 0, 0b111, 0],
+            no_new_privs: true,
+        };
+        let after = |change: &dyn Fn(&mut Credentials)| {
+            let mut found = wanted.clone();
+            change(&mut found);
+            difference(&wanted, &found)
+        };
+        assert_eq!(after(&|found| found.capabilities[3] = 0b011), None);
+        assert_eq!(after(&|found| found.uids[2] = 0), Some("user ids"));
+        assert_eq!(after(&|found| found.gids[3] = 0), Some("group ids"));
+        assert_eq!(after(&|found| found.groups.push(0)), Some("supplementary groups"));
+        assert_eq!(after(&|found| found.no_new_privs = false), Some("no_new_privs flag"));
+        for set in 0..5 {
+            assert_eq!(after(&|found| found.capabilities[set] |= 1 << 21), Some("capabilities"));
+        }
+    }
 }

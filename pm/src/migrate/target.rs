@@ -131,7 +131,12 @@ impl Target {
             || ["ns/mnt", "ns/user", "root"]
                 .iter()
                 .any(|name| restorer.link(name).ok() != Process::own().link(name).ok());
+        let is_setuid = std::fs::metadata(STUB).is_ok_and(|stub| stub.mode() & libc::S_ISUID != 0);
         let checks = [
+            (
+                !is_root && !is_setuid,
+                "only root's processes can return home, because node.toml has setuid_stub = false",
+            ),
             (
                 is_confined,
                 "its shadow cannot gain the privileges to restore it (no_new_privs, bounding set or namespace)",

@@ -62,6 +62,7 @@ impl Node {
             regions: PidRegions::new(wish.region).unwrap(),
             fs_mount: wish.fuse.then(|| "/ssi".into()),
             cluster_proc: wish.fuse,
+            setuid_stub: true,
             cluster: "test".into(),
             key: KEY,
             incarnation: Incarnation(5),
