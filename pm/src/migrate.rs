@@ -15,6 +15,7 @@ pub(crate) mod arch;
 mod capture;
 pub(crate) mod clock;
 mod descriptors;
+mod directory;
 mod files;
 pub(crate) mod image;
 mod memory;

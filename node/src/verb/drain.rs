@@ -1,7 +1,7 @@
 //! `ssi node drain`: keeps new work off a node, and may move its processes away.
 
 use super::membership::{Named, drain};
-use super::migrate::carry_out;
+use super::migrate::{carry_out, warn};
 use super::{Outcome, find_node, print_json, print_table, view};
 use crate::{Error, note};
 use admin::Place;
@@ -101,6 +101,7 @@ fn evacuate(place: &Place, pid: u32, targets: &mut [Target]) -> Result<u32, Vec<
             MoveRequest { pid, target: target.node, cause: "drain".into(), ..MoveRequest::default() };
         let done = carry_out(place, request).map_err(|error| vec![error.to_string()])?;
         if done.state() == MoveState::Moved {
+            warn(&done);
             target.cost = target.cost.saturating_add(target.step);
             return Ok(target.node);
         }

@@ -19,7 +19,8 @@ const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(
     after_help = "The process keeps its pid, parent, terminal, standard streams and files on /ssi. One with sockets, children, \
-    writable shared memory, locks or writable node-local files is refused, and runs on."
+    writable shared memory, locks or writable node-local files (as standard streams too) is refused, and runs on. \
+    Files that it has closed in /tmp or another node-local directory stay behind."
 )]
 pub struct Migrate {
     /// The process.
@@ -76,6 +77,7 @@ impl Migrate {
             ..MoveRequest::default()
         };
         let done = carry_out(&place, request)?;
+        warn(&done);
         match done.state() {
             _ if self.json => drop(print_json(&as_json(&done))?),
             MoveState::Movable => say!("process {pid} can move")?,
@@ -87,6 +89,13 @@ impl Migrate {
             MoveState::Moved | MoveState::Moving => {}
         }
         Ok(u8::from(done.errno().is_some()))
+    }
+}
+
+/// Prints the warnings about a process that has moved, or could.
+pub fn warn(done: &Move) {
+    for warning in done.warnings.iter().filter(|_| done.errno().is_none()) {
+        note!("warning: process {}: {warning}", done.pid);
     }
 }
 
@@ -193,7 +202,13 @@ fn state(known: &Move) -> String {
 
 /// Why it moved, and why not.
 fn reason(known: &Move) -> String {
-    [&known.cause].into_iter().chain(&known.reasons).cloned().collect::<Vec<_>>().join("; ")
+    [&known.cause]
+        .into_iter()
+        .chain(&known.reasons)
+        .chain(&known.warnings)
+        .cloned()
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 fn began(known: &Move) -> String {
@@ -216,6 +231,7 @@ fn as_json(known: &Move) -> serde_json::Value {
         "pid": known.pid, "command": known.name, "from": known.source, "to": known.target, "state": state(known),
         "cause": known.cause, "reasons": known.reasons, "began_ms": known.began_ms, "memory_bytes": known.memory_bytes,
         "sent_bytes": known.sent_bytes, "frozen_us": known.frozen_us, "elapsed_us": known.elapsed_us,
+        "warnings": known.warnings,
     })
 }
 

@@ -1,5 +1,6 @@
 //! The steps of a move. The driver in the source's `ssid` sends each to a mover, through the `ssi-init` of the mover's node.
 
+use super::directory::LocalDirectory;
 use super::image::{FileId, Image, Machine, Mapping};
 use super::ranges::Range;
 use crate::wire::modes::TerminalModes;
@@ -104,6 +105,9 @@ pub struct Offer {
     pub timers: u32,
     #[prost(uint32, tag = "10")]
     pub descriptor_max: u32,
+    /// The working directory, if it is writable and outside the cluster filesystem.
+    #[prost(message, optional, tag = "11")]
+    pub directory: Option<LocalDirectory>,
 }
 
 /// Where one end of a task's streams stands.
@@ -247,6 +251,9 @@ pub struct Reply {
     /// To a new daemon: the move in `plan` was interrupted after its commit point.
     #[prost(bool, tag = "20")]
     pub committed: bool,
+    /// `Begin`, `Offer`: how the process may behave differently after the move.
+    #[prost(string, repeated, tag = "21")]
+    pub warnings: Vec<String>,
 }
 
 impl Order {

@@ -1,6 +1,7 @@
 //! The mover on the node that a process leaves.
 
 use super::descriptors::{Classifier, Streams};
+use super::directory::LocalDirectory;
 use super::files::Files;
 use super::image::{Image, Kind};
 use super::memory::{self, Area};
@@ -39,6 +40,9 @@ pub struct Source {
     spec: Option<TaskSpec>,
     /// The streams and relatives that the target was told of.
     offered: Option<TaskSpec>,
+    /// The user and the writable node-local working directory that the target was told of.
+    user: Credentials,
+    directory: Option<LocalDirectory>,
     areas: Vec<Area>,
     tracker: Option<Tracker>,
     /// Pages that no reply has named yet.
@@ -62,6 +66,8 @@ impl Source {
             classifier: Classifier::new(process, streams, begin.caller),
             spec: begin.spec.clone(),
             offered: None,
+            user: Credentials::default(),
+            directory: None,
             areas: Vec::new(),
             tracker: None,
             unlisted: Vec::new(),
@@ -131,6 +137,10 @@ impl Source {
             survey.reasons.extend(error.reasons());
             Vec::new()
         });
+        let id = |ids: &[u32]| ids.get(1).copied().unwrap_or(u32::MAX);
+        let (uid, gid) = (id(&credentials.uids), id(&credentials.gids));
+        self.user = Credentials { uid, gid, groups: credentials.groups };
+        self.directory = self.local_directory(&survey.image);
         let (required, mapped) = survey.files();
         let offer = Offer {
             name: survey.name(),
@@ -149,17 +159,20 @@ impl Source {
             threads: survey.threads.clone(),
             timers: timers.last().map_or(0, |timer| timer.id + 1),
             descriptor_max: survey.image.descriptors.last().map_or(0, |last| last.number),
+            directory: self.directory.clone(),
         };
         let mut spec = match self.spec.clone() {
             Some(spec) => self.onward(spec)?,
             None => self.first(&survey.image)?,
         };
-        let id = |ids: &[u32]| ids.get(1).copied().unwrap_or(u32::MAX);
-        let (uid, gid) = (id(&credentials.uids), id(&credentials.gids));
-        spec.credentials = Some(Credentials { uid, gid, groups: credentials.groups });
+        spec.credentials = Some(self.user.clone());
         (self.areas, self.offered) = (survey.areas, Some(streams_of(&spec)));
         let (plan, reasons) = (Some(self.plan), survey.reasons);
         Ok(Reply { reasons, plan, offer: Some(offer), spec: Some(spec), ..Reply::default() })
+    }
+
+    fn local_directory(&self, image: &Image) -> Option<LocalDirectory> {
+        LocalDirectory::if_writable(image.directory.as_ref()?, &self.user)
     }
 
     fn family(&self) -> Result<Family, Error> {
@@ -272,6 +285,9 @@ impl Source {
         let Survey { mut image, areas, mut reasons, .. } = self.survey(missing, true)?;
         if self.spec.is_none() && self.offered != Some(streams_of(&self.first(&image)?)) {
             reasons.push("its standard streams or its relatives changed during the move".into());
+        }
+        if self.local_directory(&image).is_some_and(|directory| Some(directory) != self.directory) {
+            reasons.push("its working directory changed during the move".into());
         }
         for (tid, saved) in &mut tracee.threads {
             if !saved.registers.is_native() {

@@ -114,8 +114,20 @@ impl Target {
         let is_missing = |file: &&FileId| self.files.open(file, OFlags::RDONLY, &self.user).is_err();
         let missing = offer.mapped.iter().filter(is_missing).map(|file| file.path.clone()).collect();
         reasons.extend(self.obstacles(offer.timers, offer.descriptor_max)?);
+        let other = offer
+            .directory
+            .iter()
+            .filter(|directory| !directory.is_here(&self.user, source.boot_id == own.boot_id));
+        let warnings = other
+            .map(|directory| {
+                format!(
+                    "its working directory {} is another one there, without the files that it wrote",
+                    shown(&directory.path)
+                )
+            })
+            .collect();
         self.offer = offer;
-        Ok(Reply { reasons, missing, ..Reply::default() })
+        Ok(Reply { reasons, warnings, missing, ..Reply::default() })
     }
 
     /// What the stub, or the shadow in its place, could not restore. `timers` is above the highest timer id.

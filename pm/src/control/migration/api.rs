@@ -39,7 +39,7 @@ pub struct MoveRequest {
     /// The descriptor over which the process itself asks.
     #[prost(uint32, optional, tag = "8")]
     pub caller: Option<u32>,
-    /// Mark it for load levelling on the target, where the parent that it inherited that from is not.
+    /// Mark it for load levelling on the target, where the parent that it inherited that from is not. A warning of the target then refuses the move.
     #[prost(bool, tag = "9")]
     pub levelled: bool,
 }
@@ -137,6 +137,9 @@ pub struct Move {
     /// The process's owner.
     #[prost(uint32, tag = "16")]
     pub uid: u32,
+    /// How the process may behave differently on the target.
+    #[prost(string, repeated, tag = "17")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]

@@ -149,6 +149,7 @@ impl Driver {
         let memory_bytes = offer.memory_bytes;
         self.progress.state.send_modify(|state| {
             (state.name, state.memory_bytes) = (offer.name.clone(), memory_bytes);
+            state.warnings.clone_from(&found.warnings);
             state.uid = plan.task.map_or(0, |task| task.uid);
         });
         let mut reasons = std::mem::take(&mut found.reasons);
@@ -160,6 +161,12 @@ impl Driver {
         let offered = self.offer(found, &memory).await;
         reasons.extend(offered.as_ref().err().into_iter().flatten().cloned());
         let (Ok(accepted), true) = (offered, reasons.is_empty()) else { return Err(reasons) };
+        let warnings = self.of_target(accepted.warnings);
+        if self.request.levelled && !warnings.is_empty() {
+            // No user asked for this move or would read a warning.
+            return Err(warnings);
+        }
+        self.progress.state.send_modify(|state| state.warnings.extend(warnings));
         if self.request.check {
             return Ok(());
         }
