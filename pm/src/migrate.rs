@@ -12,8 +12,10 @@
 //! confirmed that it discarded the copy.
 
 pub(crate) mod arch;
+mod call_sites;
 mod capture;
 pub(crate) mod clock;
+mod cpu_clocks;
 mod descriptors;
 mod directory;
 mod files;

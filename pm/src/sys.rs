@@ -3,6 +3,7 @@
 //! Invariant: no function here has a contract that a safe caller could break; each `unsafe` block names what
 //! makes it sound. Nothing here decides anything.
 
+pub(crate) mod clock_hook;
 pub mod clone;
 pub mod deputy;
 pub mod doorstep;

@@ -116,14 +116,19 @@ fn of(error: std::io::Error) -> Errno {
 /// True to what the copy takes for granted: the kernel's code at its old addresses, and a processor that can do the same.
 fn fits(image: &Image, own: &[Mapping]) -> Result<(), Errno> {
     let part = |name: &str, parts: &[Mapping]| parts.iter().find(|part| part.kernel == name).cloned();
-    let code = part("[vdso]", own).map(|part| crate::sys::vessel::kernel_code(&part)).unwrap_or_default();
-    let same_code = image.vdso == code;
+    let same_code = image.vdso == own_vdso()?;
     let here = crate::client::processor();
     let able = image.processor.split(' ').all(|flag| here.split(' ').any(|own| own == flag));
     let moved = image.mappings.iter().filter(|part| !part.kernel.is_empty());
     let same_parts =
         moved.clone().all(|wanted| part(&wanted.kernel, own).is_some_and(|own| own.length == wanted.length));
     if same_code && able && same_parts { Ok(()) } else { Err(Errno::NOEXEC) }
+}
+
+/// The content of this process's vDSO.
+pub(crate) fn own_vdso() -> Result<Vec<u8>, Errno> {
+    let vdso = own_mappings()?.into_iter().find(|part| part.kernel == "[vdso]");
+    Ok(vdso.as_ref().map(crate::sys::vessel::kernel_code).unwrap_or_default())
 }
 
 /// This process's own parts that the kernel made.

@@ -160,10 +160,8 @@ fn describe(still: &mut Still) -> Result<(Image, File), Errno> {
         match part.name {
             // The kernel has it at the same place in every process.
             "[vsyscall]" => continue,
-            "[vdso]" => {
-                image.vdso = vec![0; part.mapping.length as usize];
-                read_pages(&memory, part.mapping.start, &mut image.vdso);
-            }
+            // This process's own, because that of a process that has migrated is patched.
+            "[vdso]" => image.vdso = crate::vessel::own_vdso()?,
             _ if !part.mapping.kernel.is_empty() => {}
             _ => part.content(&pages, &mut image.runs)?,
         }

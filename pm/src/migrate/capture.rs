@@ -1,6 +1,7 @@
 //! Reads the state of a stopped process that only the process itself can ask the kernel for.
 
-use super::image::{Image, Thread, Timer};
+use super::cpu_clocks::{self, Query};
+use super::image::{CallSite, CpuTime, Image, Thread, Timer};
 use super::process::{Process, Status};
 use super::tracee::Tracee;
 use super::{Context, Error, arch, memory};
@@ -18,7 +19,7 @@ const SECURE_KEEP_CAPS: u64 = 1 << 4;
 const NICE: usize = 19;
 
 /// Completes `image`. The process is left as it was, also after an error.
-pub fn capture(tracee: &mut Tracee, image: &mut Image) -> Result<(), Error> {
+pub fn capture(tracee: &mut Tracee, image: &mut Image, sites: &[CallSite]) -> Result<(), Error> {
     let leader = tracee.leader();
     let mut tids: Vec<u32> = tracee.threads.keys().copied().collect();
     tids.sort_by_key(|tid| *tid != leader);
@@ -28,8 +29,10 @@ pub fn capture(tracee: &mut Tracee, image: &mut Image) -> Result<(), Error> {
     image.oom_score_adj = tracee.process.text("oom_score_adj")?.trim().parse().unwrap_or(0);
     tracee.take_control(memory::vdso(&image.mappings)?)?;
     let captured = tracee.map_scratch(0).and_then(|()| {
-        image.threads.iter_mut().try_for_each(|thread| query_thread(tracee, thread))?;
-        query_process(tracee, image)?;
+        let mut times = Vec::new();
+        image.threads.iter_mut().try_for_each(|thread| query_thread(tracee, thread, &mut times))?;
+        query_process(tracee, image, &mut times)?;
+        image.cpu_clocks = Some(cpu_clocks::capture(tracee, sites, times)?);
         read_signals_and_timers(tracee, image)
     });
     tracee.put_back()?;
@@ -59,7 +62,7 @@ fn read_thread(tracee: &Tracee, tid: u32) -> Result<Thread, Error> {
     })
 }
 
-fn query_thread(tracee: &mut Tracee, thread: &mut Thread) -> Result<(), Error> {
+fn query_thread(tracee: &mut Tracee, thread: &mut Thread, times: &mut Vec<CpuTime>) -> Result<(), Error> {
     let mut calls = tracee.calls();
     let stack = calls.buffer(STACK_BYTES);
     let [clear_tid, death_signal, list, list_length, priority] = [(); 5].map(|()| calls.buffer(8));
@@ -80,7 +83,9 @@ fn query_thread(tracee: &mut Tracee, thread: &mut Thread) -> Result<(), Error> {
     let io_priority = calls.may(libc::SYS_ioprio_get, &[1, 0]);
     let slack = calls.must("read the timer slack", libc::SYS_prctl, &[libc::PR_GET_TIMERSLACK as u64]);
     let personality = calls.must("read the personality", libc::SYS_personality, &[0xffff_ffff]);
+    let clocks = Query::of_thread(&mut calls, thread.id);
     let results = tracee.run(thread.id, &calls)?;
+    times.extend(clocks.answer(tracee, &results)?);
     if results[policy] as i32 & !libc::SCHED_RESET_ON_FORK == libc::SCHED_DEADLINE {
         return Err(Error::refused("it uses deadline scheduling"));
     }
@@ -97,7 +102,7 @@ fn query_thread(tracee: &mut Tracee, thread: &mut Thread) -> Result<(), Error> {
     Ok(())
 }
 
-fn query_process(tracee: &mut Tracee, image: &mut Image) -> Result<(), Error> {
+fn query_process(tracee: &mut Tracee, image: &mut Image, times: &mut Vec<CpuTime>) -> Result<(), Error> {
     let mut calls = tracee.calls();
     let actions = calls.buffer(64 * ACTION_BYTES);
     for signal in 1..=64 {
@@ -119,7 +124,9 @@ fn query_process(tracee: &mut Tracee, image: &mut Image) -> Result<(), Error> {
         .iter()
         .map(|open| calls.must("read descriptor flags", libc::SYS_fcntl, &flags(open.number)))
         .collect();
+    let clocks = Query::of_process(&mut calls);
     let results = tracee.run(tracee.leader(), &calls)?;
+    times.extend(clocks.answer(tracee, &results)?);
     image
         .descriptors
         .iter_mut()

@@ -240,6 +240,46 @@ pub struct Image {
     /// The processor features it has asked permission for.
     #[prost(uint64, tag = "24")]
     pub features: u64,
+    #[prost(message, optional, tag = "25")]
+    pub cpu_clocks: Option<CpuClocks>,
+}
+
+/// A place where the process makes a system call that reads a CPU clock.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CallSite {
+    #[prost(uint64, tag = "1")]
+    pub address: u64,
+    /// The original instructions, up to the system call.
+    #[prost(bytes = "vec", tag = "2")]
+    pub code: Vec<u8>,
+    /// The address of its hook; 0 if it has none yet.
+    #[prost(uint64, tag = "3")]
+    pub hook: u64,
+}
+
+/// A row of the hooks' table; `sys::clock_hook` has the keys and their units.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct CpuTime {
+    #[prost(sint64, tag = "1")]
+    pub key: i64,
+    #[prost(uint64, tag = "2")]
+    pub total: u64,
+    #[prost(uint64, tag = "3")]
+    pub user: u64,
+    #[prost(uint64, tag = "4")]
+    pub system: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CpuClocks {
+    #[prost(message, repeated, tag = "1")]
+    pub sites: Vec<CallSite>,
+    /// The time used on all nodes so far.
+    #[prost(message, repeated, tag = "2")]
+    pub times: Vec<CpuTime>,
+    /// Differs from the generation that the hooks have.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
 }
 
 /// What a process can depend on in the machine it runs on.

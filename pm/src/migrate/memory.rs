@@ -63,6 +63,15 @@ impl Area {
         SPECIAL.contains(&&self.path[..])
     }
 
+    pub fn is_code(&self) -> bool {
+        self.permissions == "r-xp"
+    }
+
+    pub fn is_libc(&self) -> bool {
+        let name = self.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+        [&b"libc.so"[..], b"libc-2.", b"ld-musl"].iter().any(|prefix| name.starts_with(prefix))
+    }
+
     fn may_have_guards(&self) -> bool {
         self.has("gu") || self.inode == 0 && self.has("wr") && self.range.len() <= UNMARKED_GUARDED_BYTES_MAX
     }

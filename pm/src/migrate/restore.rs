@@ -4,6 +4,7 @@
 
 use super::arch::{self, Registers};
 use super::capture::{ACTION_BYTES, TIMER_BYTES};
+use super::cpu_clocks::{self, Query};
 use super::image::{Credentials, Image, Kind, Thread};
 use super::process::Process;
 use super::rebuild::MOVER;
@@ -54,6 +55,7 @@ pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clo
     }
     tracee.run(leader, &calls)?;
     let current = tracee.process.status()?.credentials();
+    let mut times = Vec::new();
     for thread in &image.threads {
         if thread.id != leader {
             tracee.adopt(thread.id)?;
@@ -62,7 +64,9 @@ pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clo
         set_schedule(&mut calls, thread);
         set_credentials(&mut calls, &credentials, &current, image.keeps_capabilities);
         set_thread(&mut calls, leader, thread);
-        tracee.run(thread.id, &calls)?;
+        let query = Query::of_thread(&mut calls, thread.id);
+        let results = tracee.run(thread.id, &calls)?;
+        times.extend(query.answer(tracee, &results)?);
         if let Some(what) = difference(&credentials, &Process(thread.id).status()?.credentials()) {
             return Err(Error::refused(format!("its {what} cannot be restored")));
         }
@@ -78,7 +82,10 @@ pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clo
         calls.must("queue a signal", libc::SYS_rt_sigqueueinfo, &arguments);
     }
     set_timers(&mut calls, image);
-    tracee.run(leader, &calls)?;
+    let query = Query::of_process(&mut calls);
+    let results = tracee.run(leader, &calls)?;
+    times.extend(query.answer(tracee, &results)?);
+    image.cpu_clocks.iter().try_for_each(|clocks| cpu_clocks::restore(tracee, clocks, &times))?;
     image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
     tracee.put_back()
 }

@@ -3,7 +3,7 @@
 use super::descriptors::{Classifier, Streams};
 use super::directory::LocalDirectory;
 use super::files::Files;
-use super::image::{Image, Kind};
+use super::image::{CallSite, Image, Kind};
 use super::memory::{self, Area};
 use super::process::Process;
 use super::protocol::{Hop, Offer, Order, Plan, Reply, Step};
@@ -11,7 +11,7 @@ use super::ranges::{self, Range};
 use super::survey::{self, Survey};
 use super::tracee::Tracee;
 use super::tracking::Tracker;
-use super::{Context, Error, SHADOW_FLAG, capture, clock, refuse_if_any};
+use super::{Context, Error, SHADOW_FLAG, call_sites, capture, clock, cpu_clocks, refuse_if_any};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
 use crate::wire::kin::Family;
@@ -44,6 +44,7 @@ pub struct Source {
     user: Credentials,
     directory: Option<LocalDirectory>,
     areas: Vec<Area>,
+    sites: Vec<CallSite>,
     tracker: Option<Tracker>,
     /// Pages that no reply has named yet.
     unlisted: Vec<Range>,
@@ -69,6 +70,7 @@ impl Source {
             user: Credentials::default(),
             directory: None,
             areas: Vec::new(),
+            sites: Vec::new(),
             tracker: None,
             unlisted: Vec::new(),
             frozen: None,
@@ -141,6 +143,8 @@ impl Source {
         let (uid, gid) = (id(&credentials.uids), id(&credentials.gids));
         self.user = Credentials { uid, gid, groups: credentials.groups };
         self.directory = self.local_directory(&survey.image);
+        self.sites = call_sites::find(self.process, &survey.areas)?;
+        let warnings = self.clock_warning(&survey.image).into_iter().collect();
         let (required, mapped) = survey.files();
         let offer = Offer {
             name: survey.name(),
@@ -168,11 +172,20 @@ impl Source {
         spec.credentials = Some(self.user.clone());
         (self.areas, self.offered) = (survey.areas, Some(streams_of(&spec)));
         let (plan, reasons) = (Some(self.plan), survey.reasons);
-        Ok(Reply { reasons, plan, offer: Some(offer), spec: Some(spec), ..Reply::default() })
+        Ok(Reply { reasons, warnings, plan, offer: Some(offer), spec: Some(spec), ..Reply::default() })
     }
 
     fn local_directory(&self, image: &Image) -> Option<LocalDirectory> {
         LocalDirectory::if_writable(image.directory.as_ref()?, &self.user)
+    }
+
+    fn clock_warning(&self, image: &Image) -> Option<String> {
+        let vdso = memory::vdso(&image.mappings).ok()?;
+        let is_in_vdso = |site: &CallSite| {
+            site.number() == Some(call_sites::CLOCK_GETTIME) && (vdso.start..vdso.end).contains(&site.address)
+        };
+        (!self.sites.iter().any(is_in_vdso))
+            .then(|| "its CPU clocks cannot continue with this kernel's vDSO".into())
     }
 
     fn family(&self) -> Result<Family, Error> {
@@ -300,11 +313,12 @@ impl Source {
             }
         }
         refuse_if_any(reasons)?;
-        capture::capture(tracee, &mut image)?;
+        capture::capture(tracee, &mut image, &self.sites)?;
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
         for mapping in image.mappings.iter_mut().filter(|_| !pages.guards.is_empty()) {
             mapping.guards = ranges::intersect(&[mapping.range()], &pages.guards);
         }
+        cpu_clocks::place_hooks(&mut image)?;
         let (unlisted, discard) = match &self.tracker {
             Some(tracker) => tracker.remainder(&pages),
             None => (pages.all, Vec::new()),

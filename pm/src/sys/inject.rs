@@ -172,6 +172,15 @@ pub(crate) fn take_written(pagemap: BorrowedFd<'_>, mut range: Range) -> io::Res
     Ok(all)
 }
 
+/// The offset of the first `needle` in `haystack`.
+pub(crate) fn find_bytes(haystack: &[u8], needle: &[u8]) -> Option<usize> {
+    // SAFETY: memmem(3) only reads the two slices.
+    let found = unsafe {
+        libc::memmem(haystack.as_ptr().cast(), haystack.len(), needle.as_ptr().cast(), needle.len())
+    };
+    (!found.is_null()).then(|| found.addr() - haystack.as_ptr().addr())
+}
+
 fn vectors(ranges: &[Range]) -> Vec<libc::iovec> {
     ranges
         .iter()

@@ -1,0 +1,196 @@
+//! Finds where a process makes the system calls that read CPU clocks, and generates the x86-64 code that redirects them to a hook.
+//!
+//! ```text
+//!  site:  mov eax, NUMBER   [other moves]   syscall   ...      patched:  jmp hook, in place of the first mov
+//!  hook:  mov eax, NUMBER   [other moves]   call sys::clock_hook   jmp ...
+//! ```
+
+use super::arch::SYSCALL;
+use super::image::CallSite;
+use super::memory::Area;
+use super::process::Process;
+use super::{Context, Error};
+use crate::sys::{clock_hook, inject};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+pub const GETRUSAGE: u8 = 98;
+pub const TIMES: u8 = 100;
+pub const CLOCK_GETTIME: u8 = 228;
+
+const MOV_EAX: u8 = 0xb8;
+const CALL: u8 = 0xe8;
+const JMP: u8 = 0xe9;
+/// The length of each of these three instructions.
+const PATCH_BYTES: usize = 5;
+/// The most bytes from the start of a site to its `syscall`.
+const PREFIX_BYTES_MAX: usize = 24;
+/// A hook starts with its site's entry code and a mark; the shared code follows.
+const MARK_OFFSET: usize = 48;
+const CODE_OFFSET: usize = 64;
+pub const TABLE_OFFSET: usize = CODE_OFFSET + clock_hook::TABLE_DISTANCE;
+const MARK: [u8; 8] = *b"ssi-cpu1";
+/// Limits for a process without a shared C library, all of whose code is searched.
+const SEARCHED_BYTES_MAX: u64 = 256 << 20;
+const SITES_MAX: usize = 32;
+const CHUNK_BYTES: u64 = 128 << 10;
+
+/// The sites in the vDSO and the C library, patched or not.
+pub fn find(process: Process, areas: &[Area]) -> Result<Vec<CallSite>, Error> {
+    let memory = File::open(process.path("mem")).context("open the process's memory")?;
+    let has_libc = areas.iter().any(Area::is_libc);
+    let searched =
+        areas.iter().filter(|area| area.is_code() && (!has_libc || area.is_libc() || area.is_special()));
+    let (mut sites, mut budget) = (Vec::new(), SEARCHED_BYTES_MAX);
+    let mut buffer = vec![0; CHUNK_BYTES as usize + PREFIX_BYTES_MAX + 1];
+    for area in searched {
+        let Some(left) = budget.checked_sub(area.range.len()) else { continue };
+        budget = left;
+        for chunk in (area.range.start..area.range.end).step_by(CHUNK_BYTES as usize) {
+            // Chunks overlap by the length of a site.
+            let length = buffer.len().min((area.range.end - chunk) as usize);
+            // A running process may have unmapped it.
+            let length = memory.read_at(&mut buffer[..length], chunk).unwrap_or(0);
+            sites.extend(search(&buffer[..length], chunk, |hook| {
+                let mut head = [0; CODE_OFFSET];
+                memory.read_exact_at(&mut head, hook).ok().map(|()| head)
+            }));
+        }
+    }
+    sites.dedup();
+    sites.truncate(SITES_MAX);
+    Ok(sites)
+}
+
+/// The sites in `code`, which lies at `base`. `read_hook` returns the bytes that a jump leads to.
+fn search(code: &[u8], base: u64, read_hook: impl Fn(u64) -> Option<[u8; CODE_OFFSET]>) -> Vec<CallSite> {
+    let site_at = |start: usize, end: usize| {
+        let (address, found) = (base + start as u64, &code[start..end]);
+        let (first, moves) = found.split_first_chunk::<PATCH_BYTES>()?;
+        match *first {
+            [MOV_EAX, GETRUSAGE | TIMES | CLOCK_GETTIME, 0, 0, 0] if are_moves(moves) => {
+                Some(CallSite { address, code: found.to_vec(), hook: 0 })
+            }
+            [JMP, distance @ ..] if are_moves(moves) => {
+                let hook =
+                    (address + PATCH_BYTES as u64).wrapping_add_signed(i32::from_le_bytes(distance).into());
+                let head = read_hook(hook)?;
+                let site = CallSite { address, code: head[..found.len()].to_vec(), hook };
+                (site.hook_code()[..CODE_OFFSET] == head).then_some(site)
+            }
+            _ => None,
+        }
+    };
+    let (mut sites, mut from) = (Vec::new(), 0);
+    while let Some(end) = inject::find_bytes(&code[from..], &SYSCALL).map(|offset| from + offset) {
+        let mut starts = (end.saturating_sub(PREFIX_BYTES_MAX)..end).rev();
+        sites.extend(starts.find_map(|start| site_at(start, end)));
+        from = end + 1;
+    }
+    sites
+}
+
+/// True if `code` consists of `mov` and `movsxd` instructions that work at any address.
+fn are_moves(mut code: &[u8]) -> bool {
+    while !code.is_empty() {
+        let rex = usize::from(code[0] & 0xf0 == 0x40);
+        let Some(&[0x63 | 0x89 | 0x8b, operands]) = code.get(rex..rex + 2) else { return false };
+        let operand_bytes = match (operands >> 6, operands & 7) {
+            (3, _) => 0,
+            // A base register and an 8-bit displacement, with or without an index byte.
+            (1, 4) => 2,
+            (1, _) => 1,
+            _ => return false,
+        };
+        let Some(rest) = code.get(rex + 2 + operand_bytes..) else { return false };
+        code = rest;
+    }
+    true
+}
+
+/// A `call` or `jmp` at `from`.
+fn branch(opcode: u8, from: u64, to: u64) -> [u8; PATCH_BYTES] {
+    let [a, b, c, d] = (to.wrapping_sub(from + PATCH_BYTES as u64) as u32).to_le_bytes();
+    [opcode, a, b, c, d]
+}
+
+impl CallSite {
+    /// The number of the system call.
+    pub fn number(&self) -> Option<u8> {
+        self.code.get(1).copied()
+    }
+
+    /// What replaces the site's first instruction.
+    pub fn patch(&self) -> [u8; PATCH_BYTES] {
+        branch(JMP, self.address, self.hook)
+    }
+
+    /// What the site starts with now.
+    pub fn current_code(&self) -> Vec<u8> {
+        if self.hook == 0 { self.code.clone() } else { self.patch().into() }
+    }
+
+    /// The hook's bytes up to its table.
+    pub fn hook_code(&self) -> Vec<u8> {
+        // lea rsp, [rsp - 128] and back: the interrupted function may keep data below its stack pointer.
+        const SKIP_RED_ZONE: [u8; 5] = [0x48, 0x8d, 0x64, 0x24, 0x80];
+        const UNDO_SKIP: [u8; 8] = [0x48, 0x8d, 0xa4, 0x24, 0x80, 0, 0, 0];
+        let behind_site = self.address + (self.code.len() + SYSCALL.len()) as u64;
+        let mut bytes = [&self.code[..], &SKIP_RED_ZONE].concat();
+        bytes.extend(branch(CALL, self.hook + bytes.len() as u64, self.hook + CODE_OFFSET as u64));
+        bytes.extend(UNDO_SKIP);
+        bytes.extend(branch(JMP, self.hook + bytes.len() as u64, behind_site));
+        bytes.resize(MARK_OFFSET, 0);
+        bytes.extend(MARK);
+        bytes.resize(CODE_OFFSET, 0);
+        bytes.extend(clock_hook::code());
+        bytes.resize(TABLE_OFFSET, 0);
+        bytes
+    }
+
+    /// Where in the hook a thread continues that has passed the site's first instruction but not made the call.
+    pub fn redirect(&self, instruction: u64) -> Option<u64> {
+        let offset = instruction.checked_sub(self.address)?;
+        (PATCH_BYTES as u64..=self.code.len() as u64).contains(&offset).then(|| self.hook + offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// ret; mov eax, 228; mov edi, r11d; mov rsi, [rbp - 48]; syscall; mov eax, 39; syscall.
+    const CODE: [u8; 22] = [
+        0xc3, 0xb8, 228, 0, 0, 0, 0x44, 0x89, 0xdf, 0x48, 0x8b, 0x75, 0xd0, 0x0f, 5, 0xb8, 39, 0, 0, 0, 0x0f,
+        5,
+    ];
+
+    #[test]
+    fn a_site_is_found_before_and_after_it_is_patched() {
+        let site = CallSite { address: 0x9001, code: CODE[1..13].to_vec(), hook: 0 };
+        assert_eq!(search(&CODE, 0x9000, |_| None), std::slice::from_ref(&site));
+
+        let (site, mut patched) = (CallSite { hook: 0x2000, ..site }, CODE);
+        patched[1..6].copy_from_slice(&site.patch());
+        let hook = |address| site.hook_code().first_chunk().copied().filter(|_| address == 0x2000);
+        assert_eq!(search(&patched, 0x9000, hook), std::slice::from_ref(&site));
+        assert_eq!(search(&patched, 0x9000, |_| Some([0x90; CODE_OFFSET])), []);
+        assert_eq!(
+            [0x9001, 0x9006, 0x900d, 0x900f].map(|at| site.redirect(at)),
+            [None, Some(0x2005), Some(0x200c), None]
+        );
+        assert!(clock_hook::code().len() <= clock_hook::TABLE_DISTANCE);
+    }
+
+    #[test]
+    fn damaged_code_yields_only_sites_that_end_in_a_system_call() {
+        let mut prng = base::Prng::new(36);
+        for _ in 0..5_000 {
+            let mut code = CODE;
+            code[prng.below(CODE.len() as u64) as usize] = prng.below(256) as u8;
+            for site in search(&code, 0, |_| None) {
+                assert!(code[site.address as usize + site.code.len()..].starts_with(&SYSCALL));
+            }
+        }
+    }
+}
