@@ -1,7 +1,9 @@
 //! Migration of running processes, and load levelling.
 
 mod faults;
+mod files;
 mod levelling;
+mod memory;
 mod programs;
 mod refusals;
 mod state;
@@ -19,12 +21,17 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A directory with `state.c` compiled; `None`, with the reason printed, where processes cannot move or be compiled.
 fn compile(flags: &[&str]) -> Option<tempfile::TempDir> {
+    compile_source("state", flags)
+}
+
+/// The same for another C program that talks like `state.c`, and takes its name.
+fn compile_source(name: &str, flags: &[&str]) -> Option<tempfile::TempDir> {
     if !can_move() {
         return None;
     }
     let dir = tempfile::Builder::new().prefix("ssi-migration").tempdir().unwrap();
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/migration/state.c");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cluster/migration/{name}.c"));
     let mut gcc = Command::new("gcc");
     gcc.args(["-Wall", "-Werror", "-pthread"])
         .args(flags)

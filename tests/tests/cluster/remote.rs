@@ -163,6 +163,18 @@ fn where_processes_run_is_told_to_programs() {
 }
 
 #[test]
+fn a_process_that_has_migrated_can_rfork() {
+    let Some(dir) = programs(&[]).filter(|_| cfg!(target_arch = "x86_64")) else { return };
+    let cluster = cluster!(3);
+    let script = "import ctypes as c, os\n\
+                  ssi = c.CDLL('./libssi.so.1')\n\
+                  assert ssi.migrate(c.c_long(2)) == 0\n\
+                  if ssi.rfork(c.c_long(3)): os.wait()\n\
+                  print(os.uname().nodename, flush=True)";
+    assert_eq!(lines(&cluster, &dir, &format!("/usr/bin/python3 -c \"{script}\"; true")), ["node3", "node2"]);
+}
+
+#[test]
 fn rfork_copies_the_process_to_another_node() {
     let Some(dir) = program("rfork") else { return };
     if cfg!(not(target_arch = "x86_64")) {

@@ -1,7 +1,7 @@
 //! What cannot move is refused, and runs on.
 
 use super::{Script, can_move, compile, start_state};
-use ssi_tests::cluster;
+use ssi_tests::{cluster, wait_until};
 
 #[test]
 fn check_lists_every_obstacle_and_the_process_runs_on() {
@@ -65,7 +65,7 @@ fn rights_pins_and_the_target_are_obeyed() {
     let private =
         Script::start(&cluster, 1, "cd /; echo 1 >/dev/shm/f; sh -c 'echo $$; read line' 5</dev/shm/f; true");
     assert!(refusal(&format!("migrate {} 2", private.line())).contains("on node 2: cannot open /dev/shm/f"));
-    ssi_tests::wait_until("node 2 takes it", super::PATIENCE, || {
+    wait_until("node 2 takes it", super::PATIENCE, || {
         cluster.sh(1, &format!("migrate --check {pid} 2")).code == 0
     });
     assert_eq!(script.node(), 1);
@@ -89,4 +89,37 @@ fn a_program_that_only_the_source_has_travels_as_a_copy() {
     );
     script.send("alive");
     assert_eq!([script.line(), script.line()], ["alive", "0"]);
+}
+
+#[test]
+fn without_the_set_user_id_stub_only_roots_processes_return_home() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: only root has other users");
+    }
+    let Some(dir) = compile(&[]) else { return };
+    let cluster = cluster!(3);
+    let (network, life, config) =
+        (cluster.network(3), cluster.life(1, 3), cluster.node_dir(3).join("node.toml"));
+    cluster.kill_node(3);
+    wait_until("node 3 has ended", super::PATIENCE, || cluster.pids(3).is_empty());
+    std::fs::write(&config, format!("setuid_stub = false\n{}", std::fs::read_to_string(&config).unwrap()))
+        .unwrap();
+    cluster.start_node(&network);
+    wait_until("node 3 is back", super::PATIENCE, || {
+        cluster.life(1, 3) > life && cluster.sh(1, "onnode 3 onnode 1 true").code == 0
+    });
+    assert_eq!(
+        cluster.ok(1, "for n in 2 3; do onnode $n stat -c %a /run/ssi/restore/ssi-stub; done"),
+        "4555\n555"
+    );
+    let user = "setpriv --reuid 61028 --regid 61028 --clear-groups";
+    for (prefix, end) in [("", 3), (user, 2)] {
+        let mut script =
+            Script::start(&cluster, 3, &format!("cd /; {prefix} {}/state 1; true", dir.path().display()));
+        let home = cluster.sh(1, &format!("migrate {0} 2 && migrate {0} 3", script.line()));
+        assert_eq!((script.node(), home.err.contains("setuid_stub = false")), (end, end == 2), "{home:?}");
+    }
+    let (mut guest, pid) = start_state(&cluster, &dir, user, "1");
+    cluster.ok(1, &format!("migrate {pid} 3"));
+    assert_eq!(guest.node(), 3);
 }

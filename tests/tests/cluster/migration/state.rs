@@ -1,6 +1,6 @@
 //! What a process keeps when it moves.
 
-use super::{PATIENCE, Script, assert_ran_once, can_move, compile, start_state};
+use super::{PATIENCE, Script, assert_ran_once, can_move, compile, compile_source, start_state};
 use ssi_tests::running::wait_state;
 use ssi_tests::terminal::{INTERRUPT, SUSPEND, Terminal};
 use ssi_tests::{Cluster, cluster, wait_until};
@@ -67,6 +67,20 @@ fn clocks_and_files_are_matched_on_another_machine() {
     }
     let ahead = "unshare --time --fork --monotonic 86400 --boottime 86400";
     tour(&cluster, start_state(&cluster, &dir, ahead, "1"), &[2, 3, 2, 3, 1]);
+}
+
+#[test]
+fn cpu_clocks_never_go_back() {
+    let cluster = cluster!(3);
+    for flags in [&[][..], &["-static"]] {
+        let Some(dir) = compile_source("clocks", flags) else { return };
+        let (mut script, pid) = start_state(&cluster, &dir, "", "");
+        for node in [2, 3, 2, 1, 3].into_iter().cycle().take(ssi_tests::scaled(5, 100)) {
+            cluster.ok(1, &format!("migrate {pid} {node}"));
+            assert_eq!(script.node(), node);
+        }
+        assert_eq!(script.finish(), "status 7");
+    }
 }
 
 #[test]

@@ -1,0 +1,90 @@
+//! A move changes no file's contents, and does not silently change the directory that a process writes to.
+
+use super::{PATIENCE, Script, can_move};
+use ssi_tests::{cluster, wait_until};
+
+/// Writes a header, waits for input, and seeks back to complete the header.
+const ARCHIVER: &str = "/usr/bin/python3 -c 'import os; os.write(1, b\"count=? record\"); os.write(2, b\"%d\\n\" % os.getpid()); \
+                        os.read(0, 1); os.lseek(1, 6, 0); os.write(1, b\"1\")'";
+
+#[test]
+fn a_seekable_standard_stream_still_seeks_or_the_move_is_refused() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    for (parent, file, obstacle) in [
+        ("", "/ssi/own", ""),
+        ("", "/dev/shm/local", "descriptor 1 is a writable node-local file"),
+        ("timeout --foreground 600", "/ssi/shared", "descriptor 1 is a file whose offset is shared"),
+    ] {
+        let mut script =
+            Script::start(&cluster, 1, &format!("cd /; {parent} {ARCHIVER} 2>&1 >{file}; cat {file}; echo"));
+        let moved = cluster.sh(1, &format!("migrate {} 2", script.line()));
+        assert!((moved.code == 0) == obstacle.is_empty() && moved.err.contains(obstacle), "{moved:?}");
+        assert_eq!(script.finish(), "count=1 record");
+    }
+
+    let rewind = "import os, signal; signal.pthread_sigmask(0, [10]); os.read(0, 2); print(os.getpid(), flush=True); signal.sigwait([10]); \
+                  print(os.lseek(0, 0, 1), os.pread(0, 4, 0).decode())";
+    cluster.ok(1, "echo word >/ssi/input");
+    let input = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&input, "word").unwrap();
+    for input in ["/ssi/input", input.path().to_str().unwrap()] {
+        let script =
+            Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -c '{rewind}' <{input}; true"));
+        cluster.ok(1, &format!("migrate {0} 2 && kill -USR1 {0}", script.line()));
+        assert_eq!(script.line(), "2 word");
+    }
+}
+
+#[test]
+fn a_directory_or_file_that_another_node_renamed_is_not_deleted() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    cluster.ok(1, "mkdir -p /ssi/runs/a /ssi/done/2024 /ssi/logs");
+    let work = "echo $$; read line; echo one >&5; echo two >&6; echo three >result; pwd -P";
+    let mut script =
+        Script::start(&cluster, 1, &format!("cd /ssi/runs/a; sh -c '{work}' 5>out 6>/ssi/logs/log; true"));
+    let pid = script.line();
+    cluster.ok(3, "cd /ssi; mv runs/a done/2024/b; mkdir runs/a; mv logs/log logs/log.1");
+    cluster.ok(3, &format!("migrate {pid} 2"));
+    assert_eq!(script.finish(), "/ssi/done/2024/b");
+    assert_eq!(cluster.ok(3, "cd /ssi/done/2024/b; cat out /ssi/logs/log.1 result"), "one\ntwo\nthree");
+
+    let script = Script::start(&cluster, 1, "cd /ssi/runs/a; sh -c 'echo $$; read line'; true");
+    let pid = script.line();
+    let refused = cluster.sh(3, &format!("rmdir /ssi/runs/a; migrate {pid} 2"));
+    assert!(refused.err.contains("its working directory was deleted"), "{refused:?}");
+}
+
+#[test]
+fn another_working_directory_stops_the_leveller_and_is_a_warning_otherwise() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2, "--cpus", "1");
+    let tmp = tempfile::tempdir().unwrap();
+    let tmp = tmp.path().display();
+    let spin = "loadlevel nice -n 5 sh -c 'while :; do :; done' & echo $!";
+    let script = Script::start(&cluster, 1, &format!("cd {tmp}; {spin}; {spin}; cat"));
+    let (first, second) = (script.line(), script.line());
+    let same = cluster.sh(1, &format!("migrate --check {first} 2"));
+    assert!(same.code == 0 && same.err.is_empty(), "{same:?}");
+
+    cluster.ok(2, &format!("mount -t tmpfs none {tmp}; loadlevel -a on"));
+    let warning = format!("on node 2: its working directory {tmp} is another one there");
+    wait_until("the leveller has skipped both", PATIENCE, || {
+        cluster.ok(1, "migrate --history").matches(&warning).count() >= 2
+    });
+    assert_eq!(cluster.ok(1, &format!("loadlevel -a off; where_pid {first} {second}")), "1\n1");
+    let moved = cluster.sh(1, &format!("migrate {first} 2"));
+    assert!(
+        moved.code == 0 && moved.err.contains(&format!("warning: process {first}: {warning}")),
+        "{moved:?}"
+    );
+    let drained = cluster.sh(2, "ssi node drain 1 --migrate");
+    assert!(drained.err.contains(&format!("warning: process {second}: {warning}")), "{drained:?}");
+}
