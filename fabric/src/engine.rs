@@ -18,6 +18,7 @@ mod fallback;
 mod filling;
 mod gate;
 mod guest;
+mod hotplug;
 mod inlet;
 mod links;
 mod memory;
@@ -47,6 +48,7 @@ use calls::Calls;
 use devices::Devices;
 use gate::Gate;
 use guest::Guests;
+use hotplug::Hotplug;
 use links::Links;
 use memory::Awaiting;
 use remote::Remote;
@@ -122,6 +124,7 @@ pub struct Engine {
     entries: Slab<Entry>,
     gate: Gate,
     devices: Devices,
+    hotplug: Hotplug,
     setups: Setups,
     links: Links,
     remotes: Slab<Remote>,
@@ -182,6 +185,7 @@ impl Engine {
             entries: Slab::new(),
             gate: Gate::default(),
             devices: Devices::default(),
+            hotplug: Hotplug::default(),
             setups: Setups::default(),
             links: Links::default(),
             remotes: Slab::new(),
@@ -316,6 +320,7 @@ impl Engine {
                 Alarm::Guest(session) => self.forget_guest(session, now),
                 Alarm::Accept => self.accept_again(now),
                 Alarm::Devices => self.look_after_devices(now),
+                Alarm::Hotplug => self.search_ports(now),
                 Alarm::Unheard => self.look_for_unheard(now),
             }
         }

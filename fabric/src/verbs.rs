@@ -41,7 +41,7 @@ pub use adapter::{Adapter, News};
 pub use completion::{COMPLETIONS_MAX, Completion, CompletionQueue, Completions, Failure, Work};
 pub use connection::{Coordinates, State};
 pub use device::{Atomics, Device, Limits};
-pub(crate) use discovery::discover;
+pub(crate) use discovery::{discover, fingerprint};
 pub use error::Error;
 pub use event::DeviceEvent;
 pub use link::VerbsLink;

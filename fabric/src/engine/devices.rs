@@ -1,20 +1,20 @@
 //! The RDMA devices of an endpoint: one for each rail whose address a device has, and the connections that are being set up through them.
 //!
-//! They are opened when the endpoint starts, if it may use verbs. `fallback.rs` deals with peers that they do not reach.
+//! `hotplug.rs` opens them. `fallback.rs` deals with peers that they do not reach.
 //!
 //! Invariant: a connection that is being set up belongs to a setup, and ends with it.
 
 use super::links::{Linked, Links};
 use super::remote::Place;
 use super::setups::{Phase, Proved, Setup, SetupError};
-use super::{Alarm, Engine, Entry};
+use super::{Alarm, Engine};
+use crate::RdmaStatus;
 use crate::provider::Provider;
-use crate::reactor::Reactor;
+use crate::reactor::{Reactor, Token};
 use crate::region::{DeviceKey, Memory, RemoteKey};
 use crate::session::{Lane, LinkId};
-use crate::setup::{Open, QueuePair, Security};
-use crate::verbs::{Adapter, Pending, VerbsLink, discover};
-use crate::{RdmaSettings, RdmaStatus, rdma_devices};
+use crate::setup::{Open, QueuePair};
+use crate::verbs::{Adapter, Pending, VerbsLink};
 use base::time::Time;
 use std::collections::BTreeMap;
 use std::io;
@@ -28,33 +28,57 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 /// The devices of an endpoint.
 #[derive(Default)]
 pub struct Devices {
-    /// By the number of their rail.
-    rails: Vec<Arc<Adapter>>,
+    pub rails: Vec<Rail>,
+    /// Bytes read and written by the rails that were removed.
+    removed_bytes: (u64, u64),
     /// By the number of their setup.
     pending: BTreeMap<u64, Pending>,
     /// Operations are looked after.
     watched: bool,
     /// Why listening addresses have no port.
-    problems: Vec<String>,
+    pub problems: Vec<String>,
+}
+
+/// An adapter that is in use.
+pub struct Rail {
+    /// Its name in device keys.
+    pub number: u8,
+    pub token: Token,
+    pub adapter: Arc<Adapter>,
 }
 
 impl Devices {
-    fn warn(&mut self, problem: String) {
-        tracing::warn!("using TCP: {problem}");
-        self.problems.push(problem);
-    }
-
     /// The local part of the status.
     pub fn status(&self) -> RdmaStatus {
-        let mut status = RdmaStatus { problems: self.problems.clone(), ..RdmaStatus::default() };
-        self.rails.iter().for_each(|rail| rail.report(&mut status));
+        let (problems, (read_bytes, write_bytes)) = (self.problems.clone(), self.removed_bytes);
+        let mut status = RdmaStatus { problems, read_bytes, write_bytes, ..RdmaStatus::default() };
+        self.rails.iter().for_each(|rail| rail.adapter.report(&mut status));
         status
     }
 
     /// The rail with this address.
-    fn at(&self, ip: IpAddr) -> Option<(u8, &Arc<Adapter>)> {
-        let at = self.rails.iter().position(|rail| rail.ip() == ip.to_canonical())?;
-        Some((u8::try_from(at).ok()?, &self.rails[at]))
+    pub fn at(&self, ip: IpAddr) -> Option<&Rail> {
+        self.rails.iter().find(|rail| rail.adapter.ip() == ip.to_canonical())
+    }
+
+    /// Takes a rail out, and keeps its counters.
+    pub fn remove(&mut self, number: u8) -> Option<Rail> {
+        let rail = self.rails.remove(self.rails.iter().position(|rail| rail.number == number)?);
+        let mut status = RdmaStatus::default();
+        rail.adapter.report(&mut status);
+        self.removed_bytes.0 += status.read_bytes;
+        self.removed_bytes.1 += status.write_bytes;
+        Some(rail)
+    }
+
+    /// True if this address has a port that is up.
+    pub fn is_active(&self, ip: IpAddr) -> bool {
+        self.at(ip).is_some_and(|rail| rail.adapter.is_active())
+    }
+
+    /// True if the adapter's address has no port yet, or one that is down while this one is up.
+    pub fn is_improved_by(&self, adapter: &Adapter) -> bool {
+        !self.has(adapter.ip()) || adapter.is_active() && !self.is_active(adapter.ip())
     }
 
     /// True if a device has this address.
@@ -66,7 +90,8 @@ impl Devices {
     /// most in common with it.
     pub fn toward(&self, ip: IpAddr) -> Option<IpAddr> {
         let ip = ip.to_canonical();
-        let same = self.rails.iter().map(|rail| rail.ip()).filter(|ours| ours.is_ipv4() == ip.is_ipv4());
+        let same =
+            self.rails.iter().map(|rail| rail.adapter.ip()).filter(|ours| ours.is_ipv4() == ip.is_ipv4());
         same.max_by_key(|ours| common_bits(*ours, ip))
     }
 
@@ -85,10 +110,10 @@ impl Devices {
 
     /// Lets devices reach a region for the holder of this key.
     pub fn expose(&self, key: &mut RemoteKey, memory: &Arc<Memory>) {
-        for (rail, adapter) in (0..=u8::MAX).zip(&self.rails) {
+        for Rail { number, adapter, .. } in &self.rails {
             match adapter.expose(memory, key.length, key.rights) {
                 // What finds no place goes by frames.
-                Ok(at) => drop(key.add_device(DeviceKey { rail, at })),
+                Ok(at) => drop(key.add_device(DeviceKey { rail: *number, at })),
                 Err(error) => tracing::debug!(%error, "a region falls back from RDMA to message transfers"),
             }
         }
@@ -121,65 +146,38 @@ fn common_bits(ours: IpAddr, theirs: IpAddr) -> u32 {
 }
 
 impl Engine {
-    /// Opens an RDMA port for each listening address that has one, and records why the others have none.
-    pub(super) fn open_devices(&mut self, settings: &RdmaSettings) {
-        let present = rdma_devices();
-        if !self.providers_allow(Provider::Verbs) {
-            return self.devices.problems.push("\"verbs\" is not among the providers".into());
-        }
-        if present.is_empty() && settings.devices.is_empty() {
-            return self.devices.problems.push("this machine has no RDMA device".into());
-        }
-        if self.security == Security::Encrypted {
-            return self.devices.warn(format!(
-                "RDMA ({}) is not used because it cannot be encrypted; on a trusted network, set security = \
-                 \"authenticated\" on every node (--security authenticated)",
-                present.join(", ")
-            ));
-        }
-        let ips: Vec<IpAddr> = self.gate.inet_addresses().iter().map(|at| at.ip().to_canonical()).collect();
-        for found in discover(&ips, settings).unwrap_or_else(|error| vec![Err(error)]) {
-            match found {
-                Ok(adapter) => self.add_rail(adapter),
-                Err(error) => self.devices.warn(error.to_string()),
-            }
-        }
-    }
-
-    fn add_rail(&mut self, adapter: Arc<Adapter>) {
-        let token = self.token(Entry::Device(self.devices.rails.len()));
-        match self.reactor.watch_level(&adapter, token) {
-            Ok(()) => {
-                tracing::info!(port = %adapter.port(), address = %adapter.ip(), "RDMA port selected");
-                self.devices.rails.push(adapter);
-            }
-            Err(error) => {
-                self.release(token);
-                self.devices.warn(format!("cannot poll RDMA port {}: {error}", adapter.port()));
-            }
-        }
-    }
-
-    /// A device has something to tell.
-    pub(super) fn device_tells(&mut self, at: usize, now: Time) {
-        let Some(adapter) = self.devices.rails.get(at).cloned() else { return };
-        let news = match adapter.news() {
-            Ok(news) => news,
-            Err(error) => {
-                tracing::error!(%error, "an RDMA device is gone");
-                // It would be reported for ever.
-                let _ = self.reactor.forget(&adapter);
-                return;
-            }
+    /// The device of the rail with this number has something to tell.
+    pub(super) fn device_tells(&mut self, number: usize, now: Time) {
+        let Some(rail) = self.devices.rails.iter().find(|rail| usize::from(rail.number) == number) else {
+            return;
         };
-        if news.up {
-            self.retry_rdma(now);
-        }
-        if news.failed {
-            // Each link looks whether it is meant.
-            for id in self.links.carried_by(Provider::Verbs) {
-                self.receive(id, now);
+        let (number, adapter) = (rail.number, rail.adapter.clone());
+        match adapter.news() {
+            Ok(news) if !adapter.device().is_gone() => {
+                if news.up {
+                    self.retry_rdma(now);
+                }
+                if news.failed {
+                    self.check_verbs_links(now);
+                }
+                if news.failed && !adapter.is_active() {
+                    self.restart_search(now);
+                }
             }
+            _ => {
+                let problem = format!("RDMA port {} has failed or is gone", adapter.port());
+                tracing::error!("{problem}; using TCP until it is back");
+                self.devices.problems.push(problem);
+                self.remove_rail(number, now);
+                self.restart_search(now);
+            }
+        }
+    }
+
+    /// Has each link through a device look whether its connection has failed.
+    pub(super) fn check_verbs_links(&mut self, now: Time) {
+        for id in self.links.carried_by(Provider::Verbs) {
+            self.receive(id, now);
         }
     }
 
@@ -235,12 +233,12 @@ impl Engine {
     fn half(&self, setup: &Setup, open: &Open) -> io::Result<Pending> {
         let stream = setup.stream.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         let local = SocketAddr::try_from(rustix::net::getsockname(stream)?)?;
-        let (rail, adapter) = self
+        let rail = self
             .devices
             .at(local.ip())
             .ok_or_else(|| io::Error::other(format!("no RDMA device has the address {}", local.ip())))?;
         let lane = if open.lane == 0 { Lane::Urgent } else { Lane::Bulk };
-        Pending::new(adapter, rail, lane).map_err(io::Error::other)
+        Pending::new(&rail.adapter, rail.number, lane).map_err(io::Error::other)
     }
 
     /// True if this setup leads to a link through devices.

@@ -17,6 +17,8 @@ pub enum Alarm {
     Accept,
     /// Operations of devices are looked after.
     Devices,
+    /// RDMA ports are looked for.
+    Hotplug,
     /// Ways on which nothing comes back are looked for.
     Unheard,
 }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use std::any::Any;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 
 /// The next adapter's number in this process.
@@ -39,7 +39,6 @@ pub struct Adapter {
     draining: Mutex<Vec<Draining>>,
     /// Its connections, by the number of their queue pair.
     connections: Mutex<Vec<(u32, Weak<Status>)>>,
-    dead: AtomicBool,
     pub(super) counters: Arc<Counters>,
     /// The first failure to register a region.
     registration_failure: OnceLock<String>,
@@ -79,7 +78,6 @@ impl Adapter {
             pools: Pools::default(),
             draining: Mutex::default(),
             connections: Mutex::default(),
-            dead: AtomicBool::new(false),
             counters: Arc::default(),
             registration_failure: OnceLock::new(),
         }))
@@ -139,11 +137,21 @@ impl Adapter {
         let address = self.device.addresses()?.into_iter().find(is_ours);
         let address = address
             .ok_or_else(|| Error::NoAddress { device: self.device.name().to_owned(), address: self.ip })?;
-        if self.dead.load(Relaxed) || !self.device.port(address.port)?.active {
+        if self.device.is_gone() || !self.device.port(address.port)?.active {
             let why = format!("port {} is down", self.port());
             return Err(Error::Unavailable { why });
         }
         Ok(address)
+    }
+
+    /// True if its port is up and has its address.
+    pub(crate) fn is_active(&self) -> bool {
+        self.address().is_ok()
+    }
+
+    /// Marks all its connections as failed.
+    pub(crate) fn fail_connections(&self) {
+        self.fail(|_| true);
     }
 
     pub(super) fn reserve(&self, slots: u32) -> Result<Reservation, Error> {
@@ -193,12 +201,9 @@ impl Adapter {
                 DeviceEvent::QueuePairFailed { queue_pair } => {
                     news.failed |= self.fail(|other| other == queue_pair);
                 }
-                DeviceEvent::Fatal => {
-                    tracing::error!(device = self.device.name(), "an RDMA device has failed");
-                    self.dead.store(true, Relaxed);
-                    news.failed |= self.fail(|_| true);
-                }
-                DeviceEvent::CompletionQueueFailed | DeviceEvent::SharedReceiveQueueFailed => {
+                DeviceEvent::Fatal
+                | DeviceEvent::CompletionQueueFailed
+                | DeviceEvent::SharedReceiveQueueFailed => {
                     news.failed |= self.fail(|_| true);
                 }
                 DeviceEvent::PortDown { .. }

@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use super::Error;
-use super::ffi::{Mr, Sge};
+use super::ffi::{ACCESS_RELAXED_ORDERING, Mr, Sge};
 use super::memory::{Access, ProtectionDomain, Segment};
 use crate::region::{Attachment, Memory, Span};
 use parking_lot::Mutex;
@@ -52,7 +52,9 @@ impl Attached {
         if length > limit {
             return Err(Error::TooMuch { what: "bytes of a memory region", value: length, limit });
         }
-        let (start, flags) = (memory.address(), access.flags() as c_int);
+        // The bytes of a transfer may land in any order: they are used only after a completion, which cannot overtake them.
+        let ordering = if access.atomic { 0 } else { ACCESS_RELAXED_ORDERING };
+        let (start, flags) = (memory.address(), (access.flags() | ordering) as c_int);
         // SAFETY: the mapping is valid for its length, and stays so until this registration has ended (see the module's invariant;
         // the callers, both in `adapter.rs`, attach it to the memory or end it at once).
         let raw = unsafe { (device.library().reg_mr)(domain.raw(), start.cast(), length, flags) };
@@ -104,7 +106,7 @@ impl Attachment for Attached {
         let device = self.domain.device();
         // SAFETY: deregistered once: whatever comes of it, the state is another from here on.
         let status = unsafe { (device.library().dereg_mr)(raw.as_ptr()) };
-        let outcome = device.outcome(status, "deregister memory");
+        let outcome = device.destroyed(status, "deregister memory");
         *state = if outcome.is_ok() { State::Ended } else { State::Stuck };
         if let Err(error) = &outcome {
             tracing::error!("{error}; its memory is never used again");

@@ -311,10 +311,10 @@ impl Drop for CompletionQueue {
         let library = self.device.library();
         // SAFETY: queue pairs hold an `Arc` of `self`, so none uses it; all events are acknowledged.
         let status = unsafe { (library.destroy_cq)(self.raw.as_ptr()) };
-        let queue = self.device.outcome(status, "destroy a completion queue");
+        let queue = self.device.destroyed(status, "destroy a completion queue");
         // SAFETY: its only queue is gone; if it is not, the library refuses.
         let status = unsafe { (library.destroy_comp_channel)(self.channel.as_ptr()) };
-        let channel = self.device.outcome(status, "destroy a completion channel");
+        let channel = self.device.destroyed(status, "destroy a completion channel");
         if let Err(error) = queue.and(channel) {
             tracing::warn!("{error}");
         }

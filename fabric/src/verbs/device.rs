@@ -12,6 +12,7 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::ptr::NonNull;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// An open RDMA device.
 pub struct Device {
@@ -19,6 +20,7 @@ pub struct Device {
     library: &'static Library,
     name: String,
     limits: Limits,
+    is_gone: AtomicBool,
 }
 
 // SAFETY: the library's functions and the operations of a context may be used by any thread at any time (ibv_open_device(3));
@@ -94,7 +96,8 @@ impl Device {
         let context = NonNull::new(unsafe { (library.open_device)(*entry) })
             .ok_or_else(|| device_error(name, "open it", io::Error::last_os_error()))?;
         // From here on, dropping it closes the context. The limits are filled in before anybody sees them.
-        let mut device = Self { context, library, name: name.to_owned(), limits: Limits::NONE };
+        let mut device =
+            Self { context, library, name: name.to_owned(), limits: Limits::NONE, is_gone: false.into() };
         device.limits = device.read_limits()?;
         device.make_events_nonblocking()?;
         Ok(Arc::new(device))
@@ -161,6 +164,27 @@ impl Device {
             -1 => Err(self.failed(action)),
             number => Err(device_error(&self.name, action, io::Error::from_raw_os_error(number.abs()))),
         }
+    }
+
+    /// The outcome of destroying something. Once the kernel has taken the device away it has destroyed everything, and answers EIO.
+    pub(super) fn destroyed(&self, status: c_int, action: &'static str) -> Result<(), Error> {
+        match self.outcome(status, action) {
+            Err(Error::Device { source, .. })
+                if source.raw_os_error() == Some(libc::EIO) && self.is_gone() =>
+            {
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// True after a fatal event, or when its events have ended.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.is_gone.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_gone(&self) {
+        self.is_gone.store(true, Ordering::Relaxed);
     }
 
     fn make_events_nonblocking(&self) -> Result<(), Error> {

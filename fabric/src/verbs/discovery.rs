@@ -5,7 +5,9 @@ use super::selection::{Candidate, Listener, select};
 use super::{Adapter, Device, Error};
 use crate::RdmaSettings;
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
+use std::os::unix::fs::DirEntryExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -58,6 +60,27 @@ pub fn discover(ips: &[IpAddr], settings: &RdmaSettings) -> Result<Vec<Result<Ar
         )
     };
     Ok(select(&listeners, &table).into_iter().enumerate().map(open).collect())
+}
+
+/// Changes when a device comes or goes, a port changes its state or an interface its addresses. Opens no device.
+pub fn fingerprint() -> u64 {
+    let entries = |directory: &Path| directory.read_dir().into_iter().flatten().flatten();
+    let mut hash = DefaultHasher::new();
+    let devices: Vec<_> = entries("/sys/class/infiniband".as_ref()).collect();
+    for device in &devices {
+        // A device that was reset has its old name and a new inode.
+        (device.file_name(), device.ino()).hash(&mut hash);
+        for port in entries(&device.path().join("ports")) {
+            std::fs::read(port.path().join("state")).ok().hash(&mut hash);
+        }
+    }
+    if !devices.is_empty() {
+        entries("/dev/infiniband".as_ref()).for_each(|node| node.file_name().hash(&mut hash));
+        for interface in if_addrs::get_if_addrs().unwrap_or_default() {
+            (interface.ip(), interface.name).hash(&mut hash);
+        }
+    }
+    hash.finish()
 }
 
 fn candidates(device: &Device) -> Result<Vec<Candidate>, Error> {

@@ -67,13 +67,19 @@ impl Device {
             match io::Error::last_os_error().kind() {
                 io::ErrorKind::Interrupted => {}
                 io::ErrorKind::WouldBlock => return Ok(None),
-                _ => return Err(self.failed("read its events")),
+                _ => {
+                    self.set_gone();
+                    return Err(self.failed("read its events"));
+                }
             }
         }
         // SAFETY: just read, not acknowledged.
         let event = unsafe { event_of(&raw) };
         // SAFETY: an event that was read, acknowledged once.
         unsafe { (self.library().ack_async_event)(&mut raw) };
+        if event == DeviceEvent::Fatal {
+            self.set_gone();
+        }
         Ok(Some(event))
     }
 }

@@ -396,6 +396,8 @@ pub const ACCESS_LOCAL_WRITE: u32 = 1 << 0;
 pub const ACCESS_REMOTE_WRITE: u32 = 1 << 1;
 pub const ACCESS_REMOTE_READ: u32 = 1 << 2;
 pub const ACCESS_REMOTE_ATOMIC: u32 = 1 << 3;
+/// Optional: the library and the kernel ignore it where it is not supported.
+pub const ACCESS_RELAXED_ORDERING: u32 = 1 << 20;
 
 #[cfg(test)]
 mod tests {

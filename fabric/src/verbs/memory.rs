@@ -54,7 +54,7 @@ impl Drop for ProtectionDomain {
     fn drop(&mut self) {
         // SAFETY: regions and queues of the domain hold an `Arc` of it, so none is left.
         let status = unsafe { (self.device.library().dealloc_pd)(self.raw.as_ptr()) };
-        if let Err(error) = self.device.outcome(status, "free a protection domain") {
+        if let Err(error) = self.device.destroyed(status, "free a protection domain") {
             tracing::warn!("{error}");
         }
     }
@@ -286,7 +286,7 @@ impl Registration {
         let device = self.domain.device();
         // SAFETY: deregistered once: `ended` was false.
         let status = unsafe { (device.library().dereg_mr)(self.raw.as_ptr()) };
-        let outcome = device.outcome(status, "deregister memory");
+        let outcome = device.destroyed(status, "deregister memory");
         if outcome.is_err() {
             // The device may still know it.
             std::mem::forget(Arc::clone(&self.memory));

@@ -262,7 +262,7 @@ impl Drop for RawQueuePair {
     fn drop(&mut self) {
         // SAFETY: destroyed once; the queues it uses are still there.
         let status = unsafe { (self.device().library().destroy_qp)(self.as_ptr()) };
-        if let Err(error) = self.device().outcome(status, "destroy a queue pair") {
+        if let Err(error) = self.device().destroyed(status, "destroy a queue pair") {
             tracing::warn!("{error}");
         }
     }

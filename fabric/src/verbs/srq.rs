@@ -197,7 +197,7 @@ impl Drop for SharedReceiveQueue {
     fn drop(&mut self) {
         // SAFETY: queue pairs hold an `Arc` of `self`, so none uses it. Its region goes after it.
         let status = unsafe { (self.device().library().destroy_srq)(self.raw.as_ptr()) };
-        if let Err(error) = self.device().outcome(status, "destroy a shared receive queue") {
+        if let Err(error) = self.device().destroyed(status, "destroy a shared receive queue") {
             tracing::warn!("{error}");
         }
     }

@@ -4,6 +4,7 @@
 mod atomics;
 mod ends;
 mod failures;
+mod hotplug;
 mod machine;
 mod messages;
 mod one_sided;
