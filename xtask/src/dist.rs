@@ -81,10 +81,18 @@ fn tarball(built: &Path, stage: &Path, out: &Path) -> Result<PathBuf, Error> {
     Ok(file)
 }
 
+/// The address in `DEBEMAIL`, which may also hold a name; without it, the local administrator's.
+fn maintainer_address() -> String {
+    let given = std::env::var("DEBEMAIL").unwrap_or_default();
+    let mut words = given.split(|letter: char| letter.is_whitespace() || "<>".contains(letter));
+    words.find(|word| word.contains('@')).unwrap_or("root@localhost").to_owned()
+}
+
 fn deb(built: &Path, tree: &Path, out: &Path) -> Result<PathBuf, Error> {
     fill(built, &tree.join("usr"), "/usr")?;
     let source = root().join("packaging");
     install::put(&source.join("logrotate"), &tree.join("etc/logrotate.d/ssi"), 0o644)?;
+    install::put(&source.join("debian/copyright"), &tree.join("usr/share/doc/ssi/copyright"), 0o644)?;
     let word = |run: Run, at: usize| {
         run.checked().map(|output| output.text().split_whitespace().nth(at).unwrap_or_default().to_owned())
     };
@@ -93,6 +101,7 @@ fn deb(built: &Path, tree: &Path, out: &Path) -> Result<PathBuf, Error> {
         fs::read_to_string(source.join("debian/control")).map_err(Error::io("read debian/control"))?;
     let control = control
         .replace("@VERSION@", VERSION)
+        .replace("@EMAIL@", &maintainer_address())
         .replace("@ARCH@", &arch)
         .replace("@GLIBC@", &word(Run::line("getconf GNU_LIBC_VERSION"), 1)?)
         .replace("@KIB@", &word(Run::line("du -sk").args([tree]), 0)?);

@@ -17,6 +17,9 @@ cat > root/trial.sh << 'END'
 until systemctl is-active basic.target; do sleep 1; done
 dpkg -i /root/ssi.deb
 test -f /usr/share/man/man1/ssirun.1 -a -f /usr/share/bash-completion/completions/ssi -a -x /sbin/mount.ssi
+test -s /usr/share/doc/ssi/copyright
+dpkg -s ssi | grep '^Maintainer: .* <.*@.*>$'
+dpkg -s ssi | grep '^Conflicts: .*python3-migrate'
 ldconfig -p | grep libssi.so.1
 systemd-analyze verify --man=no ssi.service ssi-monitor.service
 ssi cluster init --address 127.0.0.1 --name packaged
