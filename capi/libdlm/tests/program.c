@@ -151,6 +151,7 @@ static void refusals(void)
 	FAILS(EINVAL, request(none, LKM_PRMODE, LKF_CANCEL, "refusals"));
 	FAILS(EINVAL, dlm_unlock(one->lksb.sb_lkid, LKF_NOQUEUE, &none->lksb, none));
 	FAILS(EINVAL, dlm_unlock(one->lksb.sb_lkid, LKF_CANCEL | LKF_FORCEUNLOCK, &none->lksb, none));
+	granted(one, LKM_PRMODE, LKF_CONVERT | LKF_ORPHAN, NULL);
 	granted(two, LKM_EXMODE, LKF_IVVALBLK | LKF_FORCEUNLOCK | LKF_ALTPR | LKF_ALTCW, "refusals");
 	MUST(two->lksb.sb_flags == DLM_SBF_ALTMODE);
 	unlocked(two);
