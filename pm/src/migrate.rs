@@ -12,9 +12,12 @@
 //! confirmed that it discarded the copy.
 
 pub(crate) mod arch;
+mod call_sites;
 mod capture;
 pub(crate) mod clock;
+mod cpu_clocks;
 mod descriptors;
+mod directory;
 mod files;
 pub(crate) mod image;
 mod memory;
@@ -23,6 +26,7 @@ mod process;
 pub(crate) mod protocol;
 pub(crate) mod ranges;
 mod rebuild;
+mod renamed;
 mod restore;
 mod source;
 mod survey;
@@ -35,7 +39,7 @@ pub use crate::control::migration::api::{
 };
 pub use crate::control::migration::{Migration, MigrationConfig};
 
-/// A program that only waits. It is set-user-id root, because restoring thread ids and clocks needs capabilities that a shadow lacks.
+/// A program that only waits. It is set-user-id root unless `node.toml` says otherwise, because restoring thread ids and clocks needs capabilities that a shadow lacks.
 pub(crate) const STUB: &str = "/run/ssi/restore/ssi-stub";
 /// The first argument of `ssi-shadow` when a process that has just left executes it.
 pub const SHADOW_FLAG: &str = "--migrated";

@@ -114,8 +114,20 @@ impl Target {
         let is_missing = |file: &&FileId| self.files.open(file, OFlags::RDONLY, &self.user).is_err();
         let missing = offer.mapped.iter().filter(is_missing).map(|file| file.path.clone()).collect();
         reasons.extend(self.obstacles(offer.timers, offer.descriptor_max)?);
+        let other = offer
+            .directory
+            .iter()
+            .filter(|directory| !directory.is_here(&self.user, source.boot_id == own.boot_id));
+        let warnings = other
+            .map(|directory| {
+                format!(
+                    "its working directory {} is another one there, without the files that it wrote",
+                    shown(&directory.path)
+                )
+            })
+            .collect();
         self.offer = offer;
-        Ok(Reply { reasons, missing, ..Reply::default() })
+        Ok(Reply { reasons, warnings, missing, ..Reply::default() })
     }
 
     /// What the stub, or the shadow in its place, could not restore. `timers` is above the highest timer id.
@@ -131,7 +143,12 @@ impl Target {
             || ["ns/mnt", "ns/user", "root"]
                 .iter()
                 .any(|name| restorer.link(name).ok() != Process::own().link(name).ok());
+        let is_setuid = std::fs::metadata(STUB).is_ok_and(|stub| stub.mode() & libc::S_ISUID != 0);
         let checks = [
+            (
+                !is_root && !is_setuid,
+                "only root's processes can return home, because node.toml has setuid_stub = false",
+            ),
             (
                 is_confined,
                 "its shadow cannot gain the privileges to restore it (no_new_privs, bounding set or namespace)",

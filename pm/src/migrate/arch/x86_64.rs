@@ -38,6 +38,21 @@ pub const RUN_LIST: [u8; 69] = [
     0xcc,                               // done: int3
 ];
 
+/// Loads the tile configuration at r12 and writes a tile, then traps.
+#[rustfmt::skip]
+pub const USE_TILES: [u8; 12] = [
+    0xc4, 0xc2, 0x78, 0x49, 0x04, 0x24, // ldtilecfg [r12]
+    0xc4, 0xe2, 0x7b, 0x49, 0xc0,       // tilezero tmm0
+    0xcc,                               // int3
+];
+/// Palette 1, in which tile 0 has 16 rows of 64 bytes.
+pub const TILE_CONFIGURATION: [u64; 8] = [1, 0, 64, 0, 0, 0, 16, 0];
+
+/// The calls in which a thread waits without a transfer to its memory under way: poll, select, pause, nanosleep, wait4, semop, msgrcv,
+/// rt_sigtimedwait, rt_sigsuspend, futex, restart_syscall, semtimedop, clock_nanosleep, epoll_wait, waitid, pselect6, ppoll and epoll_pwait.
+pub const WAITING_CALLS: [u64; 18] =
+    [7, 23, 34, 35, 61, 65, 70, 128, 130, 202, 219, 220, 230, 232, 247, 270, 271, 281];
+
 const R13: usize = 2;
 const R12: usize = 3;
 const RAX: usize = 10;
@@ -133,9 +148,7 @@ impl Registers {
     /// does not.
     pub fn detach_from_restart_block(&mut self, wait_channel: &str) -> bool {
         let [first, second, third, ..] = ARGUMENTS.map(|place| self.0[place]);
-        if self.0[ORIG_RAX] == SIGTIMEDWAIT && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
-            self.0[RAX] = RESTART_NO_HANDLER;
-        }
+        self.repeat_signal_wait();
         if self.0[RAX] != RESTART_BLOCK || self.0[ORIG_RAX] == u64::MAX {
             return true;
         }
@@ -157,6 +170,13 @@ impl Registers {
             self.0[RAX] = RESTART_NO_HANDLER;
         }
         true
+    }
+
+    /// Makes the kernel repeat a sigtimedwait(2) that only the stop has interrupted.
+    pub fn repeat_signal_wait(&mut self) {
+        if self.0[ORIG_RAX] == SIGTIMEDWAIT && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
+            self.0[RAX] = RESTART_NO_HANDLER;
+        }
     }
 
     /// The sleep to continue, if the thread is in one.
@@ -182,6 +202,14 @@ pub fn extended_bytes() -> u32 {
     return crate::sys::inject::xsave_bytes();
     #[cfg(not(target_arch = "x86_64"))]
     0
+}
+
+/// True if an XSAVE area holds AMX tiles.
+pub fn has_tiles(extended: &[u8]) -> bool {
+    const HEADER: usize = 512;
+    let components =
+        extended.get(HEADER..).and_then(<[u8]>::first_chunk).copied().map_or(0, u64::from_le_bytes);
+    components >> OPTIONAL_FEATURE & 1 == 1
 }
 
 /// A static executable that calls pause(2) for ever.
