@@ -400,7 +400,7 @@ impl Agent {
                 let mut next_kill = Instant::now();
                 if number == libc::SIGTERM {
                     descendants::signal(&[Signal::TERM, Signal::CONT]);
-                    next_kill += KILL_GRACE;
+                    next_kill += self.plan.kill_grace();
                 }
                 self.abort = Some(Abort { next_kill, give_up: next_kill + KILL_GRACE });
             }

@@ -1,6 +1,7 @@
 //! The nodes and slots that PBS or Slurm has given to the batch job that we run in.
 
 mod attachment;
+mod pbs;
 mod slurm;
 
 pub(crate) use attachment::Attachment;
@@ -9,6 +10,12 @@ use crate::hosts::{Error, Host, Resolver};
 use base::NodeId;
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// Beside the node file of the cluster's own queue: a host file with the job's cores on each node.
+pub const CORES_FILE: &str = "cores";
+/// Set by the cluster's own queue: the seconds between SIGTERM and SIGKILL.
+pub const KILL_DELAY_VARIABLE: &str = "SSI_KILL_DELAY";
 
 /// A batch system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,15 +55,38 @@ impl Allocation {
         if let Some(list) = slurm::node_list() {
             return slurm::allocation(&list, resolver).map(Some);
         }
-        let Some(file) = variable("PBS_NODEFILE") else { return Ok(None) };
-        let mut hosts = resolver.file(file.as_ref())?;
-        let mut lines: BTreeMap<NodeId, u32> = BTreeMap::new();
-        hosts.iter().for_each(|host| *lines.entry(host.node).or_default() += host.slots.unwrap_or(1));
-        // Without `mpiprocs`, OpenPBS writes one line for a chunk of NCPUS processors.
-        let chunk = variable("NCPUS").and_then(|count| count.parse().ok()).unwrap_or(1);
-        hosts.iter_mut().for_each(|host| host.max_slots = Some(lines[&host.node].max(chunk)));
-        let system = if file.starts_with("/run/ssi/") { System::Ssi } else { System::Pbs };
-        Ok(Some(Allocation { system, job: variable("PBS_JOBID").unwrap_or_default(), hosts }))
+        variable("PBS_NODEFILE").map(|file| pbs::allocation(&file, resolver)).transpose()
+    }
+
+    /// The time between SIGTERM and SIGKILL, if the batch system sets one.
+    pub(crate) fn kill_delay(&self) -> Option<Duration> {
+        let seconds: u32 =
+            variable(KILL_DELAY_VARIABLE).filter(|_| self.system == System::Ssi)?.parse().ok()?;
+        Some(Duration::from_secs(seconds.into()))
+    }
+
+    /// Moves the slots that the job's other launches leave free to the front. `used` is their cores by node, and `width`
+    /// the cores of one new rank.
+    pub fn prefer_free(&mut self, used: &BTreeMap<u32, u64>, width: u32) {
+        if used.is_empty() {
+            return;
+        }
+        let slots = self.hosts.iter().flat_map(|host| {
+            std::iter::repeat_n(
+                Host { slots: host.slots.map(|_| 1), ..host.clone() },
+                host.slots.unwrap_or(1) as usize,
+            )
+        });
+        let mut taken = used.clone();
+        let rank = |host: Host| {
+            let cores = taken.entry(host.node.0).or_default();
+            *cores += u64::from(width.max(1));
+            let sharers = (*cores - 1) / u64::from(host.max_slots.unwrap_or(1).max(1));
+            ((sharers, used.contains_key(&host.node.0)), host)
+        };
+        let mut ranked: Vec<_> = slots.take(crate::RANKS_MAX as usize).map(rank).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        self.hosts = ranked.into_iter().map(|(_, host)| host).collect();
     }
 
     /// True if the job has slots on this node.
@@ -83,4 +113,29 @@ pub(crate) fn output_of(command: &mut Command) -> Result<String, CommandError> {
         Err(error) => error.to_string(),
     };
     Err(CommandError { program: command.get_program().to_string_lossy().into_owned(), reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_slots_come_first() {
+        let order = |used: &[(u32, u64)], width| {
+            let host = |node| Host {
+                node: NodeId(node),
+                spelling: String::new(),
+                slots: Some(2),
+                max_slots: Some(2),
+            };
+            let mut allocation =
+                Allocation { system: System::Pbs, job: String::new(), hosts: [1, 2].map(host).into() };
+            allocation.prefer_free(&used.iter().copied().collect(), width);
+            allocation.hosts.iter().map(|host| host.node.0).collect::<Vec<_>>()
+        };
+        assert_eq!(order(&[(1, 1)], 1), [2, 2, 1, 1]);
+        assert_eq!(order(&[(1, 1), (2, 1)], 1), [1, 2, 1, 2]);
+        assert_eq!(order(&[(1, 3), (2, 2)], 1), [1, 2, 2, 1]);
+        assert_eq!(order(&[(1, 1)], 2)[0], 2);
+    }
 }

@@ -94,7 +94,10 @@ impl<'a> Controller<'a> {
         };
         let start = Instant::now();
         let mut controller = Controller {
-            job: Job::new(Config { placement: launch.placement().cloned().collect(), grace: KILL_GRACE }),
+            job: Job::new(Config {
+                placement: launch.placement().cloned().collect(),
+                grace: plan.kill_grace(),
+            }),
             fences: Fences::default(),
             names: Names::default(),
             input: Forwarder::new(&plan),
@@ -192,7 +195,7 @@ impl<'a> Controller<'a> {
     fn give_up_at(&self) -> Option<Instant> {
         let is_due = self.aborted.is_some() && self.code.is_some();
         is_due
-            .then(|| self.last_progress + ABORT_TIMEOUT)
+            .then(|| self.last_progress + ABORT_TIMEOUT + self.plan.kill_grace().saturating_sub(KILL_GRACE))
             .filter(|_| self.was_interrupted || !self.output.outputs.is_waiting())
     }
 

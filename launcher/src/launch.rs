@@ -118,6 +118,11 @@ impl Launch {
             },
             ignored_signals: here.ignored_signals,
             blocked_signals: here.blocked_signals,
+            kill_delay: self
+                .allocation
+                .as_ref()
+                .and_then(Allocation::kill_delay)
+                .map(|delay| delay.as_secs()),
             ..Plan::default()
         };
         match self.stdin {

@@ -55,6 +55,9 @@ pub struct Plan {
     pub ignored_signals: u64,
     #[prost(fixed64, tag = "13")]
     pub blocked_signals: u64,
+    /// Seconds between SIGTERM and SIGKILL, if the batch job sets them.
+    #[prost(uint64, optional, tag = "40")]
+    pub kill_delay: Option<u64>,
     /// A command that adds the agent to the batch job, given the agent's host pid as its last argument.
     #[prost(string, repeated, tag = "14")]
     pub attach: Vec<String>,
@@ -63,6 +66,10 @@ pub struct Plan {
 }
 
 impl Plan {
+    pub fn kill_grace(&self) -> std::time::Duration {
+        self.kill_delay.map_or(crate::KILL_GRACE, std::time::Duration::from_secs)
+    }
+
     /// The ranks of a node, ascending.
     pub fn ranks_of(&self, node: u32) -> Vec<u32> {
         (0..).zip(&self.placement).filter(|(_, at)| **at == node).map(|(rank, _)| rank).collect()

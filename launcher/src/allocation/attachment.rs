@@ -31,7 +31,7 @@ pub(crate) struct Attachment<'a> {
 }
 
 /// Looks in PATH, then in the installation that pbs.conf names.
-fn find_pbs_command(name: &str) -> Option<PathBuf> {
+pub(super) fn find_pbs_command(name: &str) -> Option<PathBuf> {
     let configuration =
         std::fs::read_to_string(variable("PBS_CONF_FILE").as_deref().unwrap_or("/etc/pbs.conf"))
             .unwrap_or_default();

@@ -1,10 +1,12 @@
 //! A command's end of the job registry.
 
 use super::SERVICE;
-use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request};
+use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, Turn};
+use crate::allocation::Allocation;
 use crate::rpc::{Connection, Error};
 use base::NodeId;
 use loadlevel::Demand;
+use std::collections::BTreeSet;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -19,6 +21,29 @@ impl Client {
     /// Connects to the `ssid` at `socket`.
     pub fn connect(socket: &Path) -> Result<Client, Error> {
         Ok(Client(Connection::open(socket, SERVICE)?))
+    }
+
+    /// Connects for a launch with `width` cores a rank, and orders the slots of its allocation so that the free ones come
+    /// first. Pass the client to [`crate::Launch::run`] soon: the batch job's other launches wait for that.
+    pub fn for_launch(
+        socket: &Path,
+        allocation: Option<&mut Allocation>,
+        width: u32,
+    ) -> Result<Client, Error> {
+        let mut client = Client::connect(socket)?;
+        let Some(allocation) = allocation.filter(|allocation| !allocation.job.is_empty()) else {
+            return Ok(client);
+        };
+        let nodes: BTreeSet<u32> = allocation.hosts.iter().map(|host| host.node.0).collect();
+        match client.call(Operation::TakeTurn(Turn {
+            batch_job: allocation.job.clone(),
+            nodes: Vec::from_iter(nodes),
+        })) {
+            Ok(reply) => allocation.prefer_free(&reply.cores, width),
+            // A daemon of an older release hangs up.
+            Err(_) => client = Client::connect(socket)?,
+        }
+        Ok(client)
     }
 
     fn call(&mut self, operation: Operation) -> Result<Reply, Error> {

@@ -1,6 +1,6 @@
 //! The job registry in `ssid`.
 
-use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, Reserve};
+use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, Reserve, Turn};
 use crate::rpc::{self, is_administrator, next_request};
 use base::limits::NODES_MAX;
 use base::{FrameReader, NodeId, encode_frame};
@@ -13,18 +13,20 @@ use prost::Message;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use slab::Slab;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::UCred;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, mpsc, watch};
 
 const FABRIC_SERVICE: ServiceId = ServiceId(20);
 const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reservations are repeated this often, and expire after three times as long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a launch waits for another of its batch job, which may have been stopped, to register.
+const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 512 << 10;
 const LISTING_BYTES_MAX: usize = 3 << 20;
 const CONNECTIONS_PER_USER_MAX: usize = 1_024;
@@ -47,7 +49,11 @@ struct Entry {
     job: Option<JobInfo>,
     cores: Cores,
     controls: mpsc::Sender<Control>,
+    turn: Option<OwnedMutexGuard<()>>,
 }
+
+/// By user and batch job.
+type Turns = BTreeMap<(u32, String), Weak<tokio::sync::Mutex<()>>>;
 
 /// One node's part of the registry.
 pub struct Registry {
@@ -61,6 +67,7 @@ pub struct Registry {
     reporting: tokio::sync::Mutex<Option<Instant>>,
     /// As coordinator: what the jobs of each node occupy, and when it said so.
     reservations: Mutex<BTreeMap<NodeId, (Cores, Instant)>>,
+    turns: Mutex<Turns>,
 }
 
 impl Registry {
@@ -71,9 +78,18 @@ impl Registry {
         views: watch::Receiver<Arc<View>>,
         load: loadlevel::Handle,
     ) -> Arc<Registry> {
-        let (entries, changed, reporting, reservations) = Default::default();
-        let registry =
-            Arc::new(Registry { node, endpoint, views, load, entries, changed, reporting, reservations });
+        let (entries, changed, reporting, reservations, turns) = Default::default();
+        let registry = Arc::new(Registry {
+            node,
+            endpoint,
+            views,
+            load,
+            entries,
+            changed,
+            reporting,
+            reservations,
+            turns,
+        });
         registry.endpoint.serve(FABRIC_SERVICE, registry.clone());
         tokio::spawn(registry.clone().refresh());
         registry
@@ -102,7 +118,8 @@ impl Registry {
         let launcher =
             peer.pid().and_then(Pid::from_raw).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
         let (controls, mut pending) = mpsc::channel(64);
-        let key = self.entries.lock().insert(Entry { uid, job: None, cores: Cores::new(), controls });
+        let key =
+            self.entries.lock().insert(Entry { uid, job: None, cores: Cores::new(), controls, turn: None });
         loop {
             let reply = tokio::select! {
                 request = next_request::<Request>(&mut stream, &mut reader) => {
@@ -141,7 +158,11 @@ impl Registry {
                     self.changed.notify_one();
                 }
                 entry.job = Some(JobInfo { uid: peer.uid(), home: self.node.0, ..job });
+                entry.turn = None;
                 None
+            }
+            Operation::TakeTurn(turn) => {
+                Some(Reply { cores: self.take_turn(key, peer.uid(), turn).await, ..Reply::default() })
             }
             Operation::Query(query) => {
                 let uid = if is_administrator(peer.uid()) { query.uid } else { Some(peer.uid()) };
@@ -152,6 +173,25 @@ impl Registry {
             }
             Operation::Reserve(_) => None,
         }
+    }
+
+    async fn take_turn(&self, key: usize, uid: u32, Turn { batch_job, nodes }: Turn) -> Cores {
+        let lock = {
+            let (mut turns, name) = (self.turns.lock(), (uid, batch_job.clone()));
+            turns.retain(|_, lock| lock.strong_count() > 0);
+            let lock = turns.get(&name).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(name, Arc::downgrade(&lock));
+            lock
+        };
+        let turn = tokio::time::timeout(TURN_TIMEOUT, lock.lock_owned()).await.ok();
+        self.entries.lock()[key].turn = turn;
+        let query = Query { uid: Some(uid), id: Some(batch_job), control: None };
+        let launches = self.query_on(query, |node| node == self.node || nodes.contains(&node.0)).await.jobs;
+        let shares =
+            launches.iter().filter(|launch| !launch.is_batch_script).flat_map(|launch| &launch.shares);
+        let mut cores = Cores::new();
+        add(&mut cores, shares.map(|share| (share.node, share.cores.into())));
+        cores
     }
 
     async fn call(&self, node: NodeId, operation: Operation, timeout: Duration) -> Option<Reply> {
@@ -208,12 +248,16 @@ impl Registry {
 
     /// Runs a query on all live nodes.
     pub async fn query(&self, query: Query) -> Listing {
+        self.query_on(query, |_| true).await
+    }
+
+    async fn query_on(&self, query: Query, is_wanted: impl Fn(NodeId) -> bool) -> Listing {
         let nodes: Vec<NodeId> = self
             .views
             .borrow()
             .nodes
             .iter()
-            .filter(|node| node.is_alive())
+            .filter(|node| node.is_alive() && is_wanted(node.node_id()))
             .map(|node| node.node_id())
             .collect();
         let replies = join_all(

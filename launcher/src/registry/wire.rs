@@ -104,12 +104,24 @@ pub enum Operation {
     /// Between daemons only.
     #[prost(message, tag = "5")]
     Reserve(Reserve),
+    /// What a batch job's launches occupy. Its next launch on this node waits until this one is registered.
+    #[prost(message, tag = "20")]
+    TakeTurn(Turn),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
-    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5, 20")]
     pub operation: Option<Operation>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Turn {
+    #[prost(string, tag = "1")]
+    pub batch_job: String,
+    /// The nodes of its allocation.
+    #[prost(uint32, repeated, tag = "2")]
+    pub nodes: Vec<u32>,
 }
 
 /// To the coordinator: all that the sender's jobs occupy, and perhaps more ranks to place.
@@ -133,4 +145,7 @@ pub struct Reply {
     pub listing: Option<Listing>,
     #[prost(uint32, tag = "114")]
     pub pid: u32,
+    /// By node.
+    #[prost(btree_map = "uint32, uint64", tag = "130")]
+    pub cores: std::collections::BTreeMap<u32, u64>,
 }

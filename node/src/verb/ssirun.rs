@@ -39,13 +39,17 @@ impl Ssirun {
             .map(|program| program.part(&mut resolver))
             .collect::<Result<_, _>>()
             .map_err(Error::said)?;
+        let cores_per_rank = launch.binding.map_or(1, |binding| binding.width);
+        let mut registry =
+            registry::Client::for_launch(&place.admin_socket(), launch.allocation.as_mut(), cores_per_rank)
+                .map_err(Error::said)?;
         let map_by = self.map_by.unwrap_or_default();
         let policy = Policy {
             view: &table,
             allocation: launch.allocation.as_ref(),
             per_node: self.ppn.filter(|count| *count > 0).or(map_by.per_node).or(self.pernode.then_some(1)),
             nodes: self.nodes,
-            cores_per_rank: launch.binding.map_or(1, |binding| binding.width),
+            cores_per_rank,
             cyclic: map_by.cyclic,
             oversubscribe: self.oversubscribe || map_by.oversubscribe,
         };
@@ -56,7 +60,6 @@ impl Ssirun {
         });
         let suitable: Vec<_> = suitable.collect::<Result<_, _>>().map_err(Error::said)?;
         policy.restrict(&mut parts, &suitable).map_err(Error::said)?;
-        let mut registry = registry::Client::connect(&place.admin_socket()).map_err(Error::said)?;
         let placed = policy.place(&parts, &mut |demand| registry.place(demand)).map_err(Error::said)?;
         let size: usize = placed.iter().map(Vec::len).sum();
         if let Stdin::Rank(rank) = self.stdin

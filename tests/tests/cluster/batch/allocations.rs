@@ -29,6 +29,16 @@ fn commands_keep_to_the_allocation() {
         fails(&cluster, &format!("{batch} ssirun -n 4 true"), 1, &["node2", "allocation"]);
         fails(&cluster, &format!("{batch} ssirun -H node1 true"), 1, &["node1 is not in the allocation"]);
     }
+    // Each line stands for NCPUS processors, unless the server knows better.
+    assert_eq!(cluster.ok(1, &format!("{pbs} NCPUS=2 ssirun -n 6 {NODES}")), "223223");
+    file(
+        &cluster,
+        "qstat",
+        "#!/bin/sh\necho '    exec_vnode = (node2:ncpus=1)+(node2:ncpus=1)+(node3:ncpus=3)'",
+    );
+    let server =
+        format!("{pbs} PATH={}:$PATH PBS_CONF_FILE=/dev/null PBS_JOBCOOKIE=1 NCPUS=1", cluster.dir.display());
+    assert_eq!(cluster.ok(1, &format!("{server} ssirun -n 5 {NODES}")), "22333");
     fails(&cluster, "PBS_NODEFILE=<(echo node1; echo far) ssirun true", 1, &["line 2", "far"]);
     fails(
         &cluster,
