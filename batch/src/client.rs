@@ -1,9 +1,20 @@
 //! A command's end of the queue.
 
-use crate::job::{Job, Number, Submission};
-use crate::wire::{Operation, Reply, Request};
+use crate::job::{Id, Job, Number, Submission};
+use crate::settings::{Setting, Settings};
+use crate::wire::{NodeUsage, NotUpgraded, Operation, Reply, Request};
 use launcher::rpc::{Connection, Error};
+use std::collections::BTreeMap;
 use std::path::Path;
+
+/// What a listing includes besides the unfinished jobs and arrays.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Filter {
+    /// Jobs that have ended recently.
+    pub ended: bool,
+    /// The subjobs of arrays.
+    pub subjobs: bool,
+}
 
 /// A connection to the queue. Users see and change their own jobs, root everyone's.
 #[derive(Debug)]
@@ -16,26 +27,66 @@ impl Client {
     }
 
     pub(crate) fn call(&mut self, job: u64, operation: Operation) -> Result<Reply, Error> {
-        self.0.send(&Request::new(job, operation))?;
+        self.request(&Request::new(job, operation))
+    }
+
+    fn request(&mut self, request: &Request) -> Result<Reply, Error> {
+        self.0.send(request)?;
         let reply: Reply = self.0.receive()?;
+        if reply.version == 0 && request.operation.as_ref().is_some_and(Operation::is_extended) {
+            return Err(Error::Refused(NotUpgraded("this node's ssid".into()).to_string()));
+        }
         if reply.error.is_empty() { Ok(reply) } else { Err(Error::Refused(reply.error)) }
     }
 
     /// Returns once the job is on the disks of a majority of the voters.
     pub fn submit(&mut self, submission: Submission) -> Result<Number, Error> {
-        Ok(Number(self.call(0, Operation::Submit(Box::new(submission)))?.job))
+        let operation = if submission.is_extended() { Operation::SubmitExtended } else { Operation::Submit };
+        Ok(Number(self.call(0, operation(Box::new(submission)))?.job))
     }
 
     /// All jobs by number, with those that finished recently.
     pub fn jobs(&mut self) -> Result<Vec<Job>, Error> {
+        self.list(Filter { ended: true, subjobs: true })
+    }
+
+    /// Jobs by number.
+    pub fn list(&mut self, filter: Filter) -> Result<Vec<Job>, Error> {
+        self.range(0..u64::MAX, filter)
+    }
+
+    /// The subjobs of an array, as far as the queue remembers them.
+    pub fn subjobs(&mut self, array: &Job) -> Result<Vec<Job>, Error> {
+        self.range(array.subjobs(), Filter { ended: true, subjobs: true })
+    }
+
+    fn range(&mut self, mut numbers: std::ops::Range<u64>, filter: Filter) -> Result<Vec<Job>, Error> {
         let mut jobs: Vec<Job> = Vec::new();
-        loop {
-            let page =
-                self.call(jobs.last().map_or(0, |job| job.number + 1), Operation::List(u32::MAX))?.jobs;
-            if page.is_empty() {
-                return Ok(jobs);
+        while !numbers.is_empty() {
+            let most = u32::try_from(numbers.end - numbers.start).unwrap_or(u32::MAX);
+            let request = Request {
+                without_ended: !filter.ended,
+                without_subjobs: !filter.subjobs,
+                ..Request::new(numbers.start, Operation::List(most))
+            };
+            let page = self.request(&request)?.jobs;
+            numbers.start = page.last().map_or(numbers.end, |job| job.number + 1);
+            // A leader of version 0 does not filter.
+            jobs.extend(
+                page.into_iter()
+                    .filter(|job| job.number < numbers.end && (filter.ended || !job.state().is_final())),
+            );
+        }
+        Ok(jobs)
+    }
+
+    /// One job, array or subjob.
+    pub fn find(&mut self, id: Id) -> Result<Option<Job>, Error> {
+        match (self.job(id.number)?, id.index()) {
+            (Some(array), Some(index)) => {
+                array.subjob_number(index).map_or(Ok(None), |number| self.job(number))
             }
-            jobs.extend(page);
+            (job, _) => Ok(job),
         }
     }
 
@@ -47,6 +98,26 @@ impl Client {
     /// Removes a queued job, or has a running one killed.
     pub fn cancel(&mut self, id: Number, reason: &str) -> Result<(), Error> {
         self.call(id.0, Operation::Cancel(reason.into())).map(drop)
+    }
+
+    /// Keeps a queued job, or the queued subjobs of an array, from starting; or releases them.
+    pub fn set_held(&mut self, id: Number, held: bool) -> Result<(), Error> {
+        self.call(id.0, Operation::SetHeld(held)).map(drop)
+    }
+
+    /// The operator's settings.
+    pub fn settings(&mut self) -> Result<Settings, Error> {
+        Ok(self.call(0, Operation::Settings(()))?.settings.unwrap_or_default())
+    }
+
+    /// Changes them.
+    pub fn configure(&mut self, setting: Setting) -> Result<(), Error> {
+        self.call(0, Operation::Configure(setting)).map(drop)
+    }
+
+    /// What the jobs of all users occupy, by node.
+    pub fn usage(&mut self) -> Result<BTreeMap<u32, NodeUsage>, Error> {
+        Ok(self.call(0, Operation::Usage(()))?.usage)
     }
 
     /// Leaves the starting of jobs to an external scheduler, or takes it back. The queue remembers this.

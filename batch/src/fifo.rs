@@ -1,30 +1,76 @@
-//! The policy without a scheduler: jobs start in order as cores come free. Pure.
+//! The policy without a scheduler: jobs start in order as cores come free. One that may not or cannot run is passed over. Pure.
 
-use crate::job::{Job, Slot};
-use crate::queue::Queue;
+use crate::job::{Job, Reason, Slot};
+use crate::queue::{Load, Queue};
 use crate::wire::{Operation, Request, Start};
 use base::NodeId;
-use membership::{NodeState, View};
+use membership::{Node, NodeState, View};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Takes a job's chunks from the free cores of each node, if all fit.
-pub fn allocate(job: &Job, free: &mut BTreeMap<u32, u32>) -> Option<Vec<Slot>> {
+/// What is free on a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Room {
+    cores: u32,
+    memory: u64,
+    is_shared: bool,
+}
+
+/// By node.
+pub type Rooms = BTreeMap<u32, Room>;
+
+/// These nodes when they are idle.
+pub fn capacity<'a>(nodes: impl Iterator<Item = &'a Node>) -> Rooms {
+    nodes
+        .map(|node| (node.id, Room { cores: node.cpus, memory: node.memory_bytes, is_shared: false }))
+        .collect()
+}
+
+/// The capacity of the nodes that take work.
+pub fn usable(view: &View) -> Rooms {
+    capacity(view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.drained))
+}
+
+fn occupy(free: &mut Rooms, job: &Job, slots: &[Slot]) {
+    for slot in slots {
+        free.entry(slot.node).and_modify(|room| {
+            room.cores = if job.exclusive { 0 } else { room.cores.saturating_sub(slot.cores) };
+            room.memory = room.memory.saturating_sub(slot.memory);
+            room.is_shared = true;
+        });
+    }
+}
+
+/// Slots for all of a job's chunks, if they fit.
+pub fn allocate(job: &Job, free: &Rooms) -> Option<Vec<Slot>> {
+    let mut open = free
+        .iter()
+        .filter(|(_, room)| room.cores > 0 && !(job.exclusive && room.is_shared))
+        .map(|(node, room)| (*node, *room));
+    if job.pack { open.find_map(|node| spread(job, vec![node])) } else { spread(job, open.collect()) }
+}
+
+fn spread(job: &Job, mut free: Vec<(u32, Room)>) -> Option<Vec<Slot>> {
+    let memory_of = |index: usize| job.chunk_memory.get(index).copied().unwrap_or(0);
     let mut chunks: Vec<_> = job.chunks.iter().enumerate().collect();
-    chunks.sort_by_key(|(_, chunk)| (chunk.node.is_none(), Reverse(chunk.cores)));
+    chunks.sort_by_key(|(index, chunk)| (chunk.node.is_none(), Reverse((chunk.cores, memory_of(*index)))));
     // With the first chunk that each node got: the node file follows the order of the request.
     let mut slots: BTreeMap<u32, (usize, Slot)> = BTreeMap::new();
     for (index, chunk) in chunks {
-        let mut left = chunk.count;
-        for (&node, cores) in
-            free.iter_mut().filter(|(node, _)| chunk.node.is_none_or(|named| named == **node))
+        let (mut left, memory) = (chunk.count, memory_of(index));
+        for (node, room) in free.iter_mut().filter(|(node, _)| chunk.node.is_none_or(|named| named == *node))
         {
-            let most = if job.scatter { u32::from(!slots.contains_key(&node)) } else { left };
-            if let count @ 1.. = cores.checked_div(chunk.cores)?.min(most).min(left) {
-                let (_, slot) = slots.entry(node).or_insert((index, Slot { node, cores: 0, ranks: 0 }));
+            let most = if job.scatter { u32::from(!slots.contains_key(node)) } else { left };
+            let by_memory =
+                room.memory.checked_div(memory).and_then(|count| count.try_into().ok()).unwrap_or(left);
+            if let count @ 1.. = room.cores.checked_div(chunk.cores)?.min(by_memory).min(most).min(left) {
+                let (_, slot) =
+                    slots.entry(*node).or_insert((index, Slot { node: *node, ..Slot::default() }));
                 slot.cores += count * chunk.cores;
                 slot.ranks += count * chunk.ranks;
-                *cores -= count * chunk.cores;
+                slot.memory += u64::from(count) * memory;
+                room.cores -= count * chunk.cores;
+                room.memory -= u64::from(count) * memory;
                 left -= count;
             }
         }
@@ -37,19 +83,43 @@ pub fn allocate(job: &Job, free: &mut BTreeMap<u32, u32>) -> Option<Vec<Slot>> {
     Some(slots.into_iter().map(|(_, slot)| slot).collect())
 }
 
-/// The requests that start the jobs whose turn it is.
-pub fn starts(queue: &Queue, view: &View) -> Vec<Request> {
-    let usable = view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.drained);
-    let mut free: BTreeMap<u32, u32> = usable.map(|node| (node.id, node.cpus)).collect();
-    for slot in queue.active().flat_map(|job| &job.slots) {
-        free.entry(slot.node).and_modify(|cores| *cores = cores.saturating_sub(slot.cores));
+#[derive(Default)]
+pub struct Plan {
+    /// The requests that start the jobs whose turn it is.
+    pub starts: Vec<Request>,
+    /// The job that waits for room, and holds up those behind it.
+    pub next: Option<u64>,
+}
+
+/// Plans at most `most` starts. The cost does not depend on the size of an array.
+pub fn plan(queue: &Queue, view: &View, now: u64, most: usize) -> Plan {
+    let (mut plan, mut started, idle) = (Plan::default(), Load::default(), usable(view));
+    let mut free = idle.clone();
+    queue.active().for_each(|job| occupy(&mut free, job, &job.slots));
+    let mut from = 0;
+    while let Some(job) = queue.next_queued(from).filter(|_| !queue.is_external() && plan.starts.len() < most)
+    {
+        from = job.number + 1;
+        let obstacle = queue.obstacle(job, now, &started);
+        if let Some(slots) = obstacle.is_none().then(|| allocate(job, &free)).flatten()
+            && let Some(first) = slots.first().and_then(|slot| view.node(NodeId(slot.node)))
+        {
+            occupy(&mut free, job, &slots);
+            started.add(job);
+            let start = Start { slots, incarnation: first.incarnation, external: false };
+            plan.starts.push(Request::new(job.number, Operation::Start(start)));
+        } else if obstacle.is_none() && allocate(job, &idle).is_some() {
+            plan.next = Some(job.number);
+            break;
+        } else if let Some(array) = queue.array_of(job) {
+            // Only a hold can concern a single subjob.
+            let is_hold = matches!(obstacle, Some(Reason::UserHold | Reason::OperatorHold));
+            if !is_hold || array.user_hold || array.operator_hold {
+                from = array.subjobs().end;
+            }
+        }
     }
-    let start = |job: &Job| {
-        let slots = allocate(job, &mut free).filter(|_| !queue.is_external())?;
-        let incarnation = view.node(NodeId(slots.first()?.node))?.incarnation;
-        Some(Request::new(job.number, Operation::Start(Start { slots, incarnation, external: false })))
-    };
-    queue.queued().map_while(start).collect()
+    plan
 }
 
 #[cfg(test)]
@@ -57,11 +127,23 @@ mod tests {
     use super::*;
     use crate::Chunk;
 
-    fn fit(chunks: &[(u32, u32, Option<u32>)], scatter: bool) -> Option<Vec<(u32, u32)>> {
+    /// Node 1 has four cores and a job, node 2 two cores and more memory.
+    fn place(job: &Job) -> Option<Vec<(u32, u32)>> {
+        let free = [
+            (1, Room { cores: 4, memory: 10, is_shared: true }),
+            (2, Room { cores: 2, memory: 20, is_shared: false }),
+        ];
+        Some(allocate(job, &free.into())?.iter().map(|slot| (slot.node, slot.cores)).collect())
+    }
+
+    fn job(chunks: &[(u32, u32, Option<u32>)]) -> Job {
         let chunks =
             chunks.iter().map(|&(count, cores, node)| Chunk { count, cores, ranks: 1, node }).collect();
-        let slots = allocate(&Job { chunks, scatter, ..Job::default() }, &mut [(1, 4), (2, 2)].into())?;
-        Some(slots.iter().map(|slot| (slot.node, slot.cores)).collect())
+        Job { chunks, ..Job::default() }
+    }
+
+    fn fit(chunks: &[(u32, u32, Option<u32>)], scatter: bool) -> Option<Vec<(u32, u32)>> {
+        place(&Job { scatter, ..job(chunks) })
     }
 
     #[test]
@@ -71,5 +153,14 @@ mod tests {
         assert_eq!(fit(&[(1, 1, None), (1, 4, None)], true).unwrap(), [(2, 1), (1, 4)]);
         assert_eq!(fit(&[(1, 2, None), (1, 1, Some(1))], true).unwrap(), [(2, 2), (1, 1)]);
         assert_eq!((fit(&[(3, 1, None)], true), fit(&[(2, 3, None)], false)), (None, None));
+    }
+
+    #[test]
+    fn memory_exclusiveness_and_packing_narrow_the_choice() {
+        let two = job(&[(2, 1, None)]);
+        assert_eq!(place(&Job { chunk_memory: vec![8], ..two.clone() }).unwrap(), [(1, 1), (2, 1)]);
+        assert_eq!(place(&Job { chunk_memory: vec![8], pack: true, ..two.clone() }).unwrap(), [(2, 2)]);
+        assert_eq!(place(&Job { exclusive: true, ..two.clone() }).unwrap(), [(2, 2)]);
+        assert_eq!(place(&Job { chunk_memory: vec![11], ..two }), None);
     }
 }

@@ -1,10 +1,15 @@
 //! A batch job. These messages are stored in the queue's log, so their tags never change.
 
+use crate::array::Array;
 use prost::{Enumeration, Message};
 use std::fmt;
 
 /// Encoded bytes of a [`Submission`]: script and environment together.
 pub const SUBMISSION_BYTES_MAX: usize = 512 << 10;
+/// With the suffix of an output file, it must fit into a file name.
+pub const NAME_BYTES_MAX: usize = 230;
+pub const CHUNKS_MAX: usize = 64;
+pub const DEPENDENCIES_MAX: usize = 1_000;
 
 /// A job's number in the queue. It is shown as `7.ssi`, and read with or without the suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +27,154 @@ impl std::str::FromStr for Number {
     fn from_str(text: &str) -> Result<Number, Self::Err> {
         text.strip_suffix(".ssi").unwrap_or(text).parse().map(Number)
     }
+}
+
+/// Which part of a job an [`Id`] means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subscript {
+    /// `7.ssi`.
+    None,
+    /// `7[].ssi`: a whole array.
+    All,
+    /// `7[3].ssi`: one subjob.
+    Index(u32),
+}
+
+/// A job, an array or a subjob as users write it, with or without the suffix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Id {
+    /// The job's number; for a subjob, that of its array.
+    pub number: Number,
+    /// What follows it in brackets.
+    pub subscript: Subscript,
+}
+
+impl Id {
+    /// The subjob's index.
+    pub fn index(self) -> Option<u32> {
+        if let Subscript::Index(index) = self.subscript { Some(index) } else { None }
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.subscript {
+            Subscript::None => self.number.fmt(f),
+            Subscript::All => write!(f, "{}[].ssi", self.number.0),
+            Subscript::Index(index) => write!(f, "{}[{index}].ssi", self.number.0),
+        }
+    }
+}
+
+impl std::str::FromStr for Id {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Id, Self::Err> {
+        let bare = text.strip_suffix(".ssi").unwrap_or(text);
+        let (number, subscript) = match bare.strip_suffix(']').and_then(|rest| rest.split_once('[')) {
+            None => (bare, Subscript::None),
+            Some((number, "")) => (number, Subscript::All),
+            Some((number, index)) => (number, Subscript::Index(index.parse()?)),
+        };
+        Ok(Id { number: Number(number.parse()?), subscript })
+    }
+}
+
+/// What a dependency needs of the other job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Condition {
+    /// It has started.
+    Started = 0,
+    /// It has completed with exit code 0.
+    Succeeded = 1,
+    /// It has ended in any other way.
+    NotSucceeded = 2,
+    /// It has ended.
+    Ended = 3,
+}
+
+impl Condition {
+    pub(crate) const ALL: [Condition; 4] =
+        [Condition::Started, Condition::Succeeded, Condition::NotSucceeded, Condition::Ended];
+
+    /// As in `-W depend`.
+    pub fn name(self) -> &'static str {
+        ["after", "afterok", "afternotok", "afterany"][self as usize]
+    }
+}
+
+/// One job that another waits for.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Dependency {
+    /// See [`Condition`].
+    #[prost(enumeration = "Condition", tag = "1")]
+    pub condition: i32,
+    /// The job or array.
+    #[prost(uint64, tag = "2")]
+    pub job: u64,
+    /// The subjob of that array, if only one is meant.
+    #[prost(uint32, optional, tag = "3")]
+    pub index: Option<u32>,
+}
+
+impl Dependency {
+    /// The job that is waited for.
+    pub fn target(&self) -> Id {
+        Id { number: Number(self.job), subscript: self.index.map_or(Subscript::None, Subscript::Index) }
+    }
+}
+
+impl fmt::Display for Dependency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.condition().name(), self.target())
+    }
+}
+
+/// Why a queued job has not started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Reason {
+    /// It is next, once enough cores and memory are free.
+    Resources = 0,
+    /// An earlier job is next.
+    Order = 1,
+    /// An external scheduler decides.
+    Scheduler = 2,
+    /// The nodes that take work could not hold it even if they were idle.
+    Nodes = 3,
+    /// Its owner holds it.
+    UserHold = 4,
+    /// The operator holds it.
+    OperatorHold = 5,
+    /// See [`Job::dependencies`].
+    Dependency = 6,
+    /// See [`Job::begin`].
+    BeginTime = 7,
+    /// Its owner runs as many jobs as allowed.
+    JobLimit = 8,
+    /// Its owner would have more cores than allowed.
+    CoreLimit = 9,
+    /// Its array runs as many subjobs as allowed.
+    ArrayLimit = 10,
+}
+
+impl Reason {
+    /// True if no scheduler may start the job now.
+    pub fn forbids_start(self) -> bool {
+        !matches!(self, Reason::Resources | Reason::Order | Reason::Scheduler | Reason::Nodes)
+    }
+}
+
+/// A subjob's place in its array.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Subjob {
+    /// The array's number.
+    #[prost(uint64, tag = "1")]
+    pub array: u64,
+    /// Its `PBS_ARRAY_INDEX`.
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
 }
 
 /// Where a job is in its life.
@@ -90,6 +243,9 @@ pub struct Slot {
     /// Its lines of the node file.
     #[prost(uint32, tag = "3")]
     pub ranks: u32,
+    /// Its memory in bytes; 0 if it asked for none.
+    #[prost(uint64, tag = "4")]
+    pub memory: u64,
 }
 
 /// What listings and schedulers see of a job. Times are seconds since 1970.
@@ -143,12 +299,95 @@ pub struct Job {
     /// An external scheduler started it, and enforces its time limit.
     #[prost(bool, tag = "16")]
     pub external: bool,
+    /// Set if it is an array. It then has no slots, and its subjobs have the numbers that follow.
+    #[prost(message, optional, tag = "17")]
+    pub array: Option<Array>,
+    /// Set if it is a part of an array.
+    #[prost(message, optional, tag = "18")]
+    pub subjob: Option<Subjob>,
+    /// Those that are not met yet.
+    #[prost(message, repeated, tag = "19")]
+    pub dependencies: Vec<Dependency>,
+    /// Its owner holds it.
+    #[prost(bool, tag = "20")]
+    pub user_hold: bool,
+    /// The operator holds it; its owner cannot release that.
+    #[prost(bool, tag = "21")]
+    pub operator_hold: bool,
+    /// It does not start before this time.
+    #[prost(uint64, optional, tag = "22")]
+    pub begin: Option<u64>,
+    /// Bytes of memory for each set of the chunk with the same index; empty if it asks for none.
+    #[prost(uint64, repeated, tag = "23")]
+    pub chunk_memory: Vec<u64>,
+    /// It shares its nodes with no other job.
+    #[prost(bool, tag = "24")]
+    pub exclusive: bool,
+    /// All chunks must be on one node.
+    #[prost(bool, tag = "25")]
+    pub pack: bool,
+    /// See [`Reason`]. Only in listings.
+    #[prost(enumeration = "Reason", optional, tag = "26")]
+    pub reason: Option<i32>,
 }
 
 impl Job {
     /// Its id.
     pub fn id(&self) -> Number {
         Number(self.number)
+    }
+
+    /// Its id as users see it, which differs from [`Job::id`] for arrays and subjobs.
+    pub fn full_id(&self) -> Id {
+        match (self.subjob, &self.array) {
+            (Some(subjob), _) => {
+                Id { number: Number(subjob.array), subscript: Subscript::Index(subjob.index) }
+            }
+            (None, Some(_)) => Id { number: self.id(), subscript: Subscript::All },
+            (None, None) => Id { number: self.id(), subscript: Subscript::None },
+        }
+    }
+
+    /// The numbers of its subjobs.
+    pub fn subjobs(&self) -> std::ops::Range<u64> {
+        self.number + 1..self.number + 1 + self.array.as_ref().map_or(0, Array::count)
+    }
+
+    /// The number of the subjob with this index.
+    pub fn subjob_number(&self, index: u32) -> Option<Number> {
+        let position = self.array.as_ref()?.indices().position(|own| own == index)?;
+        Some(Number(self.number + 1 + position as u64))
+    }
+
+    /// True if its script has ended by itself with exit code 0.
+    pub fn has_succeeded(&self) -> bool {
+        self.state() == State::Completed && self.exit_code == Some(0)
+    }
+
+    /// Why it has not started, in words.
+    pub fn reason_text(&self) -> Option<String> {
+        Some(match self.reason.map(|_| self.reason())? {
+            Reason::Resources => "waiting for free cores or memory".into(),
+            Reason::Order => "waiting behind earlier jobs".into(),
+            Reason::Scheduler => "waiting for Maui".into(),
+            Reason::Nodes => "nodes that it needs are down, drained or removed".into(),
+            Reason::UserHold => "held by its owner".into(),
+            Reason::OperatorHold => "held by the operator".into(),
+            Reason::Dependency => match self.dependencies.first() {
+                Some(first) => format!("waiting for the dependency {first}"),
+                None => "waiting for a dependency of its array".into(),
+            },
+            Reason::BeginTime => format!("waiting until {}", crate::clock::format(self.begin.unwrap_or(0))),
+            Reason::JobLimit => "at the user's limit of running jobs".into(),
+            Reason::CoreLimit => "it would exceed the user's limit of cores".into(),
+            Reason::ArrayLimit => "at the array's limit of running subjobs".into(),
+        })
+    }
+
+    /// The bytes of memory that it asks for.
+    pub fn memory(&self) -> u64 {
+        let sizes = self.chunks.iter().zip(&self.chunk_memory);
+        sizes.map(|(chunk, bytes)| bytes.saturating_mul(chunk.count.into())).fold(0, u64::saturating_add)
     }
 
     fn total(&self, each: fn(&Chunk) -> u32) -> u32 {
@@ -187,6 +426,12 @@ pub struct Payload {
     /// The submitter's supplementary groups.
     #[prost(uint32, repeated, tag = "6")]
     pub groups: Vec<u32>,
+    /// `-S`: the interpreter of a script that names none.
+    #[prost(bytes = "vec", tag = "7")]
+    pub shell: Vec<u8>,
+    /// `-d`: the absolute path of the directory to start in, if not the home directory.
+    #[prost(bytes = "vec", tag = "8")]
+    pub directory: Vec<u8>,
 }
 
 /// A whole job. `ssid` fills in the credentials.
@@ -198,4 +443,21 @@ pub struct Submission {
     /// The private part; empty once the job has ended.
     #[prost(message, required, tag = "2")]
     pub payload: Payload,
+}
+
+impl Submission {
+    /// True if a node with version 0 of the protocol would misread it.
+    pub(crate) fn is_extended(&self) -> bool {
+        let Submission { job, payload } = self;
+        job.array.is_some()
+            || job.subjob.is_some()
+            || !job.dependencies.is_empty()
+            || job.user_hold
+            || job.begin.is_some()
+            || !job.chunk_memory.is_empty()
+            || job.exclusive
+            || job.pack
+            || !payload.shell.is_empty()
+            || !payload.directory.is_empty()
+    }
 }

@@ -10,24 +10,32 @@
 //! Invariant: a job starts at most once. It leaves the queued state by one committed entry that names a node and its
 //! incarnation, and that node starts it only if it has no spool directory for it.
 
+mod array;
 mod client;
+pub mod clock;
 mod fifo;
 mod job;
+mod listing;
+mod mark;
 mod queue;
 pub mod runner;
 pub mod script;
 mod server;
+mod settings;
 pub mod wiki;
 mod wire;
 
-pub use client::Client;
-pub use job::{Chunk, Job, Number, Payload, Slot, State, Submission};
+use clock::now;
+
+pub use array::Array;
+pub use client::{Client, Filter};
+pub use job::{
+    Chunk, Condition, Dependency, Id, Job, Number, Payload, Reason, Slot, State, Subjob, Submission,
+    Subscript,
+};
 pub use server::{Config, Server};
+pub use settings::{Limits, Setting, Settings};
+pub use wire::NodeUsage;
 
 /// The service's name on the admin socket.
 pub const SERVICE: &str = "queue";
-
-/// Seconds since 1970.
-fn now() -> u64 {
-    std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
-}

@@ -1,24 +1,35 @@
 //! The replicated state of the queue. Pure: times come with the requests.
+//!
+//! An array is one entry with the script, followed by an entry for each subjob. A dependency is settled when the other job
+//! starts or ends, so a waiting job needs no history.
 
-use crate::job::{Job, Number, Payload, State, Submission};
-use crate::wire::{Operation, Reply, Request};
+mod history;
+mod load;
+#[cfg(test)]
+mod tests;
+
+pub use load::Load;
+
+use crate::job::{Condition, Dependency, Id, Job, Number, Payload, Reason, State, Subjob, Submission};
+use crate::settings::Settings;
+use crate::wire::{NodeUsage, Operation, Reply, Request, Start};
 use bytes::Bytes;
+use history::Outcome;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
 const JOBS_MAX: usize = 100_000;
 const BYTES_MAX: usize = 256 << 20;
 const BYTES_PER_USER_MAX: usize = 64 << 20;
-/// Finished jobs that are remembered.
-const HISTORY_MAX: usize = 1_000;
-const PAGE_BYTES: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error("you have no job {0}")]
     NoSuchJob(Number),
+    #[error("cannot depend on {0}: you have no such job")]
+    NoSuchDependency(Id),
     #[error("job {0} is {1}")]
-    WrongState(Number, &'static str),
+    WrongState(Id, &'static str),
     #[error("the queue is full: it holds {JOBS_MAX} jobs and {} MiB of scripts and environments, {} MiB for each user", BYTES_MAX >> 20, BYTES_PER_USER_MAX >> 20)]
     Full,
     #[error("another scheduler is in charge of the queue")]
@@ -34,15 +45,29 @@ struct Stored {
     last_number: u64,
     #[prost(bool, tag = "3")]
     external: bool,
-    /// In the order in which they ended.
+    /// Jobs and arrays in the order in which they ended.
     #[prost(uint64, repeated, tag = "4")]
     finished: Vec<u64>,
+    /// What all voters understand. While it is 0, the fields below stay empty.
+    #[prost(uint32, tag = "5")]
+    version: u32,
+    #[prost(message, required, tag = "6")]
+    settings: Settings,
+    /// Of jobs that have left `finished`.
+    #[prost(btree_map = "uint64, message", tag = "7")]
+    outcomes: BTreeMap<u64, Outcome>,
 }
 
+/// All fields but `stored` are derived from it.
 #[derive(Debug, Default, PartialEq)]
 pub struct Queue {
     stored: Stored,
+    /// Jobs and subjobs, but no arrays.
     active: BTreeSet<u64>,
+    queued: BTreeSet<u64>,
+    load: Load,
+    /// A job or array, and a job that waits for it or for one of its subjobs.
+    dependents: BTreeSet<(u64, u64)>,
     /// Payload bytes by user.
     bytes: BTreeMap<u32, usize>,
 }
@@ -52,130 +77,388 @@ impl Queue {
         self.stored.external
     }
 
+    pub fn version(&self) -> u32 {
+        self.stored.version
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.stored.settings
+    }
+
+    fn job(&self, number: u64) -> Option<&Job> {
+        self.stored.jobs.get(&number).map(|entry| &entry.job)
+    }
+
+    fn job_mut(&mut self, number: u64) -> &mut Job {
+        &mut self.stored.jobs.get_mut(&number).expect("the caller has found the job").job
+    }
+
+    pub fn jobs_from(&self, number: u64) -> impl Iterator<Item = &Job> {
+        self.stored.jobs.range(number..).map(|(_, entry)| &entry.job)
+    }
+
     pub fn active(&self) -> impl Iterator<Item = &Job> {
         self.active.iter().map(|number| &self.stored.jobs[number].job)
     }
 
-    pub fn queued(&self) -> impl Iterator<Item = &Job> {
-        self.stored.jobs.values().map(|entry| &entry.job).filter(|job| job.state() == State::Queued)
+    /// The first queued job or subjob with at least this number.
+    pub fn next_queued(&self, from: u64) -> Option<&Job> {
+        self.job(*self.queued.range(from..).next()?)
     }
 
-    pub fn read(&self, request: &Request) -> Reply {
-        let mut reply = Reply::default();
-        match request.operation {
-            Some(Operation::List(most)) => {
-                let mut bytes = 0;
-                let jobs = self.stored.jobs.range(request.job..).map(|(_, entry)| &entry.job);
-                let jobs =
-                    jobs.filter(|job| request.uid.is_none_or(|uid| uid == job.uid)).take(most as usize);
-                let fits = |job: &&Job| {
-                    bytes += job.encoded_len();
-                    bytes <= PAGE_BYTES
-                };
-                reply.jobs = jobs.take_while(fits).cloned().collect();
-            }
-            Some(Operation::ActiveOn(node)) => {
-                reply.jobs = self
-                    .active()
-                    .filter(|job| job.slots.iter().any(|slot| slot.node == node))
-                    .cloned()
-                    .collect()
-            }
-            Some(Operation::Fetch(())) => reply.submission = self.stored.jobs.get(&request.job).cloned(),
-            _ => {}
+    pub fn array_of(&self, job: &Job) -> Option<&Job> {
+        self.job(job.subjob?.array)
+    }
+
+    pub fn has_ended(&self, number: u64) -> bool {
+        number <= self.stored.last_number && self.job(number).is_none_or(|job| job.state().is_final())
+    }
+
+    /// A job with its script, which for a subjob is the array's.
+    pub fn submission(&self, number: u64) -> Option<Submission> {
+        let job = self.job(number)?.clone();
+        let holder = self.stored.jobs.get(&job.subjob.map_or(number, |subjob| subjob.array))?;
+        Some(Submission { job, payload: holder.payload.clone() })
+    }
+
+    pub fn usage(&self) -> BTreeMap<u32, NodeUsage> {
+        let mut nodes: BTreeMap<u32, NodeUsage> = BTreeMap::new();
+        for (job, slot) in self.active().flat_map(|job| job.slots.iter().map(move |slot| (job, slot))) {
+            let node = nodes.entry(slot.node).or_default();
+            node.jobs += 1;
+            node.cores += slot.cores;
+            node.memory = node.memory.saturating_add(slot.memory);
+            node.exclusive |= job.exclusive;
         }
-        reply
+        nodes
+    }
+
+    /// Why a queued job may not start, if the jobs in `starting` do.
+    pub fn obstacle(&self, job: &Job, now: u64, starting: &Load) -> Option<Reason> {
+        let whole = self.array_of(job).unwrap_or(job);
+        let limits = self.stored.settings.limits(Some(job.uid));
+        let (jobs, cores, subjobs) = self.load.with(starting, job);
+        let exceeds = |count: u64, limit: Option<u32>| limit.is_some_and(|limit| count > limit.into());
+        let obstacles = [
+            (job.operator_hold || whole.operator_hold, Reason::OperatorHold),
+            (job.user_hold || whole.user_hold, Reason::UserHold),
+            (!whole.dependencies.is_empty(), Reason::Dependency),
+            (job.begin.is_some_and(|begin| now < begin), Reason::BeginTime),
+            (exceeds(jobs, limits.jobs), Reason::JobLimit),
+            (exceeds(cores, limits.cores), Reason::CoreLimit),
+            (exceeds(subjobs, whole.array.as_ref().and_then(|array| array.limit)), Reason::ArrayLimit),
+        ];
+        obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
     fn change(&mut self, Request { operation, job: number, uid, time, .. }: Request) -> Result<u64, Refusal> {
-        let operation = match operation {
-            Some(Operation::Submit(submission)) => return self.submit(*submission, time),
-            Some(Operation::SetExternal(external)) => {
-                self.stored.external = external;
-                return Ok(0);
+        match operation {
+            Some(Operation::Submit(submission) | Operation::SubmitExtended(submission)) => {
+                return self.submit(*submission, uid, time);
             }
+            Some(Operation::SetExternal(external)) => self.stored.external = external,
+            Some(Operation::Configure(setting)) => self.stored.settings.apply(setting),
+            Some(Operation::Upgrade(version)) => self.stored.version = self.stored.version.max(version),
             Some(Operation::Start(start)) if start.external != self.stored.external => {
                 return Err(Refusal::OtherScheduler);
             }
-            other => other,
-        };
-        let entry =
-            self.stored.jobs.get_mut(&number).filter(|entry| uid.is_none_or(|uid| uid == entry.job.uid));
-        let Submission { job, payload } = entry.ok_or(Refusal::NoSuchJob(Number(number)))?;
-        let state = advance(job, operation, time).ok_or(Refusal::WrongState(job.id(), job.state().name()))?;
-        job.set_state(state);
-        job.updated = time;
-        if state.is_active() {
-            self.active.insert(number);
-        } else {
-            self.active.remove(&number);
-            *self.bytes.entry(job.uid).or_default() -= std::mem::take::<Payload>(payload).encoded_len();
-            self.stored.finished.push(number);
-            if self.stored.finished.len() > HISTORY_MAX {
-                self.stored.jobs.remove(&self.stored.finished.remove(0));
+            other => {
+                self.advance(number, other, uid, time)?;
+                self.settle_dependents(number, time);
+                return Ok(number);
             }
         }
-        Ok(number)
+        Ok(0)
     }
 
-    fn submit(&mut self, Submission { job, payload }: Submission, time: u64) -> Result<u64, Refusal> {
+    fn advance(
+        &mut self,
+        number: u64,
+        operation: Option<Operation>,
+        uid: Option<u32>,
+        time: u64,
+    ) -> Result<(), Refusal> {
+        let job = self.job(number).filter(|job| uid.is_none_or(|uid| uid == job.uid));
+        let job = job.ok_or(Refusal::NoSuchJob(Number(number)))?;
+        let (id, state, is_array) = (job.full_id(), job.state(), job.array.is_some());
+        match (operation, state) {
+            (Some(Operation::Cancel(reason)), _) if !state.is_final() => self.cancel(number, &reason, time),
+            (Some(Operation::SetHeld(held)), _)
+                if state == State::Queued || is_array && !state.is_final() =>
+            {
+                return self.set_held(number, held, uid.is_none(), time);
+            }
+            (_, _) if is_array && !state.is_final() => return Err(Refusal::WrongState(id, "an array")),
+            (Some(Operation::Start(start)), State::Queued) if !start.slots.is_empty() => {
+                self.check_start(job, &start, time)?;
+                let job = self.job_mut(number);
+                (job.slots, job.incarnation, job.external, job.started) =
+                    (start.slots, start.incarnation, start.external, Some(time));
+                self.set_state(number, State::Running, time);
+            }
+            (Some(Operation::SetSuspended(suspended)), State::Running | State::Suspended) => {
+                self.set_state(number, if suspended { State::Suspended } else { State::Running }, time);
+            }
+            (Some(Operation::Finish(finish)), State::Cancelling) => {
+                self.job_mut(number).exit_code = finish.exit_code;
+                self.set_state(number, State::Cancelled, time);
+            }
+            (Some(Operation::Finish(finish)), State::Running | State::Suspended) => {
+                let job = self.job_mut(number);
+                (job.exit_code, job.message) = (finish.exit_code, finish.message);
+                self.set_state(
+                    number,
+                    if finish.exit_code.is_some() { State::Completed } else { State::Failed },
+                    time,
+                );
+            }
+            _ => return Err(Refusal::WrongState(id, state.name())),
+        }
+        Ok(())
+    }
+
+    /// A start was planned on an earlier state, or by Maui.
+    fn check_start(&self, job: &Job, start: &Start, time: u64) -> Result<(), Refusal> {
+        if self.obstacle(job, time, &Load::default()).is_some() {
+            return Err(Refusal::WrongState(job.full_id(), "held"));
+        }
+        let shares_node = |other: &Job| {
+            other.slots.iter().any(|taken| start.slots.iter().any(|slot| slot.node == taken.node))
+        };
+        if self.active().any(|other| (job.exclusive || other.exclusive) && shares_node(other)) {
+            return Err(Refusal::WrongState(job.full_id(), "placed on a node that cannot be shared"));
+        }
+        Ok(())
+    }
+
+    fn cancel(&mut self, number: u64, reason: &str, time: u64) {
+        let Some(job) = self.job(number).filter(|job| !job.state().is_final()) else { return };
+        let (subjobs, is_active) = (job.subjobs(), job.state().is_active());
+        self.job_mut(number).message = reason.into();
+        if subjobs.is_empty() {
+            return self.set_state(
+                number,
+                if is_active { State::Cancelling } else { State::Cancelled },
+                time,
+            );
+        }
+        self.set_state(number, State::Cancelling, time);
+        subjobs.for_each(|subjob| self.cancel(subjob, reason, time));
+    }
+
+    /// An administrator's hold on another user's job is the operator's.
+    fn set_held(
+        &mut self,
+        number: u64,
+        held: bool,
+        is_administrator: bool,
+        time: u64,
+    ) -> Result<(), Refusal> {
+        let job = self.job(number).expect("the caller has found the job");
+        let whole = self.array_of(job).unwrap_or(job);
+        if !held && (job.operator_hold || whole.operator_hold) && !is_administrator {
+            return Err(Refusal::WrongState(job.full_id(), "held by the operator"));
+        }
+        if !held && job.subjob.is_some() && (whole.user_hold || whole.operator_hold) {
+            return Err(Refusal::WrongState(job.full_id(), "held with its whole array"));
+        }
+        let numbers = if held { number..number + 1 } else { number..job.subjobs().end };
+        for (_, Submission { job, .. }) in
+            self.stored.jobs.range_mut(numbers).filter(|(_, entry)| !entry.job.state().is_final())
+        {
+            match (held, is_administrator) {
+                (true, true) if job.uid != 0 => job.operator_hold = true,
+                (false, true) => (job.user_hold, job.operator_hold) = (false, false),
+                _ => job.user_hold = held,
+            }
+            job.updated = time;
+        }
+        Ok(())
+    }
+
+    /// Changes a job's state, and with it the indexes and its array.
+    fn set_state(&mut self, number: u64, state: State, time: u64) {
+        let Submission { job, payload } =
+            self.stored.jobs.get_mut(&number).expect("the caller has found the job");
+        let was_active = job.state().is_active();
+        job.set_state(state);
+        job.updated = time;
+        self.queued.remove(&number);
+        if job.array.is_none() && state.is_active() && self.active.insert(number) {
+            self.load.add(job);
+        } else if state.is_final() && self.active.remove(&number) {
+            self.load.remove(job);
+        }
+        if state.is_final() {
+            *self.bytes.entry(job.uid).or_default() -= std::mem::take::<Payload>(payload).encoded_len();
+            for dependency in std::mem::take(&mut job.dependencies) {
+                self.dependents.remove(&(dependency.job, number));
+            }
+        }
+        match job.subjob {
+            Some(subjob) => self.count_subjob(subjob.array, number, was_active, time),
+            None if state.is_final() => self.stored.finished.push(number),
+            None => {}
+        }
+    }
+
+    fn count_subjob(&mut self, number: u64, subjob: u64, was_active: bool, time: u64) {
+        let subjob = self.job_mut(subjob);
+        let (state, has_succeeded) = (subjob.state(), subjob.has_succeeded());
+        let job = self.job_mut(number);
+        let is_cancelling = job.state() == State::Cancelling;
+        let array = job.array.as_mut().expect("a subjob belongs to an array");
+        array.running = array.running + u32::from(state.is_active()) - u32::from(was_active);
+        array.ended += u32::from(state.is_final());
+        array.unsuccessful += u32::from(state.is_final() && !has_succeeded);
+        let (count, unsuccessful) = (array.count(), array.unsuccessful);
+        if u64::from(array.ended) == count {
+            job.exit_code = job.started.map(|_| u32::from(unsuccessful > 0));
+            if unsuccessful > 0 && !is_cancelling {
+                job.message = format!("{unsuccessful} of its {count} subjobs did not succeed");
+            }
+            let state =
+                if is_cancelling || job.started.is_none() { State::Cancelled } else { State::Completed };
+            self.set_state(number, state, time);
+        } else if state.is_active() && job.started.is_none() {
+            job.started = Some(time);
+            self.set_state(number, State::Running, time);
+        }
+    }
+
+    /// The outcome so far of the job that a dependency names.
+    fn outcome(&self, dependency: &Dependency) -> Option<Outcome> {
+        match (self.job(dependency.job), dependency.index) {
+            (Some(array), Some(index)) => self.job(array.subjob_number(index)?.0).map(Outcome::of),
+            (Some(job), None) => job.subjob.is_none().then(|| Outcome::of(job)),
+            (None, None) => self.stored.outcomes.get(&dependency.job).copied(),
+            (None, Some(_)) => None,
+        }
+    }
+
+    /// Whether a dependency is met; `None` while that is open.
+    fn is_met(&self, dependency: &Dependency) -> Option<bool> {
+        let Some(outcome) = self.outcome(dependency) else { return Some(false) };
+        match dependency.condition() {
+            Condition::Started if outcome.has_started => Some(true),
+            _ if !outcome.has_ended => None,
+            Condition::Started => Some(false),
+            Condition::Succeeded => Some(outcome.has_succeeded),
+            Condition::NotSucceeded => Some(!outcome.has_succeeded),
+            Condition::Ended => Some(true),
+        }
+    }
+
+    /// Drops those of a job's dependencies on `target` that are met. Cancels it and returns true if one never can be.
+    fn settle(&mut self, number: u64, target: u64, time: u64) -> bool {
+        let mut open = self.job_mut(number).dependencies.clone();
+        let verdict =
+            |dependency: &Dependency| (dependency.job == target).then(|| self.is_met(dependency)).flatten();
+        if let Some(failed) = open.iter().find(|dependency| verdict(dependency) == Some(false)) {
+            self.cancel(number, &format!("its dependency {failed} can never be met"), time);
+            return true;
+        }
+        open.retain(|dependency| verdict(dependency).is_none());
+        if open.iter().all(|dependency| dependency.job != target) {
+            self.dependents.remove(&(target, number));
+        }
+        self.job_mut(number).dependencies = open;
+        false
+    }
+
+    /// Settles the dependencies on a job that has changed, and on those that are cancelled in turn.
+    fn settle_dependents(&mut self, number: u64, time: u64) {
+        let mut changed =
+            vec![self.job(number).and_then(|job| job.subjob).map_or(number, |subjob| subjob.array)];
+        while let Some(target) = changed.pop() {
+            let waiting: Vec<_> = self.dependents.range((target, 0)..=(target, u64::MAX)).copied().collect();
+            changed.extend(
+                waiting
+                    .into_iter()
+                    .map(|(_, number)| number)
+                    .filter(|number| self.settle(*number, target, time)),
+            );
+        }
+    }
+
+    /// `viewer` is the user whose jobs it may depend on; `None` for all.
+    fn submit(
+        &mut self,
+        Submission { job, payload }: Submission,
+        viewer: Option<u32>,
+        time: u64,
+    ) -> Result<u64, Refusal> {
+        let is_known = |dependency: &&Dependency| {
+            self.outcome(dependency).is_some_and(|outcome| viewer.is_none_or(|uid| uid == outcome.uid))
+        };
+        if let Some(unknown) = job.dependencies.iter().find(|dependency| !is_known(dependency)) {
+            return Err(Refusal::NoSuchDependency(unknown.target()));
+        }
         let (all, size) = (self.bytes.values().sum::<usize>(), payload.encoded_len());
+        let count = job.array.as_ref().map_or(1, |array| array.count() as usize);
         let own = self.bytes.entry(job.uid).or_default();
-        if self.stored.jobs.len() - self.stored.finished.len() >= JOBS_MAX
+        if self.queued.len() + self.active.len() + count > JOBS_MAX
             || all + size > BYTES_MAX
             || *own + size > BYTES_PER_USER_MAX
         {
             return Err(Refusal::Full);
         }
         *own += size;
-        self.stored.last_number += 1;
-        let (Job { name, uid, gid, chunks, scatter, walltime, .. }, number) = (job, self.stored.last_number);
-        let job = Job {
-            number,
+        let Job { name, uid, gid, chunks, scatter, walltime, begin, chunk_memory, exclusive, pack, .. } = job;
+        let common = Job {
             name,
             uid,
             gid,
             chunks,
             scatter,
             walltime,
+            begin,
+            chunk_memory,
+            exclusive,
+            pack,
             submitted: time,
             updated: time,
             ..Job::default()
         };
-        self.stored.jobs.insert(number, Submission { job, payload });
+        let number = self.stored.last_number + 1;
+        let mut array = job.array;
+        if let Some(array) = &mut array {
+            (array.running, array.ended, array.unsuccessful) = (0, 0, 0);
+            for (own, index) in (number + 1..).zip(array.indices()) {
+                let job =
+                    Job { number: own, subjob: Some(Subjob { array: number, index }), ..common.clone() };
+                self.insert(Submission { job, payload: Payload::default() });
+            }
+        }
+        let targets: BTreeSet<u64> = job.dependencies.iter().map(|dependency| dependency.job).collect();
+        let job = Job { number, array, dependencies: job.dependencies, user_hold: job.user_hold, ..common };
+        self.insert(Submission { job, payload });
+        for target in targets {
+            if self.settle(number, target, time) {
+                break;
+            }
+        }
         Ok(number)
     }
-}
 
-/// The job's next state; `None` if the operation does not apply to the present one.
-fn advance(job: &mut Job, operation: Option<Operation>, time: u64) -> Option<State> {
-    Some(match (operation?, job.state()) {
-        (Operation::Start(start), State::Queued) if !start.slots.is_empty() => {
-            (job.slots, job.incarnation, job.external, job.started) =
-                (start.slots, start.incarnation, start.external, Some(time));
-            State::Running
+    fn insert(&mut self, entry: Submission) {
+        let job = &entry.job;
+        if job.array.is_none() && job.state().is_active() {
+            self.active.insert(job.number);
+            self.load.add(job);
         }
-        (Operation::Cancel(reason), state) if !state.is_final() => {
-            job.message = reason;
-            if state.is_active() { State::Cancelling } else { State::Cancelled }
-        }
-        (Operation::SetSuspended(true), State::Running | State::Suspended) => State::Suspended,
-        (Operation::SetSuspended(false), State::Running | State::Suspended) => State::Running,
-        (Operation::Finish(finish), State::Cancelling) => {
-            job.exit_code = finish.exit_code;
-            State::Cancelled
-        }
-        (Operation::Finish(finish), State::Running | State::Suspended) => {
-            (job.exit_code, job.message) = (finish.exit_code, finish.message);
-            if job.exit_code.is_some() { State::Completed } else { State::Failed }
-        }
-        _ => return None,
-    })
+        self.queued.extend((job.array.is_none() && job.state() == State::Queued).then_some(job.number));
+        self.dependents.extend(job.dependencies.iter().map(|dependency| (dependency.job, job.number)));
+        self.stored.last_number = self.stored.last_number.max(job.number);
+        self.stored.jobs.insert(job.number, entry);
+    }
 }
 
 impl replog::StateMachine for Queue {
     fn apply(&mut self, _: replog::Index, command: &[u8]) -> Bytes {
+        let remembered = self.stored.finished.len();
         let changed = self.change(Request::decode(command).unwrap_or_default());
+        self.stored.trim_history(remembered);
         changed.map_or_else(Reply::refusal, |job| Reply { job, ..Reply::default() }).encode_to_vec().into()
     }
 
@@ -184,45 +467,13 @@ impl replog::StateMachine for Queue {
     }
 
     fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        *self = Queue {
-            stored: Stored::decode(snapshot).map_err(|error| error.to_string())?,
-            ..Queue::default()
-        };
-        for Submission { job, payload } in self.stored.jobs.values() {
-            *self.bytes.entry(job.uid).or_default() += payload.encoded_len();
-            self.active.extend(job.state().is_active().then_some(job.number));
+        let mut stored = Stored::decode(snapshot).map_err(|error| error.to_string())?;
+        let jobs = std::mem::take(&mut stored.jobs);
+        *self = Queue { stored, ..Queue::default() };
+        for entry in jobs.into_values() {
+            *self.bytes.entry(entry.job.uid).or_default() += entry.payload.encoded_len();
+            self.insert(entry);
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::wire::{Finish, Start};
-    use proptest::prelude::*;
-    use replog::StateMachine;
-
-    proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
-        #[test]
-        fn no_job_starts_twice_and_snapshots_lose_nothing(steps in prop::collection::vec((0..6usize, 1..5u64), 0..40)) {
-            let operations = [
-                Operation::Start(Start { slots: vec![Default::default()], ..Start::default() }),
-                Operation::Submit(Box::new(Submission { payload: Payload { script: "true".into(), ..Payload::default() }, ..Submission::default() })),
-                Operation::Cancel(String::new()),
-                Operation::SetSuspended(true),
-                Operation::SetSuspended(false),
-                Operation::Finish(Finish::default()),
-            ];
-            let (mut queue, mut started) = (Queue::default(), BTreeSet::new());
-            for (kind, job) in steps {
-                let is_done = queue.change(Request::new(job, operations[kind].clone())).is_ok();
-                prop_assert!(kind != 0 || !is_done || started.insert(job));
-                let mut restored = Queue::default();
-                restored.restore(queue.snapshot()).unwrap();
-                prop_assert_eq!(&restored, &queue);
-            }
-        }
     }
 }

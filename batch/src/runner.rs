@@ -4,26 +4,38 @@
 //! job from stdin and writes the exit code to stdout.
 
 use crate::job::{Job, Number, Payload, Submission};
+use crate::wire::Assignment;
 use base::NodeId;
-use launcher::allocation::{Allocation, System};
+use launcher::allocation::{Allocation, KILL_DELAY_VARIABLE, System};
 use launcher::{App, Launch, Mpi, Stdin};
+use pm::wire::Allowance;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The name under which the `ssi` binary acts as a runner.
 pub const NAME: &str = "ssi-job-runner";
+/// In the spool, once the job is being cancelled: why.
+pub(crate) const REASON_FILE: &str = "reason";
+/// In an output path: the subjob's index.
+pub(crate) const INDEX_PATTERN: &str = "^array_index^";
+const TIMED_OUT: u8 = 124;
+const KILLED: u8 = 128 + libc::SIGKILL as u8;
+/// For the note in the error file, whose filesystem may hang.
+const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens the output files inside the node view and runs the script, which is no rank of an MPI job.
+/// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
+/// stdout and stderr, each with its mode, the directory and the command.
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
 unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE
-exec >"$1"
-if [ "$1" = "$2" ]; then exec 2>&1; else exec 2>"$2"; fi
-shift 2
+if [ "$2" = append ]; then exec >>"$1"; else exec >"$1"; fi
+if [ "$1" = "$3" ]; then exec 2>&1; elif [ "$4" = append ]; then exec 2>>"$3"; else exec 2>"$3"; fi
+[ -z "$5" ] || cd "$5" || exit
+shift 5
 exec "$@""#;
 
 pub(crate) fn spool_path(number: Number) -> String {
@@ -38,39 +50,82 @@ fn path_in_view(job: &Job, file: &str) -> String {
 pub fn main() -> u8 {
     let _ = rustix::thread::set_name(c"ssi-job-runner");
     let mut bytes = Vec::new();
-    let submission =
-        std::io::stdin().read_to_end(&mut bytes).ok().and_then(|_| Submission::decode(&bytes[..]).ok());
-    let Some(Submission { job, payload }) = submission.filter(|submission| !submission.job.slots.is_empty())
-    else {
+    let assignment =
+        std::io::stdin().read_to_end(&mut bytes).ok().and_then(|_| Assignment::decode(&bytes[..]).ok());
+    let Some(assignment) = assignment.filter(|assignment| !assignment.submission.job.slots.is_empty()) else {
         eprintln!("{NAME}: only ssid starts this program");
         return 2;
     };
+    let Submission { job, payload } = &assignment.submission;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(payload.umask));
-    let env = environment(&job, &payload);
-    let (stdout, stderr) = (output_path(&job, &payload.stdout, 'o'), output_path(&job, &payload.stderr, 'e'));
-    let mut command: Vec<OsString> = ["/bin/sh", "-c", WRAPPER, "sh"].map(OsString::from).into();
-    command.extend([stdout.clone().or(stderr.clone()), stderr.or(stdout)].map(Option::unwrap_or_default));
-    command.extend(interpreter(&payload.script, &env));
-    command.push(path_in_view(&job, "script").into());
+    if let Some(Err(error)) = assignment.mark.map(crate::mark::set) {
+        eprintln!(
+            "what it leaves running cannot be found, because ssid has a limit of real-time CPU use: {error}"
+        );
+    }
+    let env = environment(job, payload, &assignment.tmpdir);
+    let (stdout, stderr) = (output(job, &payload.stdout, 'o'), output(job, &payload.stderr, 'e'));
+    let [stdout, stderr] =
+        [stdout.clone().or(stderr.clone()), stderr.or(stdout)].map(Option::unwrap_or_default);
+    let mut arguments = [stdout, stderr.clone()].concat();
+    arguments.push(OsStr::from_bytes(&payload.directory).into());
+    arguments.extend(interpreter(payload, &env));
+    arguments.push(path_in_view(job, "script").into());
+    let mut launch = shell_launch(job, WRAPPER, arguments, env);
+    launch.timeout = job.walltime.filter(|_| !job.external).map(Duration::from_secs);
+    launch.allowance = (assignment.memory_limit > 0)
+        .then(|| Allowance { memory: assignment.memory_limit, ..Allowance::default() });
+    launch.allocation =
+        Some(Allocation { system: System::Ssi, job: job.full_id().to_string(), hosts: Vec::new() });
+    let start = Instant::now();
+    let code = launch.run("admin.sock".as_ref(), None);
+    println!("{code}");
+    let reason = match (code, launch.timeout) {
+        (TIMED_OUT, Some(limit)) if start.elapsed() >= limit => {
+            Some(format!("the job exceeded its time limit of {} s", limit.as_secs()))
+        }
+        _ => std::fs::read_to_string(format!("{}/{REASON_FILE}", spool_path(job.id()))).ok(),
+    };
+    let reason = reason.or((code == KILLED && launch.allowance.is_some())
+        .then(|| "SIGKILL; it may have exceeded its memory limit".into()));
+    if let Some(reason) = reason {
+        let [path, _] = stderr;
+        let note = format!("=>> PBS: job killed: {reason}").into();
+        let mut launch = shell_launch(job, r#"printf '%s\n' "$2" >>"$1""#, vec![path, note], BTreeMap::new());
+        launch.timeout = Some(NOTE_TIMEOUT);
+        launch.run("admin.sock".as_ref(), None);
+    }
+    0
+}
+
+/// A shell script in the view of the job's first node.
+fn shell_launch(
+    job: &Job,
+    script: &str,
+    arguments: Vec<OsString>,
+    env: BTreeMap<OsString, OsString>,
+) -> Launch {
+    let command = ["/bin/sh", "-c", script, "sh"].map(OsString::from).into_iter().chain(arguments).collect();
     let node = NodeId(job.slots[0].node);
     let mut launch = Launch::default();
     launch.apps =
         vec![App { command, env, wdir: Some("/".into()), placement: vec![(node, format!("node {node}"))] }];
     launch.mpi = Mpi::None;
     launch.stdin = Stdin::None;
-    launch.timeout = job.walltime.filter(|_| !job.external).map(Duration::from_secs);
-    launch.allocation =
-        Some(Allocation { system: System::Ssi, job: job.id().to_string(), hosts: Vec::new() });
-    launch.batch_script = Some(job.name);
-    println!("{}", launch.run("admin.sock".as_ref(), None));
-    0
+    launch.batch_script = Some(job.name.clone());
+    launch
 }
 
-/// What the `#!` line names, or else the submitter's shell. The spool may be mounted `noexec`.
-fn interpreter(script: &[u8], env: &BTreeMap<OsString, OsString>) -> Vec<OsString> {
-    match script.split(|byte| *byte == b'\n').next().and_then(|line| line.strip_prefix(b"#!")) {
+/// What the `#!` line names, or else `-S` or the submitter's shell. The spool may be mounted `noexec`.
+///
+/// `-S` also replaces a plain /bin/sh, which is bash on the systems that many scripts come from.
+fn interpreter(payload: &Payload, env: &BTreeMap<OsString, OsString>) -> Vec<OsString> {
+    let line = payload.script.split(|byte| *byte == b'\n').next().and_then(|line| line.strip_prefix(b"#!"));
+    match line.map(<[u8]>::trim_ascii) {
+        None | Some(b"/bin/sh") if !payload.shell.is_empty() => {
+            vec![OsStr::from_bytes(&payload.shell).into()]
+        }
         Some(line) => line
-            .trim_ascii()
             .splitn(2, u8::is_ascii_whitespace)
             .map(|word| OsStr::from_bytes(word.trim_ascii()).into())
             .collect(),
@@ -78,32 +133,42 @@ fn interpreter(script: &[u8], env: &BTreeMap<OsString, OsString>) -> Vec<OsStrin
     }
 }
 
-fn output_path(job: &Job, given: &[u8], letter: char) -> Option<OsString> {
-    let name = job.name.replace('/', "_");
-    let expand = |path: String, (variable, value): (&str, String)| {
-        path.replace(&format!("${{{variable}}}"), &value).replace(&format!("${variable}"), &value)
+/// An output file's path and mode. Subjobs that share a file append to it.
+fn output(job: &Job, given: &[u8], letter: char) -> Option<[OsString; 2]> {
+    let (name, id) = (job.name.replace('/', "_"), job.full_id());
+    let index = id.index().map(|index| index.to_string());
+    let expand = |path: String, (variable, value): (&str, &str)| {
+        path.replace(&format!("${{{variable}}}"), value).replace(&format!("${variable}"), value)
     };
-    let mut path: OsString = match str::from_utf8(given) {
-        Ok(text) => [("PBS_JOBID", job.id().to_string()), ("PBS_JOBNAME", name.clone())]
-            .into_iter()
-            .fold(text.into(), expand)
-            .into(),
-        Err(_) => OsStr::from_bytes(given).into(),
-    };
-    if *given.last()? == b'/' {
-        path.push(format!("{name}.{letter}{}", job.number));
+    let (mut path, mut is_own): (OsString, bool) = (OsStr::from_bytes(given).into(), index.is_none());
+    if let Ok(text) = str::from_utf8(given) {
+        let mut own = expand(text.into(), ("PBS_JOBID", &id.to_string()));
+        if let Some(index) = index.as_deref() {
+            own = [("PBS_ARRAY_INDEX", index), ("PBS_ARRAYID", index)]
+                .into_iter()
+                .fold(own, expand)
+                .replace(INDEX_PATTERN, index);
+        }
+        is_own |= own != text;
+        path = expand(own, ("PBS_JOBNAME", &name)).into();
     }
-    Some(path)
+    if *given.last()? == b'/' {
+        path.push(format!("{name}.{letter}{}", id.number.0));
+        path.extend(index.map(|index| OsString::from(format!(".{index}"))));
+        is_own = true;
+    }
+    Some([path, if is_own { "truncate" } else { "append" }.into()])
 }
 
-fn environment(job: &Job, payload: &Payload) -> BTreeMap<OsString, OsString> {
+fn environment(job: &Job, payload: &Payload, tmpdir: &str) -> BTreeMap<OsString, OsString> {
     let split = |pair: &Vec<u8>| {
         let mut parts = pair.splitn(2, |byte| *byte == b'=').map(|part| OsStr::from_bytes(part).to_owned());
         parts.next().zip(parts.next())
     };
     let chunk = job.chunks.first().map_or(1, |chunk| chunk.cores);
     let pbs = [
-        ("PBS_JOBID", job.id().to_string()),
+        ("PBS_JOBID", job.full_id().to_string()),
+        ("TMPDIR", tmpdir.into()),
         ("PBS_JOBNAME", job.name.clone()),
         ("PBS_NODEFILE", path_in_view(job, "nodes")),
         ("PBS_ENVIRONMENT", "PBS_BATCH".into()),
@@ -114,6 +179,14 @@ fn environment(job: &Job, payload: &Payload) -> BTreeMap<OsString, OsString> {
         ("PBS_NUM_PPN", chunk.to_string()),
         ("NCPUS", chunk.to_string()),
     ];
-    let pbs = pbs.into_iter().chain(job.walltime.map(|seconds| ("PBS_WALLTIME", seconds.to_string())));
-    payload.env.iter().filter_map(split).chain(pbs.map(|(name, value)| (name.into(), value.into()))).collect()
+    let mut pbs = Vec::from(pbs);
+    pbs.extend(job.walltime.map(|seconds| ("PBS_WALLTIME", seconds.to_string())));
+    pbs.extend(std::env::var(KILL_DELAY_VARIABLE).ok().map(|delay| (KILL_DELAY_VARIABLE, delay)));
+    if let Some(subjob) = job.subjob {
+        pbs.extend(["PBS_ARRAY_INDEX", "PBS_ARRAYID"].map(|name| (name, subjob.index.to_string())));
+        pbs.push(("PBS_ARRAY_ID", format!("{}[].ssi", subjob.array)));
+    }
+    let threads = [("OMP_NUM_THREADS".into(), chunk.to_string().into())];
+    let pbs = pbs.into_iter().map(|(name, value)| (name.into(), value.into()));
+    threads.into_iter().chain(payload.env.iter().filter_map(split)).chain(pbs).collect()
 }

@@ -1,19 +1,18 @@
 //! Reads a job script and its `#PBS` directives.
 
-use crate::job::{Chunk, Job, Payload, SUBMISSION_BYTES_MAX, Submission};
-use launcher::RANKS_MAX;
+mod options;
+mod resources;
+
+use crate::job::{Chunk, Dependency, Job, Payload, SUBMISSION_BYTES_MAX, Submission};
+use crate::runner::INDEX_PATTERN;
 use launcher::hosts::{self, Resolver};
 use prost::Message;
+use resources::Memory;
 use std::ffi::OsString;
 use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// With the suffix of an output file, it must fit into a file name.
-pub(crate) const NAME_BYTES_MAX: usize = 230;
-pub(crate) const CHUNKS_MAX: usize = 64;
-/// Options of qsub that take no value.
-const FLAGS: &str = "VhIXzfnx";
 /// Variables that a job gets without `-V`, also as `PBS_O_NAME`.
 const KEPT: [&str; 8] = ["HOME", "LOGNAME", "USER", "PATH", "SHELL", "LANG", "TZ", "MAIL"];
 
@@ -41,24 +40,20 @@ enum Problem {
     NoValue(char),
     #[error("{0:?}: expected {1}")]
     Expected(String, &'static str),
+    #[error(
+        "the {0} {1:?} is not supported, and ignoring it could change when, where or how the job runs; remove it"
+    )]
+    Unsupported(&'static str, String),
+}
+
+impl Problem {
+    fn unsupported(kind: &'static str, text: &str) -> Problem {
+        Problem::Unsupported(kind, text.chars().take(64).collect())
+    }
 }
 
 fn expected(found: &str, what: &'static str) -> Problem {
     Problem::Expected(found.chars().take(64).collect(), what)
-}
-
-fn count(text: &str) -> Result<u32, Problem> {
-    text.parse()
-        .ok()
-        .filter(|count| (1..=RANKS_MAX).contains(count))
-        .ok_or_else(|| expected(text, "a number from 1 to 65536"))
-}
-
-fn walltime(text: &str) -> Result<u64, Problem> {
-    let parts = text.rsplitn(4, ':').zip([1, 60, 3_600, 86_400]);
-    let seconds: Option<u64> =
-        parts.map(|(part, unit)| Some(u64::from(part.parse::<u32>().ok()?) * unit)).sum();
-    seconds.filter(|seconds| *seconds > 0).ok_or_else(|| expected(text, "a time such as 1:30:00"))
 }
 
 /// Undoes what editors of other systems do. A script with Unix line ends keeps its bytes.
@@ -83,38 +78,58 @@ fn normalize(bytes: &[u8]) -> Vec<u8> {
 pub struct Script<'a> {
     /// What was ignored, and where.
     pub warnings: Vec<String>,
+    /// `-W block=true`: the submitter wants to wait for the job's end.
+    pub blocks: bool,
     resolver: Resolver<'a>,
     file: String,
     place: String,
     text: Vec<u8>,
     job: Job,
-    placement: Option<bool>,
+    /// Those of the directives, which hold unless the command line has its own.
+    dependencies: Vec<Dependency>,
+    memory: Memory,
+    /// What `-l place` says.
+    scatter: Option<bool>,
+    is_torque_array: bool,
+    subjob_limit: Option<u32>,
     outputs: [String; 2],
     /// The index of the output that is joined to the other.
     joined: Option<usize>,
     exports_all: bool,
     variables: Vec<String>,
+    shell: String,
+    directory: Option<String>,
+    umask: Option<u32>,
 }
 
 impl<'a> Script<'a> {
     /// Reads the script called `file`. As in PBS, directives end at its first command.
     pub fn read(file: &str, source: impl Read, resolver: Resolver<'a>) -> Result<Script<'a>, Error> {
         let name = file.rsplit('/').next().unwrap_or(file).into();
-        let job =
-            Job { name, chunks: vec![Chunk { count: 1, cores: 1, ranks: 1, node: None }], ..Job::default() };
-        let (warnings, text, placement, outputs, joined, exports_all, variables) = Default::default();
         let mut script = Script {
-            warnings,
+            warnings: Vec::new(),
+            blocks: false,
             resolver,
             file: file.into(),
             place: file.into(),
-            text,
-            job,
-            placement,
-            outputs,
-            joined,
-            exports_all,
-            variables,
+            text: Vec::new(),
+            job: Job {
+                name,
+                chunks: vec![Chunk { count: 1, cores: 1, ranks: 1, node: None }],
+                ..Job::default()
+            },
+            dependencies: Vec::new(),
+            memory: Memory::default(),
+            scatter: None,
+            is_torque_array: false,
+            subjob_limit: None,
+            outputs: Default::default(),
+            joined: None,
+            exports_all: false,
+            variables: Vec::new(),
+            shell: String::new(),
+            directory: None,
+            umask: None,
         };
         match script.parse(source) {
             Ok(()) => Ok(script),
@@ -140,9 +155,11 @@ impl<'a> Script<'a> {
                 None if line.to_ascii_lowercase().starts_with("#pbs -") => {
                     self.ignore("a directive that is not spelled #PBS")
                 }
+                None if line.starts_with("#SBATCH") => self.ignore("a directive of Slurm; write it as #PBS"),
                 None => is_header &= line.is_empty() || line.starts_with('#'),
             }
         }
+        self.dependencies = std::mem::take(&mut self.job.dependencies);
         Ok(())
     }
 
@@ -150,102 +167,10 @@ impl<'a> Script<'a> {
         self.warnings.push(format!("{}: ignoring {what}", self.place));
     }
 
-    fn directive(&mut self, options: &str) -> Result<(), Problem> {
-        let mut words = shlex::split(options).ok_or(Problem::Quote)?.into_iter();
-        while let Some(word) = words.next() {
-            let mut letters = word.chars();
-            let (Some('-'), Some(letter)) = (letters.next(), letters.next()) else {
-                return Err(expected(&word, "an option such as -l"));
-            };
-            let mut value = letters.as_str().to_owned();
-            while value.is_empty() && !FLAGS.contains(letter) || value.ends_with(',') {
-                value += &words.next().ok_or(Problem::NoValue(letter))?;
-            }
-            self.apply(letter, &value)?;
-        }
-        Ok(())
-    }
-
     /// Applies an option of the command line, by its letter in qsub.
     pub fn option(&mut self, letter: char, value: &str) -> Result<(), Error> {
         self.place = format!("-{letter}");
         self.apply(letter, value).map_err(|problem| Error { place: self.place.clone(), problem })
-    }
-
-    fn apply(&mut self, letter: char, value: &str) -> Result<(), Problem> {
-        match (letter, value) {
-            ('N', _)
-                if value.is_empty() || value.len() > NAME_BYTES_MAX || value.contains(char::is_control) =>
-            {
-                return Err(expected(value, "a printable name of at most 230 bytes"));
-            }
-            ('N', _) => self.job.name = value.into(),
-            ('l', _) => value.split(',').try_for_each(|resource| self.resource(resource.trim()))?,
-            ('o' | 'e', _) => {
-                let on_host =
-                    value.split_once(':').filter(|(host, path)| !host.contains('/') && path.starts_with('/'));
-                self.outputs[usize::from(letter == 'e')] = on_host.map_or(value, |(_, path)| path).into();
-            }
-            ('j', "oe") => self.joined = Some(1),
-            ('j', "eo") => self.joined = Some(0),
-            ('j', "n") => self.joined = None,
-            ('j', _) => return Err(expected(value, "oe, eo or n")),
-            ('V', _) => self.exports_all = true,
-            ('v', _) => self.variables.extend(value.split(',').map(|variable| variable.trim_start().into())),
-            _ => self.ignore(&format!("the unsupported option -{letter}")),
-        }
-        Ok(())
-    }
-
-    fn resource(&mut self, resource: &str) -> Result<(), Problem> {
-        let (name, value) = resource.split_once('=').ok_or_else(|| expected(resource, "RESOURCE=VALUE"))?;
-        match name.to_ascii_lowercase().as_str() {
-            "walltime" => self.job.walltime = Some(walltime(value)?),
-            "nodes" | "select" if value.split('+').count() > CHUNKS_MAX => {
-                return Err(expected(value, "at most 64 parts"));
-            }
-            kind @ ("nodes" | "select") => {
-                self.job.chunks = value
-                    .split('+')
-                    .map(|chunk| self.chunk(chunk, kind == "nodes"))
-                    .collect::<Result<_, _>>()?;
-                self.job.scatter = kind == "nodes";
-            }
-            "procs" => {
-                (self.job.chunks, self.job.scatter) =
-                    (vec![Chunk { count: count(value)?, cores: 1, ranks: 1, node: None }], false)
-            }
-            "ppn" | "ncpus" => {
-                let cores = count(value)?;
-                self.job.chunks.iter_mut().for_each(|chunk| (chunk.cores, chunk.ranks) = (cores, cores));
-            }
-            "place" if matches!(value, "scatter" | "free") => self.placement = Some(value == "scatter"),
-            _ => self.ignore(&format!("the unsupported resource {resource}")),
-        }
-        Ok(())
-    }
-
-    /// `2:ppn=4` or `node1:ppn=4` of `nodes`; `2:ncpus=4:mpiprocs=2` of `select`.
-    fn chunk(&mut self, text: &str, may_name_host: bool) -> Result<Chunk, Problem> {
-        let mut chunk = Chunk { count: 1, cores: 1, ranks: 1, node: None };
-        for (index, part) in text.to_ascii_lowercase().split(':').enumerate() {
-            let mut node = |name: &str| self.resolver.list("host", name).map(|hosts| Some(hosts[0].node.0));
-            match part.split_once('=') {
-                None if index == 0 && may_name_host && part.starts_with(char::is_alphabetic) => {
-                    chunk.node = node(part)?
-                }
-                None if index == 0 => chunk.count = count(part)?,
-                Some(("host" | "vnode", name)) => chunk.node = node(name)?,
-                Some(("ppn", cores)) => (chunk.cores, chunk.ranks) = (count(cores)?, count(cores)?),
-                Some(("ncpus", cores)) => chunk.cores = count(cores)?,
-                Some(("mpiprocs", ranks)) => chunk.ranks = count(ranks)?,
-                Some(("ompthreads", threads)) => {
-                    self.variables.push(format!("OMP_NUM_THREADS={}", count(threads)?))
-                }
-                _ => self.ignore(&format!("the unsupported resource {part}")),
-            }
-        }
-        Ok(chunk)
     }
 
     /// The job, submitted from `directory` with this environment and umask.
@@ -255,9 +180,50 @@ impl<'a> Script<'a> {
         env: &[(OsString, OsString)],
         umask: u32,
     ) -> Result<Submission, Error> {
+        let start =
+            self.directory.as_ref().map(|path| directory.join(path).components().collect::<PathBuf>());
+        let [stdout, stderr] = [0, 1].map(|index| self.output(index, directory));
+        let payload = Payload {
+            env: self.environment(start.as_deref().unwrap_or(directory), env),
+            script: self.text,
+            stdout,
+            stderr,
+            umask: self.umask.unwrap_or(umask),
+            groups: Vec::new(),
+            shell: self.shell.into(),
+            directory: start.unwrap_or_default().into_os_string().into_vec(),
+        };
+        let mut job = self.job;
+        job.scatter = self.scatter.unwrap_or(job.scatter);
+        job.chunk_memory = self.memory.by_chunk(&job.chunks, job.cores());
+        job.array.iter_mut().for_each(|array| array.limit = self.subjob_limit.or(array.limit));
+        if job.dependencies.is_empty() {
+            job.dependencies = self.dependencies;
+        }
+        let submission = Submission { job, payload };
+        if submission.encoded_len() > SUBMISSION_BYTES_MAX {
+            return Err(Error { place: self.file, problem: Problem::TooLarge });
+        }
+        Ok(submission)
+    }
+
+    fn output(&self, index: usize, directory: &Path) -> Vec<u8> {
+        let given = &self.outputs[index];
+        let is_own = [INDEX_PATTERN, "PBS_JOBID", "PBS_ARRAY"].iter().any(|pattern| given.contains(pattern));
+        match directory.join(given) {
+            _ if self.joined == Some(index) => Vec::new(),
+            path if path.is_dir() || given.ends_with('/') => path.join("").into_os_string().into_vec(),
+            path if self.is_torque_array && !is_own && !path.starts_with("/dev") => {
+                [path.as_os_str().as_bytes(), b"-", INDEX_PATTERN.as_bytes()].concat()
+            }
+            path => path.into_os_string().into_vec(),
+        }
+    }
+
+    fn environment(&self, workdir: &Path, env: &[(OsString, OsString)]) -> Vec<Vec<u8>> {
         let pair = |name: &[u8], value: &[u8]| [name, b"=", value].concat();
         let mut pairs = vec![
-            pair(b"PBS_O_WORKDIR", directory.as_os_str().as_bytes()),
+            pair(b"PBS_O_WORKDIR", workdir.as_os_str().as_bytes()),
             pair(b"PBS_O_HOST", rustix::system::uname().nodename().to_bytes()),
         ];
         // The variables of a batch job that we are in would describe the wrong allocation.
@@ -265,28 +231,19 @@ impl<'a> Script<'a> {
             !["PBS_", "SLURM_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
         }) {
             let is_kept = KEPT.iter().any(|kept| name == kept);
-            if is_kept || self.exports_all || self.variables.iter().any(|wanted| name == wanted.as_str()) {
+            let is_exported = self.exports_all && name != "OMP_NUM_THREADS";
+            if is_kept || is_exported || self.variables.iter().any(|wanted| name == wanted.as_str()) {
                 pairs.push(pair(name.as_bytes(), value.as_bytes()));
             }
             pairs.extend(is_kept.then(|| pair(&[b"PBS_O_", name.as_bytes()].concat(), value.as_bytes())));
         }
         pairs.extend(
-            self.variables.into_iter().filter(|variable| variable.contains('=')).map(String::into_bytes),
+            self.variables
+                .iter()
+                .filter(|variable| variable.contains('='))
+                .map(|variable| variable.clone().into_bytes()),
         );
-        let [stdout, stderr] = [0, 1].map(|index| match directory.join(&self.outputs[index]) {
-            _ if self.joined == Some(index) => Vec::new(),
-            path if path.is_dir() => path.join("").into_os_string().into_vec(),
-            path => path.into_os_string().into_vec(),
-        });
-        let job = Job { scatter: self.placement.unwrap_or(self.job.scatter), ..self.job };
-        let submission = Submission {
-            job,
-            payload: Payload { script: self.text, env: pairs, stdout, stderr, umask, groups: Vec::new() },
-        };
-        if submission.encoded_len() > SUBMISSION_BYTES_MAX {
-            return Err(Error { place: self.file, problem: Problem::TooLarge });
-        }
-        Ok(submission)
+        pairs
     }
 }
 
@@ -303,7 +260,7 @@ mod tests {
 
     #[test]
     fn directives_are_read_up_to_the_first_command() {
-        let text = "#!/bin/sh\n#PBS -N 'a b#c' -joe # why\n\n#PBS\t-l nodes=2:ppn=4, walltime=1:30:00,mem=1gb\n#PBS -q x -o head:/log\ntrue\n#PBS -N late\n";
+        let text = "#!/bin/sh\n#PBS -N 'a b#c' -joe # why\n\n#PBS\t-l nodes=2:ppn=4, walltime=1:30:00,cput=1\n#SBATCH -n 2\n#PBS -q x -A y -m abe -M a@b -o head:/log\ntrue\n#PBS -N late\n";
         let (warnings, Submission { job, payload }) = read(text).unwrap();
         assert_eq!(
             (&job.name[..], job.cores(), job.ranks(), job.scatter, job.walltime),
@@ -312,7 +269,7 @@ mod tests {
         assert_eq!((payload.stdout, payload.stderr), ("/log".into(), Vec::new()));
         assert_eq!(
             warnings.iter().map(|warning| &warning[8..14]).collect::<Vec<_>>(),
-            ["line 4", "line 5", "line 7"]
+            ["line 4", "line 5", "line 8"]
         );
         assert_eq!(read(&format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap(), read(text).unwrap());
         let job = read("#PBS -l select=2:ncpus=4:mpiprocs=2+ncpus=3").unwrap().1.job;
@@ -331,6 +288,20 @@ mod tests {
             "-N 'a",
             "-j x",
             "–l nodes=1",
+            "-l mem=1.5gb",
+            "-l select=1:ngpus=1",
+            "-l nodes=1:bigmem",
+            "-l place=scatter:group=rack",
+            "-W depend=beforeok:1",
+            "-W depend=afterok:",
+            "-W depend=afterok:$FIRST",
+            "-W stagein=a@b:c",
+            "-J 3-1",
+            "-a noon",
+            "-p 10",
+            "-u other",
+            "-q work@far",
+            "-VI",
         ] {
             assert!(
                 read(&format!("\n#PBS {bad}\n")).unwrap_err().to_string().starts_with("job.sh, line 2: "),
@@ -339,10 +310,33 @@ mod tests {
         }
     }
 
+    #[test]
+    fn memory_is_requested_for_a_chunk_a_rank_or_the_job() {
+        for (resources, wanted) in [
+            ("select=2:mem=3KB+ncpus=2:mem=1kw", vec![3_072, 8_192]),
+            ("mem=6kb,nodes=1:ppn=4+2", vec![4_096, 1_024]),
+            ("nodes=2:ppn=3,pmem=1m", vec![3 << 20]),
+            ("mem=0", vec![]),
+        ] {
+            assert_eq!(read(&format!("#PBS -l {resources}")).unwrap().1.job.chunk_memory, wanted);
+        }
+    }
+
+    #[test]
+    fn dependencies_add_up_and_quoted_values_keep_their_commas() {
+        let text = "#PBS -W depend=afterok:1.ssi:2[],afterany:3[4],umask=27\n#PBS -W depend=after:5 -hV\n\
+                    #PBS -v \"A='a,b',B=it's\" -v C=\"c,d\",D=e";
+        let Submission { job, payload } = read(text).unwrap().1;
+        let dependencies: Vec<String> = job.dependencies.iter().map(ToString::to_string).collect();
+        assert_eq!(dependencies, ["afterok:1.ssi", "afterok:2.ssi", "afterany:3[4].ssi", "after:5.ssi"]);
+        assert_eq!((job.user_hold, payload.umask), (true, 0o27));
+        assert_eq!(payload.env[2..].join(&b' '), b"A=a,b B=it's C=c,d D=e");
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
         #[test]
-        fn any_directive_is_a_job_or_an_error(text in "#PBS (-l |-N|nodes=|select=|ppn=|walltime=|[029:+,' é-]){0,10}") {
+        fn any_directive_is_a_job_or_an_error(text in "#PBS (-l |-[NJavW]|nodes=|select=|ppn=|mem=|depend=after|walltime=|[029:+,'=k é-]){0,10}") {
             prop_assert!(read(&text).iter().all(|(_, submission)| submission.job.cores() > 0));
         }
     }

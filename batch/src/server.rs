@@ -5,11 +5,12 @@ mod leader;
 mod replica;
 mod router;
 mod spool;
+mod sweeper;
 
 use crate::fifo;
+use crate::job::{CHUNKS_MAX, DEPENDENCIES_MAX, NAME_BYTES_MAX};
 use crate::job::{SUBMISSION_BYTES_MAX, Submission};
-use crate::script::{CHUNKS_MAX, NAME_BYTES_MAX};
-use crate::wire::{Operation, Reply, Request};
+use crate::wire::{Operation, Reply, Request, VERSION};
 use base::{FrameReader, NodeId, encode_frame};
 use executor::Executor;
 use fabric::{Endpoint, Peer, Service};
@@ -19,11 +20,13 @@ use membership::View;
 use prost::Message;
 use replica::Replica;
 use router::Router;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use sweeper::Sweeper;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 /// What a node's part of the queue needs.
 pub struct Config {
@@ -41,20 +44,24 @@ pub struct Config {
     pub views: watch::Receiver<Arc<View>>,
     /// The running jobs.
     pub registry: Arc<Registry>,
+    /// The node view's own procfs.
+    pub procfs: Arc<OwnedFd>,
+    /// The node's control groups.
+    pub cgroups: pm::cgroup::Tree,
 }
 
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
-    #[error("only root, or who started the node, may schedule jobs")]
+    #[error("only root, or who started the node, may schedule jobs or change the queue's settings")]
     NotPermitted,
     #[error("this process has given up rights (ssi cap) that a batch job would have")]
     Confined,
     #[error("the request exceeds the queue's limits")]
     Malformed,
     #[error(
-        "the job can never run: the cluster has {nodes} nodes with {cores} cores in all, at most {largest} on one"
+        "the job can never run: the cluster has {nodes} nodes with {cores} cores in all, at most {largest} cores and {mib} MiB of memory on one"
     )]
-    TooLarge { nodes: usize, cores: u32, largest: u32 },
+    TooLarge { nodes: usize, cores: u32, largest: u32, mib: u64 },
     #[error("cannot identify the caller: {0}")]
     Credentials(#[from] std::io::Error),
 }
@@ -63,7 +70,8 @@ enum Refusal {
 pub struct Server {
     router: Arc<Router>,
     replica: Arc<Replica>,
-    wake_executor: Arc<Notify>,
+    executor: Arc<Executor>,
+    sweeper: Arc<Sweeper>,
 }
 
 impl Server {
@@ -71,9 +79,11 @@ impl Server {
     pub fn start(config: Config) -> Arc<Server> {
         let router = Arc::new(Router::new(config.endpoint.clone(), config.views.clone()));
         let replica = Replica::open(&config, router.clone());
-        let server = Arc::new(Server { router: router.clone(), replica, wake_executor: Arc::default() });
-        config.endpoint.serve(router::SERVICE, server.clone());
-        tokio::spawn(Executor { config, router, wake: server.wake_executor.clone() }.run());
+        let endpoint = config.endpoint.clone();
+        let sweeper = Sweeper::start(config.procfs.clone(), router.clone());
+        let executor = Executor::start(config, router.clone(), sweeper.clone());
+        let server = Arc::new(Server { router, replica, executor, sweeper });
+        endpoint.serve(router::SERVICE, server.clone());
         server
     }
 
@@ -84,7 +94,7 @@ impl Server {
                 Ok(()) => self.router.to_leader(request).await,
                 Err(refusal) => Reply::refusal(refusal),
             };
-            if stream.write_all(&encode_frame(&reply)).await.is_err() {
+            if stream.write_all(&encode_frame(&Reply { version: VERSION, ..reply })).await.is_err() {
                 return;
             }
         }
@@ -94,20 +104,27 @@ impl Server {
         let peer = stream.peer_cred()?;
         request.uid = Some(peer.uid()).filter(|uid| !is_administrator(*uid));
         match &mut request.operation {
-            Some(Operation::Submit(_)) if !may_submit => Err(Refusal::Confined),
-            Some(Operation::Submit(submission)) => {
+            Some(Operation::Submit(_) | Operation::SubmitExtended(_)) if !may_submit => {
+                Err(Refusal::Confined)
+            }
+            Some(Operation::Submit(submission) | Operation::SubmitExtended(submission)) => {
                 self.check(submission)?;
                 (submission.job.uid, submission.job.gid) = (peer.uid(), peer.gid());
                 submission.payload.groups = pm::sys::socket::peer_groups(stream)?;
                 Ok(())
             }
             Some(Operation::Cancel(reason)) if reason.len() > NAME_BYTES_MAX => Err(Refusal::Malformed),
-            Some(Operation::List(_) | Operation::Cancel(_)) => Ok(()),
-            Some(Operation::Start(_) | Operation::SetSuspended(_) | Operation::SetExternal(_))
-                if request.uid.is_none() =>
-            {
-                Ok(())
-            }
+            Some(Operation::Configure(setting)) if !setting.is_valid() => Err(Refusal::Malformed),
+            Some(
+                Operation::List(_) | Operation::Cancel(_) | Operation::Settings(()) | Operation::Usage(()),
+            ) => Ok(()),
+            Some(Operation::SetHeld(_)) => Ok(()),
+            Some(
+                Operation::Start(_)
+                | Operation::SetSuspended(_)
+                | Operation::SetExternal(_)
+                | Operation::Configure(_),
+            ) if request.uid.is_none() => Ok(()),
             _ => Err(Refusal::NotPermitted),
         }
     }
@@ -117,6 +134,9 @@ impl Server {
         if submission.encoded_len() > SUBMISSION_BYTES_MAX
             || job.name.len() > NAME_BYTES_MAX
             || job.chunks.len() > CHUNKS_MAX
+            || job.chunk_memory.len() > job.chunks.len()
+            || job.dependencies.len() > DEPENDENCIES_MAX
+            || job.array.as_ref().is_some_and(|array| !array.is_valid())
             || !(1..=launcher::RANKS_MAX).contains(&job.ranks())
         {
             return Err(Refusal::Malformed);
@@ -127,10 +147,9 @@ impl Server {
             nodes: sizes.len(),
             cores: sizes.clone().sum(),
             largest: sizes.max().unwrap_or(0),
+            mib: view.nodes.iter().map(|node| node.memory_bytes >> 20).max().unwrap_or(0),
         };
-        fifo::allocate(job, &mut view.nodes.iter().map(|node| (node.id, node.cpus)).collect())
-            .map(drop)
-            .ok_or(too_large)
+        fifo::allocate(job, &fifo::capacity(view.nodes.iter())).map(drop).ok_or(too_large)
     }
 }
 
@@ -139,13 +158,27 @@ impl Service for Server {
         let is_member = self.router.view().node(from.node).is_some();
         let request = Request::decode(message.head).ok().filter(|_| is_member).unwrap_or_default();
         fabric::Reply::later(async move {
-            rpc::pack(&match request.operation {
+            let reply = match request.operation {
                 Some(Operation::Wake(())) => {
-                    self.wake_executor.notify_one();
+                    self.executor.wake();
                     Reply::default()
                 }
+                Some(Operation::Sweep(())) => {
+                    self.sweeper.wake();
+                    Reply::default()
+                }
+                Some(Operation::Kill(marks)) => {
+                    self.sweeper.kill(marks.marks).await;
+                    Reply::default()
+                }
+                Some(Operation::Prepare(assignment)) => self
+                    .executor
+                    .prepare(*assignment)
+                    .await
+                    .map_or_else(Reply::refusal, |()| Reply::default()),
                 _ => self.replica.serve(request).await,
-            })
+            };
+            rpc::pack(&Reply { version: VERSION, ..reply })
         })
     }
 }

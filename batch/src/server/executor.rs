@@ -3,28 +3,53 @@
 
 use super::Config;
 use super::router::Router;
-use super::spool::{self, Entry};
-use crate::job::{Job, State};
-use crate::wire::{Finish, Operation, Request};
+use super::spool::{self, Entry, HostFiles};
+use super::sweeper::Sweeper;
+use crate::job::{Job, Number, State};
+use crate::wire::{Assignment, Finish, Marks, Operation, Request};
 use base::NodeId;
+use futures_util::future::join_all;
 use launcher::registry::{Control, JobInfo, Query};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 
 /// Between rounds while the node has jobs.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a job waits for a node that is alive but does not reply, as during a restart of its daemon.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Added to a memory limit for the job agent and the shell.
+const MEMORY_OVERHEAD: u64 = 16 << 20;
 
 pub struct Executor {
-    pub config: Config,
-    pub router: Arc<Router>,
-    pub wake: Arc<Notify>,
+    config: Config,
+    router: Arc<Router>,
+    sweeper: Arc<Sweeper>,
+    wake: Notify,
+    /// The jobs with a step under way, and whether a round has passed them over since.
+    busy: Mutex<BTreeMap<Number, bool>>,
 }
 
 impl Executor {
-    pub async fn run(self) {
+    pub fn start(config: Config, router: Arc<Router>, sweeper: Arc<Sweeper>) -> Arc<Executor> {
+        let executor =
+            Arc::new(Executor { config, router, sweeper, wake: Notify::new(), busy: Mutex::default() });
+        tokio::spawn(executor.clone().run());
+        executor
+    }
+
+    pub fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    async fn run(self: Arc<Self>) {
         loop {
-            if spool::numbers(&self.config.run_dir).is_empty() {
+            if self.busy.lock().is_empty() && spool::numbers(&self.config.run_dir).is_empty() {
                 self.wake.notified().await;
             } else {
                 let _ = tokio::time::timeout(INTERVAL, self.wake.notified()).await;
@@ -33,60 +58,91 @@ impl Executor {
         }
     }
 
-    async fn round(&self) {
+    async fn round(self: &Arc<Self>) {
         let Config { node, incarnation, ref run_dir, .. } = self.config;
+        // Listed first: a directory that appears later may belong to a job that the reply does not have yet.
+        let spooled = spool::numbers(run_dir);
         let active = self.router.to_leader(Request::new(0, Operation::ActiveOn(node.0))).await;
         if !active.error.is_empty() {
             return;
         }
-        for number in spool::numbers(run_dir)
-            .into_iter()
-            .filter(|number| active.jobs.iter().all(|job| job.id() != *number))
-        {
-            Entry::of(run_dir, number).remove();
+        for number in spooled.into_iter().filter(|number| active.jobs.iter().all(|job| job.id() != *number)) {
+            let entry = Entry::of(run_dir, number);
+            self.step(number, async move { drop(spawn_blocking(move || entry.remove()).await) });
         }
-        for job in &active.jobs {
+        for job in active.jobs {
             let entry = Entry::of(run_dir, job.id());
             if job.slots[0].node != node.0 {
+                // A first node of version 0 sends no `Prepare`.
                 if !entry.exists()
-                    && let Err(error) = entry.create(job, &self.node_file(job))
+                    && let Err(error) =
+                        entry.create(&job, &self.host_files(&job)).or_else(spool::allow_existing)
                 {
-                    tracing::warn!("cannot write the node file of job {}: {error}", job.id());
+                    tracing::warn!("cannot write the node file of job {}: {error}", job.full_id());
                 }
-            } else if job.incarnation == incarnation
-                && let Some(finish) = self.supervise(job, entry).await
-            {
-                self.router.to_leader(Request::new(job.number, Operation::Finish(finish))).await;
+            } else if job.incarnation == incarnation {
+                let this = self.clone();
+                self.step(job.id(), async move {
+                    if let Some(finish) = this.supervise(&job, entry).await {
+                        this.router.to_leader(Request::new(job.number, Operation::Finish(finish))).await;
+                    }
+                });
             }
         }
     }
 
-    fn node_file(&self, job: &Job) -> String {
+    /// Runs `work` beside the steps of other jobs, unless this job has one under way.
+    fn step(self: &Arc<Self>, number: Number, work: impl Future<Output = ()> + Send + 'static) {
+        if *self.busy.lock().entry(number).and_modify(|was_skipped| *was_skipped = true).or_insert(false) {
+            return;
+        }
+        let this = self.clone();
+        tokio::spawn(async move {
+            work.await;
+            if this.busy.lock().remove(&number) == Some(true) {
+                this.wake();
+            }
+        });
+    }
+
+    fn host_files(&self, job: &Job) -> HostFiles {
         let view = self.router.view();
-        job.slots
-            .iter()
-            .filter_map(|slot| {
-                Some(format!("{}\n", view.node(NodeId(slot.node))?.name).repeat(slot.ranks as usize))
-            })
-            .collect()
+        let mut files = HostFiles { nodes: String::new(), cores: String::new() };
+        for slot in &job.slots {
+            let Some(node) = view.node(NodeId(slot.node)) else { continue };
+            files.nodes += &format!("{}\n", node.name).repeat(slot.ranks as usize);
+            let cores = if job.exclusive { node.cpus.max(slot.cores) } else { slot.cores };
+            files.cores += &format!("{}:{cores}\n", node.name);
+        }
+        files
     }
 
     /// Takes one step with a job whose script belongs here. Returns how it ended, once it has.
-    async fn supervise(&self, job: &Job, entry: Entry) -> Option<Finish> {
+    async fn supervise(self: &Arc<Self>, job: &Job, entry: Entry) -> Option<Finish> {
+        let id = job.full_id();
         match job.state() {
-            State::Running if !entry.exists() => return self.start(job, entry).await,
+            State::Running if !entry.exists() => {
+                let error = self.launch(job, entry).await.err()?;
+                return Some(Finish {
+                    exit_code: None,
+                    message: format!("node {} cannot start it: {error}", self.config.node),
+                });
+            }
             State::Suspended if !entry.exists() => {}
             _ if !entry.is_running() => {
-                self.control(job, job.id(), Some(Control::Kill(()))).await;
+                self.kill_leftovers(job, entry.mark()).await;
                 return Some(entry.outcome());
             }
-            State::Cancelling => drop(self.control(job, job.id(), Some(Control::Kill(()))).await),
+            State::Cancelling => {
+                entry.set_reason(job);
+                self.control(job, id, Some(Control::Kill(()))).await;
+            }
             State::Suspended => {
                 entry.set_suspended(true);
                 self.suspend(job).await;
             }
             _ if entry.is_suspended() => {
-                let launches = self.control(job, job.id(), Some(Control::Signal(libc::SIGCONT))).await;
+                let launches = self.control(job, id, Some(Control::Signal(libc::SIGCONT))).await;
                 entry.set_suspended(launches.is_empty() || launches.iter().any(|launch| launch.stopped));
             }
             _ => {}
@@ -94,29 +150,105 @@ impl Executor {
         None
     }
 
-    async fn start(&self, job: &Job, entry: Entry) -> Option<Finish> {
-        let submission =
-            self.router.to_leader(Request::new(job.number, Operation::Fetch(()))).await.submission;
-        let submission = submission.filter(|submission| submission.job.state() == State::Running)?;
-        let nodes = self.node_file(job);
-        let spawn =
-            move || entry.create(&submission.job, &nodes).and_then(|()| entry.spawn_runner(&submission));
-        match tokio::task::spawn_blocking(spawn).await.ok()? {
-            Ok(mut runner) => {
-                let wake = self.wake.clone();
-                tokio::spawn(async move { runner.wait().await.map(|_| wake.notify_one()) });
-                None
-            }
-            Err(error) => Some(Finish {
-                exit_code: None,
-                message: format!("node {} cannot start it: {error}", self.config.node),
-            }),
+    /// Starts the runner, unless the job is no longer due or the queue does not reply.
+    async fn launch(self: &Arc<Self>, job: &Job, entry: Entry) -> io::Result<()> {
+        let fetched = self.router.to_leader(Request::new(job.number, Operation::Fetch(()))).await;
+        let Some(submission) =
+            fetched.submission.filter(|submission| submission.job.state() == State::Running)
+        else {
+            return Ok(());
+        };
+        let settings = fetched.settings.unwrap_or_default();
+        let assignment = Assignment {
+            submission,
+            mark: fetched.marks.first().copied(),
+            // Random, so that no other user can take the name first.
+            tmpdir: format!(
+                "{}/pbs.{}.{:08x}",
+                settings.tmpdir_root().trim_end_matches('/'),
+                job.number,
+                getrandom::u32().expect("the kernel has randomness")
+            ),
+            memory_limit: self.memory_limit(job),
+        };
+        let hosts = self.host_files(job);
+        let prepared = join_all(
+            job.slots[1..].iter().map(|slot| self.prepare_on(NodeId(slot.node), job, &assignment.tmpdir)),
+        )
+        .await;
+        let spawn = move || {
+            let job = &assignment.submission.job;
+            entry.create(job, &hosts)?;
+            prepared.into_iter().collect::<io::Result<()>>()?;
+            entry.create_tmpdir(job, &assignment.tmpdir)?;
+            entry.spawn_runner(&assignment, settings.kill_delay_seconds())
+        };
+        let (mut runner, this) = (spawn_blocking(spawn).await??, self.clone());
+        tokio::spawn(async move { runner.wait().await.map(|_| this.wake()) });
+        Ok(())
+    }
+
+    /// A limit is the same on all nodes of a command, so it is that of the largest slot. 0 without control groups.
+    fn memory_limit(&self, job: &Job) -> u64 {
+        let can_limit = || {
+            let Ok(groups) = self.config.cgroups.users("memory") else { return false };
+            let nearest = groups.ancestors().find(|path| path.exists());
+            nearest.is_some_and(|path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok())
+        };
+        let is_stated = job.chunk_memory.len() == job.chunks.len() && !job.chunk_memory.contains(&0);
+        let largest = job.slots.iter().map(|slot| slot.memory).max();
+        largest.filter(|_| is_stated && can_limit()).map_or(0, |bytes| bytes.saturating_add(MEMORY_OVERHEAD))
+    }
+
+    async fn prepare_on(&self, node: NodeId, job: &Job, tmpdir: &str) -> io::Result<()> {
+        let mut assignment = Assignment { tmpdir: tmpdir.into(), ..Assignment::default() };
+        assignment.submission.job = job.clone();
+        let (request, start) =
+            (Request::new(job.number, Operation::Prepare(Box::new(assignment))), Instant::now());
+        loop {
+            let problem = match self.router.to_node(node, &request).await {
+                Some(reply) if reply.error.is_empty() => return Ok(()),
+                Some(reply) => reply.error,
+                None if start.elapsed() > PREPARE_TIMEOUT => "no reply".into(),
+                None if self.router.view().node(node).is_none_or(|node| !node.is_alive()) => {
+                    "it is down".into()
+                }
+                None => {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+            };
+            return Err(io::Error::other(format!("node {node}: {problem}")));
         }
+    }
+
+    /// Creates the files of a job whose script runs on another node.
+    pub async fn prepare(&self, Assignment { submission, tmpdir, .. }: Assignment) -> io::Result<()> {
+        let job = submission.job;
+        let (entry, hosts) = (Entry::of(&self.config.run_dir, job.id()), self.host_files(&job));
+        let create = move || {
+            entry.create(&job, &hosts).or_else(spool::allow_existing)?;
+            entry.create_tmpdir(&job, &tmpdir)
+        };
+        let created = spawn_blocking(create).await?;
+        self.wake();
+        created
+    }
+
+    /// Clears the job's nodes before its cores are free and its dependents start. The sweepers see to all other nodes.
+    async fn kill_leftovers(&self, job: &Job, mark: Option<u64>) {
+        let Some(mark) = mark else {
+            self.control(job, job.full_id(), Some(Control::Kill(()))).await;
+            return;
+        };
+        self.sweeper.kill(vec![mark]).await;
+        let request = Request::new(job.number, Operation::Kill(Marks { marks: vec![mark] }));
+        join_all(job.slots[1..].iter().map(|slot| self.router.to_node(NodeId(slot.node), &request))).await;
     }
 
     /// The script is stopped last, because its `ssirun` must still be running to stop the ranks.
     async fn suspend(&self, job: &Job) {
-        let mut running = self.control(job, job.id(), None).await;
+        let mut running = self.control(job, job.full_id(), None).await;
         running.retain(|launch| !launch.stopped);
         let has_inner = running.iter().any(|launch| !launch.is_batch_script);
         for launch in running.iter().filter(|launch| launch.is_batch_script != has_inner) {

@@ -3,11 +3,15 @@
 //! The membership master creates the group if no node that replies, a majority of the voters among them, knows of one. It
 //! accepts no request before a majority of the voters are members. A group has a random id and a node joins only one, so
 //! of two groups that a crash may leave, at most one ever serves.
+//!
+//! Replicas must apply the log alike. So extended operations are refused until the log holds an `Upgrade`, which the leader
+//! proposes once all voters understand them. From then on no older node becomes a voter.
 
-use super::router::Router;
+use super::router::{Router, stamp};
 use super::{Config, leader};
 use crate::queue::Queue;
-use crate::wire::{Operation, Reply, Request};
+use crate::wire::{Finish, Marks, NotUpgraded, Operation, Reply, Request, VERSION};
+use crate::{listing, mark};
 use base::NodeId;
 use futures_util::future::join_all;
 use prost::Message;
@@ -17,9 +21,9 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::runtime;
-use tokio::sync::{Notify, OnceCell};
+use tokio::sync::{Mutex, Notify, OnceCell};
 
 pub struct Replica {
     node: NodeId,
@@ -27,6 +31,10 @@ pub struct Replica {
     exchange: Arc<Exchange>,
     runtime: runtime::Handle,
     log: OnceCell<Handle<Queue>>,
+    /// The group's id, once the store is open.
+    group: OnceLock<u64>,
+    /// Held while the voters or the version change.
+    reconfiguring: Mutex<()>,
     pub router: Arc<Router>,
     /// The queue has changed.
     pub changed: Notify,
@@ -41,6 +49,8 @@ impl Replica {
             exchange: Exchange::new(config.endpoint.clone()),
             runtime: runtime::Handle::current(),
             log: OnceCell::new(),
+            group: OnceLock::new(),
+            reconfiguring: Mutex::default(),
             router,
             changed: Notify::new(),
         });
@@ -89,8 +99,9 @@ impl Replica {
             if !this.has_store() {
                 this.create_store(group, as_founder)?;
             }
+            let group = this.group()?;
             let start = replog::Start {
-                log: this.group()?,
+                log: *this.group.get_or_init(|| group),
                 node: this.node,
                 dir: this.store.clone(),
                 tune: |_| (),
@@ -146,10 +157,17 @@ impl Replica {
 
     /// As leader: makes the cluster's voters the group's.
     pub async fn follow_voters(&self, log: &Handle<Queue>) {
-        let Ok(group) = self.group() else { return };
+        let _guard = self.reconfiguring.lock().await;
+        let (Ok(group), Ok(version)) = (self.group(), log.read(Queue::version).await) else { return };
         let (view, present) = (self.router.view(), log.voters().borrow().voters.clone());
         let member = async |node: NodeId| {
             let known = present.iter().find(|member| member.node == node).copied();
+            if known.is_none() && self.version_of(node).await? < version {
+                tracing::warn!(
+                    "node {node} must be upgraded before it can hold a replica of the batch queue"
+                );
+                return None;
+            }
             let reply = self.router.to_node(node, &Request::new(group, Operation::Join(()))).await;
             reply
                 .and_then(|reply| reply.disk.try_into().ok())
@@ -169,6 +187,29 @@ impl Replica {
         }
     }
 
+    async fn version_of(&self, node: NodeId) -> Option<u32> {
+        Some(self.router.to_node(node, &Request::new(0, Operation::Probe(()))).await?.version)
+    }
+
+    /// As leader: enables the extended operations if the group's voters and all live nodes understand them. `None` unless
+    /// this node leads.
+    pub async fn upgrade(&self, log: &Handle<Queue>) -> Option<Result<(), NotUpgraded>> {
+        if log.read(Queue::version).await.ok()? >= VERSION {
+            return Some(Ok(()));
+        }
+        let _guard = self.reconfiguring.lock().await;
+        let mut nodes: BTreeSet<NodeId> =
+            log.voters().borrow().voters.iter().map(|member| member.node).collect();
+        nodes.extend(
+            self.router.view().nodes.iter().filter(|node| node.is_alive()).map(|node| node.node_id()),
+        );
+        let versions = join_all(nodes.iter().map(|node| self.version_of(*node))).await;
+        if let Some((node, _)) = nodes.iter().zip(versions).find(|(_, version)| *version < Some(VERSION)) {
+            return Some(Err(NotUpgraded(format!("node {node}"))));
+        }
+        self.propose(log, stamp(Request::new(0, Operation::Upgrade(VERSION)))).await.map(|_| Ok(()))
+    }
+
     pub async fn serve(self: &Arc<Self>, request: Request) -> Reply {
         let reply = match request.operation {
             Some(Operation::Join(())) => Some(self.join(request.job).await),
@@ -182,9 +223,61 @@ impl Replica {
     /// `None` unless this node leads.
     pub async fn execute(&self, request: Request) -> Option<Reply> {
         let log = self.log.get().filter(|log| self.is_replicated(log))?;
-        if request.operation.as_ref()?.is_read() {
-            return log.read(move |queue| queue.read(&request)).await.ok();
+        let operation = request.operation.as_ref()?;
+        if operation.is_read() {
+            return self.read(log, request).await;
         }
+        if operation.is_extended()
+            && let Err(refusal) = self.upgrade(log).await?
+        {
+            return Some(Reply::refusal(refusal));
+        }
+        self.propose(log, request).await
+    }
+
+    async fn read(&self, log: &Handle<Queue>, request: Request) -> Option<Reply> {
+        let (view, number, version) = (self.router.view(), request.job, request.version);
+        let group = *self.group.get()?;
+        let read = move |queue: &Queue| {
+            let mut reply = Reply::default();
+            match request.operation {
+                Some(Operation::List(most)) => reply.jobs = listing::page(queue, &view, &request, most),
+                Some(Operation::ActiveOn(node)) => {
+                    reply.jobs = queue
+                        .active()
+                        .filter(|job| job.slots.iter().any(|slot| slot.node == node))
+                        .cloned()
+                        .collect();
+                }
+                Some(Operation::Fetch(())) => {
+                    reply.submission = queue.submission(number);
+                    reply.settings = Some(queue.settings().clone());
+                    reply.marks = vec![mark::of(group, number)];
+                }
+                Some(Operation::Settings(())) => reply.settings = Some(queue.settings().clone()),
+                Some(Operation::Usage(())) => reply.usage = queue.usage(),
+                Some(Operation::Ended(Marks { marks })) => {
+                    let has_ended =
+                        |mark: &u64| mark::job(group, *mark).is_some_and(|number| queue.has_ended(number));
+                    reply.marks = marks.into_iter().filter(has_ended).collect();
+                }
+                _ => {}
+            }
+            reply
+        };
+        let reply = log.read(read).await.ok()?;
+        // A node that was down during the upgrade would run the script without its options.
+        if version == 0 && reply.submission.as_ref().is_some_and(|submission| submission.is_extended()) {
+            let finish = Finish {
+                exit_code: None,
+                message: "its first node runs an older release; upgrade that node".into(),
+            };
+            return self.propose(log, stamp(Request::new(number, Operation::Finish(finish)))).await;
+        }
+        Some(reply)
+    }
+
+    async fn propose(&self, log: &Handle<Queue>, request: Request) -> Option<Reply> {
         let origin = Origin { session: request.session, slot: 0, sequence: 1 };
         let outcome = log.propose(Some(origin), request.encode_to_vec().into()).await.ok()?;
         self.changed.notify_one();

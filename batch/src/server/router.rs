@@ -1,6 +1,6 @@
 //! Finds the queue's leader among the cluster's voters.
 
-use crate::wire::{Operation, Reply, Request};
+use crate::wire::{NotUpgraded, Operation, Reply, Request, VERSION};
 use base::NodeId;
 use fabric::{Endpoint, ServiceId};
 use membership::View;
@@ -22,7 +22,12 @@ pub struct Router {
 
 /// Gives a request its time and identity.
 pub fn stamp(request: Request) -> Request {
-    Request { time: crate::now(), session: getrandom::u64().expect("the kernel has randomness"), ..request }
+    Request {
+        time: crate::now(),
+        session: getrandom::u64().expect("the kernel has randomness"),
+        version: VERSION,
+        ..request
+    }
 }
 
 impl Router {
@@ -54,11 +59,16 @@ impl Router {
                     *self.last_leader.lock() = Some(node);
                     return reply;
                 };
+                if reply.version == 0 && request.operation.as_ref().is_some_and(Operation::is_extended) {
+                    return Reply::refusal(NotUpgraded(format!("node {node}")));
+                }
                 exists |= knows_queue;
                 replies += 1;
             }
             if !exists && replies > view.voters.len() / 2 {
-                if matches!(request.operation, Some(Operation::List(_))) {
+                if request.operation.as_ref().is_some_and(|operation| {
+                    operation.is_read() && !matches!(operation, Operation::ActiveOn(_))
+                }) {
                     return Reply::default();
                 }
                 if let Some(reply) = self

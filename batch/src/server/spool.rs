@@ -1,18 +1,22 @@
 //! A started job's files on a node: `spool/NUMBER/` beside the admin socket.
 //!
-//! The directory belongs to the daemon. `nodes` and `script` belong to the submitter. The runner gets `job`, `status` and
+//! The directory belongs to the daemon. `nodes`, `cores`, `script` and `reason` belong to the submitter, and so does the job's
+//! TMPDIR, to which `tmpdir` links. The runner gets `job`, `status` and
 //! `log` as its standard streams, and with `status` a lock that lasts as long as it lives.
 #![allow(unsafe_code)]
 
 use crate::job::{Job, Number, Submission};
 use crate::runner;
-use crate::wire::Finish;
+use crate::wire::{Assignment, Finish};
+use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE};
 use prost::Message;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Gid, Uid};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{
+    DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown, symlink,
+};
 use std::path::{Path, PathBuf};
 use tokio::process::{Child, Command};
 
@@ -22,6 +26,16 @@ const MESSAGE_BYTES_MAX: u64 = 512;
 pub fn numbers(run_dir: &Path) -> Vec<Number> {
     let entries = fs::read_dir(run_dir.join("spool")).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+pub fn allow_existing(error: io::Error) -> io::Result<()> {
+    if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) }
+}
+
+/// The contents of a job's host files.
+pub struct HostFiles {
+    pub nodes: String,
+    pub cores: String,
 }
 
 pub struct Entry {
@@ -39,8 +53,13 @@ impl Entry {
     }
 
     pub fn remove(&self) {
-        if let Err(error) = fs::remove_dir_all(&self.path) {
-            tracing::warn!("cannot remove {}: {error}", self.path.display());
+        for path in fs::read_link(self.path.join("tmpdir")).iter().chain([&self.path]) {
+            // The nodes of a local cluster share one TMPDIR, and each removes it.
+            if let Err(error) = fs::remove_dir_all(path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::warn!("cannot remove {}: {error}", path.display());
+            }
         }
     }
 
@@ -52,23 +71,53 @@ impl Entry {
     }
 
     /// Fails if the job has a node file here already.
-    pub fn create(&self, job: &Job, nodes: &str) -> io::Result<()> {
+    pub fn create(&self, job: &Job, hosts: &HostFiles) -> io::Result<()> {
         fs::create_dir_all(&self.path)?;
         self.path
             .ancestors()
             .take(2)
             .try_for_each(|directory| fs::set_permissions(directory, Permissions::from_mode(0o711)))?;
-        self.write("nodes", nodes.as_bytes(), Some(job.uid)).map(drop)
+        self.write("nodes", hosts.nodes.as_bytes(), Some(job.uid))?;
+        self.write(CORES_FILE, hosts.cores.as_bytes(), Some(job.uid)).map(drop)
     }
 
-    pub fn spawn_runner(&self, submission: &Submission) -> io::Result<Child> {
-        let Submission { job, payload } = submission;
+    pub fn create_tmpdir(&self, job: &Job, path: &str) -> io::Result<()> {
+        let is_ours = || {
+            let owners = [job.uid, rustix::process::geteuid().as_raw()];
+            fs::symlink_metadata(path).is_ok_and(|found| found.is_dir() && owners.contains(&found.uid()))
+        };
+        let created = match DirBuilder::new().mode(0o700).create(path) {
+            Ok(()) => lchown(path, Some(job.uid), Some(job.gid)),
+            Err(_) if is_ours() => Ok(()),
+            Err(error) => Err(error),
+        };
+        created.map_err(|error| io::Error::new(error.kind(), format!("TMPDIR {path}: {error}")))?;
+        symlink(path, self.path.join("tmpdir")).or_else(allow_existing)
+    }
+
+    /// Tells the runner why the job is being killed.
+    pub fn set_reason(&self, job: &Job) {
+        if let Err(error) = self
+            .write(runner::REASON_FILE, job.message.as_bytes(), Some(job.uid))
+            .map(drop)
+            .or_else(allow_existing)
+        {
+            tracing::warn!("cannot tell job {} why it ends: {error}", job.full_id());
+        }
+    }
+
+    pub fn spawn_runner(&self, assignment: &Assignment, kill_delay: u32) -> io::Result<Child> {
+        let Submission { job, payload } = &assignment.submission;
         self.write("script", &payload.script, Some(job.uid))?;
-        self.write("job", &submission.encode_to_vec(), None)?;
+        self.write("job", &assignment.encode_to_vec(), None)?;
         let status = self.write("status", b"", None)?;
         flock(&status, FlockOperation::LockExclusive)?;
         let mut command = Command::new("/proc/self/exe");
-        command.arg0(runner::NAME).env_clear().current_dir(&self.run_dir);
+        command
+            .arg0(runner::NAME)
+            .env_clear()
+            .env(KILL_DELAY_VARIABLE, kill_delay.to_string())
+            .current_dir(&self.run_dir);
         command
             .stdin(File::open(self.path.join("job"))?)
             .stdout(status)
@@ -116,6 +165,11 @@ impl Entry {
             }
             (exit_code, message) => Finish { exit_code, message },
         }
+    }
+
+    /// The mark of the job's processes.
+    pub fn mark(&self) -> Option<u64> {
+        Assignment::decode(&fs::read(self.path.join("job")).ok()?[..]).ok()?.mark
     }
 
     pub fn is_suspended(&self) -> bool {

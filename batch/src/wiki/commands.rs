@@ -90,12 +90,11 @@ fn listing(records: Vec<String>) -> String {
 
 fn nodes(selection: &Selection<'_>, jobs: &[Job], view: &View) -> Vec<String> {
     let mut used: HashMap<u32, u32> = HashMap::new();
-    for slot in jobs
-        .iter()
-        .filter(|job| matches!(job.state(), State::Running | State::Cancelling))
-        .flat_map(|job| &job.slots)
-    {
-        *used.entry(slot.node).or_default() += slot.cores;
+    for job in jobs.iter().filter(|job| matches!(job.state(), State::Running | State::Cancelling)) {
+        for slot in &job.slots {
+            let whole = view.node(base::NodeId(slot.node)).filter(|_| job.exclusive);
+            *used.entry(slot.node).or_default() += whole.map_or(slot.cores, |node| node.cpus);
+        }
     }
     let nodes = view.nodes.iter().filter(|node| selection.includes(&node.name));
     nodes.map(|node| records::node(node, used.get(&node.id).copied().unwrap_or(0), now())).collect()
@@ -113,6 +112,7 @@ fn jobs(server: &Server, selection: &Selection<'_>, jobs: &[Job], view: &View) -
         records::job(job, user, group, view)
     };
     jobs.iter()
+        .filter(|job| job.array.is_none())
         .filter(|job| selection.includes(&job.number) && (!job.state().is_final() || job.updated >= since))
         .map(record)
         .collect()
@@ -135,12 +135,13 @@ fn start(job: &Job, tasks: &str, view: &View) -> Result<Start, Error> {
         }
         match start.slots.iter_mut().rfind(|slot| slot.node == node.id) {
             Some(slot) => slot.cores += 1,
-            None => start.slots.push(Slot { node: node.id, cores: 1, ranks: 0 }),
+            None => start.slots.push(Slot { node: node.id, cores: 1, ranks: 0, memory: 0 }),
         }
     }
-    // The ranks are shared out in proportion to the cores.
+    // The ranks and the memory are shared out in proportion to the cores.
     let (mut ranks, mut cores) = (u64::from(job.ranks()), u64::from(needed));
     for slot in &mut start.slots {
+        slot.memory = job.memory().div_ceil(needed.into()).saturating_mul(slot.cores.into());
         let share = (ranks * u64::from(slot.cores)).div_ceil(cores);
         (slot.ranks, ranks, cores) = (share as u32, ranks - share, cores - u64::from(slot.cores));
     }

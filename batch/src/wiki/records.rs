@@ -40,6 +40,7 @@ pub fn node(node: &Node, used: u32, now: u64) -> String {
 /// A task is one core. The name travels as EXEC, because Maui takes NAME for the job id.
 pub fn job(job: &Job, user: &str, group: &str, view: &View) -> String {
     let state = match job.state() {
+        State::Queued if job.reason().forbids_start() => "Hold",
         State::Queued => "Idle",
         State::Running | State::Cancelling => "Running",
         State::Suspended => "Suspended",
@@ -51,6 +52,8 @@ pub fn job(job: &Job, user: &str, group: &str, view: &View) -> String {
     let mut record = format!(
         "#{number}:STATE={state};UPDATETIME={updated};WCLIMIT={limit};TASKS={tasks};QUEUETIME={submitted};UNAME={user};GNAME={group};EXEC={name};"
     );
+    let mib_per_task = job.memory().div_ceil(u64::from(tasks.max(1)) << 20);
+    record.extend((mib_per_task > 0).then(|| format!("DMEM={mib_per_task};")));
     if let [chunk] = &job.chunks[..] {
         record.extend(job.scatter.then(|| format!("NODES={};", chunk.count)));
         record.extend((job.scatter || chunk.cores > 1).then(|| format!("TASKPERNODE={};", chunk.cores)));

@@ -78,7 +78,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     let (life, lease, guarded) = (welcome.incarnation, membership.lease(), harmless_ms > 0);
     tokio::spawn(crate::keeper::tell_lease(state.clone(), life, lease, guarded));
     let copy = |fd: &OwnedFd| fd.try_clone().map_err(Error::step("duplicate a descriptor"));
-    let (for_load, for_proc) = (copy(&held.procfs)?, copy(&held.procfs)?);
+    let (for_load, for_proc, for_queue) = (copy(&held.procfs)?, copy(&held.procfs)?, copy(&held.procfs)?);
     let load = LoadLevel::start(given(&config), endpoint.clone(), for_load, membership.watch());
     let processes = pm::Config {
         node: config.node_id(),
@@ -117,6 +117,8 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         endpoint: endpoint.clone(),
         views: membership.watch(),
         registry: jobs.clone(),
+        procfs: for_queue.into(),
+        cgroups: pm::cgroup::Tree::of(&state.0),
     });
     tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
     let desk = ControlDesk {

@@ -1,0 +1,45 @@
+//! Pages of jobs as commands see them, with the reason why each waits. Pure.
+
+use crate::fifo;
+use crate::job::{Job, Reason, State};
+use crate::queue::Queue;
+use crate::wire::Request;
+use membership::View;
+use prost::Message;
+use std::cell::LazyCell;
+
+const PAGE_BYTES: usize = 1 << 20;
+
+/// At most `most` of the jobs that the request selects.
+pub fn page(queue: &Queue, view: &View, request: &Request, most: u32) -> Vec<Job> {
+    let usable = LazyCell::new(|| fifo::usable(view));
+    let next = LazyCell::new(|| fifo::plan(queue, view, request.time, usize::MAX).next);
+    let reason = |job: &Job| {
+        // An array waits for what its first queued subjob waits for.
+        let job = match job.array {
+            Some(_) => queue
+                .jobs_from(job.number + 1)
+                .take_while(|subjob| job.subjobs().contains(&subjob.number))
+                .find(|subjob| subjob.state() == State::Queued)?,
+            None => Some(job).filter(|job| job.state() == State::Queued)?,
+        };
+        Some(queue.obstacle(job, request.time, &Default::default()).unwrap_or_else(|| match job {
+            _ if queue.is_external() => Reason::Scheduler,
+            _ if fifo::allocate(job, &usable).is_none() => Reason::Nodes,
+            _ if next.is_some_and(|next| next < job.number) => Reason::Order,
+            _ => Reason::Resources,
+        }))
+    };
+    let is_wanted = |job: &&Job| {
+        request.uid.is_none_or(|uid| uid == job.uid)
+            && !(request.without_ended && job.state().is_final())
+            && !(request.without_subjobs && job.subjob.is_some())
+    };
+    let mut bytes = 0;
+    let fits = |job: &&Job| {
+        bytes += job.encoded_len();
+        bytes <= PAGE_BYTES
+    };
+    let jobs = queue.jobs_from(request.job).filter(is_wanted).take(most as usize).take_while(fits);
+    jobs.map(|job| Job { reason: reason(job).map(i32::from), ..job.clone() }).collect()
+}

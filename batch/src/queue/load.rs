@@ -1,0 +1,39 @@
+//! What running jobs count against the limits of their users and arrays.
+
+use crate::job::Job;
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default, PartialEq)]
+pub struct Load {
+    /// Jobs and cores by uid.
+    users: BTreeMap<u32, (u64, u64)>,
+    /// Subjobs by array.
+    arrays: BTreeMap<u64, u64>,
+}
+
+impl Load {
+    pub fn add(&mut self, job: &Job) {
+        let (jobs, cores) = self.users.entry(job.uid).or_default();
+        *jobs += 1;
+        *cores += u64::from(job.cores());
+        job.subjob.iter().for_each(|subjob| *self.arrays.entry(subjob.array).or_default() += 1);
+    }
+
+    pub fn remove(&mut self, job: &Job) {
+        let (jobs, cores) = self.users.entry(job.uid).or_default();
+        *jobs -= 1;
+        *cores -= u64::from(job.cores());
+        job.subjob.iter().for_each(|subjob| *self.arrays.entry(subjob.array).or_default() -= 1);
+        self.users.retain(|_, (jobs, _)| *jobs > 0);
+        self.arrays.retain(|_, subjobs| *subjobs > 0);
+    }
+
+    /// The jobs and cores of `job`'s user and the subjobs of its array, if it ran beside both loads.
+    pub fn with(&self, other: &Load, job: &Job) -> (u64, u64, u64) {
+        [self, other].iter().fold((1, job.cores().into(), 1), |sum, load| {
+            let (jobs, cores) = load.users.get(&job.uid).copied().unwrap_or_default();
+            let subjobs = job.subjob.and_then(|subjob| load.arrays.get(&subjob.array)).copied().unwrap_or(0);
+            (sum.0 + jobs, sum.1 + cores, sum.2 + subjobs)
+        })
+    }
+}

@@ -1,0 +1,168 @@
+use super::*;
+use crate::wire::{Finish, VERSION};
+use crate::{Array, Chunk, Limits, Setting, fifo, listing};
+use membership::{Node, NodeState, View};
+use proptest::prelude::*;
+use replog::StateMachine;
+
+fn apply(queue: &mut Queue, request: &Request) -> Reply {
+    Reply::decode(queue.apply(replog::Index(0), &request.encode_to_vec())).unwrap()
+}
+
+fn run(queue: &mut Queue, job: u64, operation: Operation) -> Reply {
+    apply(queue, &Request::new(job, operation))
+}
+
+fn upgraded() -> Queue {
+    let mut queue = Queue::default();
+    run(&mut queue, 0, Operation::Upgrade(VERSION));
+    queue
+}
+
+fn cores(cores: u32) -> Job {
+    Job { chunks: vec![Chunk { count: 1, cores, ranks: 1, node: None }], ..Job::default() }
+}
+
+fn after(condition: Condition, job: u64) -> Job {
+    Job { dependencies: vec![Dependency { condition: condition.into(), job, index: None }], ..cores(1) }
+}
+
+fn submission(job: Job) -> Operation {
+    Operation::Submit(Box::new(Submission {
+        job,
+        payload: Payload { script: "true".into(), ..Payload::default() },
+    }))
+}
+
+fn submit(queue: &mut Queue, job: Job) -> u64 {
+    run(queue, 0, submission(job)).job
+}
+
+fn start() -> Operation {
+    Operation::Start(Start { slots: vec![Default::default()], ..Start::default() })
+}
+
+fn finish(code: u32) -> Operation {
+    Operation::Finish(Finish { exit_code: Some(code), message: String::new() })
+}
+
+fn complete(queue: &mut Queue, job: u64, code: u32) {
+    assert_eq!(run(queue, job, start()).error + &run(queue, job, finish(code)).error, "");
+}
+
+/// One node with four cores.
+fn view() -> View {
+    View {
+        nodes: vec![Node { id: 1, cpus: 4, state: NodeState::Up.into(), ..Node::default() }],
+        ..View::default()
+    }
+}
+
+/// Starts what is due, and returns the numbers.
+fn schedule(queue: &mut Queue) -> Vec<u64> {
+    fifo::plan(queue, &view(), 0, usize::MAX).starts.iter().map(|request| apply(queue, request).job).collect()
+}
+
+#[test]
+fn each_condition_is_settled_by_each_outcome() {
+    // For after, afterok, afternotok and afterany: whether the dependent may start.
+    for (code, wanted) in [
+        (Some(0), [true, true, false, true]),
+        (Some(1), [true, false, true, true]),
+        (None, [false, false, true, true]),
+    ] {
+        let mut queue = upgraded();
+        let first = submit(&mut queue, cores(1));
+        let early = Condition::ALL.map(|condition| submit(&mut queue, after(condition, first)));
+        assert!(early.iter().all(|job| run(&mut queue, *job, start()).error.contains("held")));
+        match code {
+            Some(code) => complete(&mut queue, first, code),
+            None => drop(run(&mut queue, first, Operation::Cancel(String::new()))),
+        }
+        for _ in 0..history::HISTORY_MAX {
+            let job = submit(&mut queue, cores(1));
+            complete(&mut queue, job, 0);
+        }
+        assert_eq!(queue.job(first), None);
+        let late = Condition::ALL.map(|condition| submit(&mut queue, after(condition, first)));
+        for jobs in [early, late] {
+            assert_eq!(jobs.map(|job| run(&mut queue, job, start()).error.is_empty()), wanted, "{code:?}");
+        }
+    }
+}
+
+#[test]
+fn a_failure_cancels_a_long_chain_and_unknown_jobs_are_refused() {
+    let mut queue = upgraded();
+    let first = submit(&mut queue, Job { array: Array::parse("1-2"), ..cores(1) });
+    let last = (0..5_000).fold(first, |job, _| submit(&mut queue, after(Condition::Succeeded, job)));
+    complete(&mut queue, first + 1, 3);
+    assert_eq!(queue.job(last).unwrap().state(), State::Queued);
+    complete(&mut queue, first + 2, 0);
+    assert_eq!((queue.job(last).unwrap().state(), queue.next_queued(0)), (State::Cancelled, None));
+    assert!(run(&mut queue, 0, submission(after(Condition::Ended, last + 1))).error.contains("no such job"));
+    let of_another_user =
+        Request { uid: Some(5), ..Request::new(0, submission(after(Condition::Ended, last))) };
+    assert!(apply(&mut queue, &of_another_user).error.contains("no such job"));
+}
+
+#[test]
+fn jobs_that_may_not_or_cannot_run_are_passed_over_with_a_reason() {
+    let mut queue = upgraded();
+    for (uid, limits) in
+        [(1, Limits { jobs: Some(1), cores: None }), (2, Limits { jobs: None, cores: Some(1) })]
+    {
+        run(&mut queue, 0, Operation::Configure(Setting { uid: Some(uid), limits, ..Setting::default() }));
+    }
+    let jobs = [
+        (Job { user_hold: true, ..cores(1) }, Some(Reason::UserHold)),
+        (after(Condition::Started, 1), Some(Reason::Dependency)),
+        (Job { begin: Some(9), ..cores(1) }, Some(Reason::BeginTime)),
+        (cores(5), Some(Reason::Nodes)),
+        (Job { uid: 1, ..cores(1) }, None),
+        (Job { uid: 1, ..cores(1) }, Some(Reason::JobLimit)),
+        (Job { uid: 2, ..cores(2) }, Some(Reason::CoreLimit)),
+        (Job { array: Array::parse("1-9%2"), ..cores(1) }, Some(Reason::ArrayLimit)),
+        (Job { exclusive: true, ..cores(1) }, Some(Reason::Resources)),
+        (cores(1), Some(Reason::Order)),
+    ];
+    let wanted = jobs.map(|(job, reason)| (submit(&mut queue, job), reason.map(i32::from)));
+    assert_eq!(schedule(&mut queue), [5, 9, 10]);
+    let listed = listing::page(&queue, &view(), &Request { without_subjobs: true, ..Request::default() }, 99);
+    assert_eq!(listed.iter().map(|job| (job.number, job.reason)).collect::<Vec<_>>(), wanted);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #[test]
+    fn no_job_starts_twice_or_early_and_snapshots_lose_nothing(steps in prop::collection::vec((0..12usize, 1..9u64), 0..80)) {
+        let (mut queue, mut started, mut needs) = (upgraded(), BTreeSet::new(), BTreeMap::new());
+        for (kind, job) in steps {
+            let operation = [
+                start(),
+                submission(after(Condition::Succeeded, job)),
+                submission(Job { array: Array::parse("1-2"), ..after(Condition::Succeeded, job) }),
+                submission(Job { array: Array::parse("1-3%2"), ..cores(1) }),
+                submission(cores(1)),
+                Operation::Cancel(String::new()),
+                Operation::SetSuspended(true),
+                Operation::SetSuspended(false),
+                Operation::SetHeld(true),
+                Operation::SetHeld(false),
+                finish(0),
+                Operation::Finish(Finish::default()),
+            ][kind].clone();
+            let reply = run(&mut queue, job, operation);
+            if reply.error.is_empty() && kind == 0 {
+                prop_assert!(started.insert(job));
+                let whole = queue.job(job).unwrap().full_id().number.0;
+                prop_assert!(needs.get(&whole).is_none_or(|first| queue.job(*first).unwrap().has_succeeded()));
+            } else if reply.error.is_empty() && kind <= 2 {
+                needs.insert(reply.job, job);
+            }
+            let mut restored = Queue::default();
+            restored.restore(queue.snapshot()).unwrap();
+            prop_assert_eq!(&restored, &queue);
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Kills what ended jobs have left in this node's view. It finds their processes by their [`mark`].
+
+use super::router::Router;
+use crate::mark;
+use crate::wire::{Marks, Operation, Request};
+use rustix::fs::{Dir, Mode, OFlags, openat};
+use rustix::process::{Signal, pidfd_send_signal};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+
+/// A process may fork during a pass, so passes repeat until one finds nothing. One that hangs in the kernel never goes.
+const PASSES_MAX: usize = 100;
+const PASS_INTERVAL: Duration = Duration::from_millis(10);
+/// Between attempts while the queue is unavailable.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+pub struct Sweeper {
+    procfs: Arc<OwnedFd>,
+    wake: Notify,
+}
+
+/// Calls `visit` with the directory and the mark of each live process that has one.
+fn scan(procfs: &OwnedFd, mut visit: impl FnMut(&OwnedFd, u64)) {
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+    let marked = |entry: rustix::fs::DirEntry| {
+        let pid: u32 = entry.file_name().to_str().ok()?.parse().ok()?;
+        let directory = openat(procfs, pid.to_string(), flags, Mode::empty()).ok()?;
+        let read = |name: &str| {
+            let mut bytes = Vec::new();
+            File::from(openat(&directory, name, flags, Mode::empty()).ok()?).read_to_end(&mut bytes).ok()?;
+            Some(String::from_utf8_lossy(&bytes).into_owned())
+        };
+        let mark = mark::in_limits(&read("limits")?)?;
+        // A process whose main thread has exited looks like a zombie too.
+        let status = read("status")?;
+        let has_ended = status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n");
+        (!has_ended).then_some((directory, mark))
+    };
+    let entries = openat(procfs, ".", flags, Mode::empty()).and_then(Dir::new).into_iter().flatten();
+    entries.map_while(Result::ok).filter_map(marked).for_each(|(directory, mark)| visit(&directory, mark));
+}
+
+impl Sweeper {
+    pub fn start(procfs: Arc<OwnedFd>, router: Arc<Router>) -> Arc<Sweeper> {
+        let sweeper = Arc::new(Sweeper { procfs, wake: Notify::new() });
+        let this = sweeper.clone();
+        // It begins with a sweep, since jobs may have ended while the daemon was away.
+        tokio::spawn(async move {
+            loop {
+                while !this.sweep(&router).await {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                this.wake.notified().await;
+            }
+        });
+        sweeper
+    }
+
+    pub fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    /// False if the queue could not say which jobs have ended.
+    async fn sweep(&self, router: &Router) -> bool {
+        let procfs = self.procfs.clone();
+        let find = move || {
+            let mut marks = BTreeSet::new();
+            scan(&procfs, |_, mark| marks.extend([mark]));
+            Vec::from_iter(marks)
+        };
+        let marks = spawn_blocking(find).await.unwrap_or_default();
+        if marks.is_empty() {
+            return true;
+        }
+        let reply = router.to_leader(Request::new(0, Operation::Ended(Marks { marks }))).await;
+        if !reply.marks.is_empty() {
+            self.kill(reply.marks).await;
+        }
+        reply.error.is_empty()
+    }
+
+    /// Kills the processes with these marks, and waits a little for them to go.
+    pub async fn kill(&self, marks: Vec<u64>) {
+        let procfs = self.procfs.clone();
+        let kill = move || {
+            for _ in 0..PASSES_MAX {
+                let mut has_found = false;
+                // The directory stands for the process, so a reused pid is never hit.
+                scan(&procfs, |process, mark| {
+                    has_found |= marks.contains(&mark) && pidfd_send_signal(process, Signal::KILL).is_ok()
+                });
+                if !has_found {
+                    return;
+                }
+                std::thread::sleep(PASS_INTERVAL);
+            }
+        };
+        let _ = spawn_blocking(kill).await;
+    }
+}
