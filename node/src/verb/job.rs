@@ -1,6 +1,7 @@
 //! `ssi jobs` and `ssi job`: the jobs of the whole cluster.
 
 mod row;
+mod settings;
 mod submit;
 
 use super::{Outcome, print_json, print_table, view};
@@ -10,8 +11,9 @@ use admin::wire::View;
 use clap::{Args, Subcommand};
 use launcher::registry::{self, Control, JobInfo, Query};
 use launcher::rpc;
-pub(crate) use row::Row;
+pub(crate) use row::{Row, user};
 use std::path::Path;
+pub use submit::Submit;
 
 /// List your jobs on all nodes; root sees everyone's.
 #[derive(Debug, Args)]
@@ -19,6 +21,9 @@ pub struct Jobs {
     /// Include batch jobs that have ended.
     #[arg(short, long)]
     all: bool,
+    /// List the subjobs of arrays too.
+    #[arg(short = 't', long)]
+    subjobs: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -28,12 +33,20 @@ pub struct Jobs {
 #[derive(Debug, Subcommand)]
 pub enum Job {
     /// Queue a batch script with #PBS directives; the options override them.
-    Submit(submit::Submit),
+    Submit(Box<Submit>),
     /// Show a job and where its ranks run.
     Show(Target),
-    /// End a job: SIGTERM, and SIGKILL after 2 seconds.
+    /// End jobs: SIGTERM, and SIGKILL after 2 seconds, or after the queue's kill delay.
     #[command(visible_alias = "cancel")]
-    Kill(Target),
+    Kill(Targets),
+    /// Keep queued jobs from starting.
+    Hold(Ids),
+    /// Let held jobs start.
+    Release(Ids),
+    /// Show or set how many jobs and cores a user may have running in the queue.
+    Limit(settings::Limit),
+    /// Show or change the queue's settings.
+    Config(settings::Config),
     /// Send a signal to all ranks of a job.
     Signal {
         /// Which job.
@@ -53,6 +66,54 @@ pub struct Target {
     /// Print the job as JSON.
     #[arg(long)]
     json: bool,
+}
+
+/// Jobs.
+#[derive(Debug, Args)]
+pub struct Targets {
+    /// Their ids in `ssi jobs`, or those of the batch jobs they belong to.
+    #[arg(required = true, value_name = "JOB")]
+    jobs: Vec<String>,
+    /// Print each job as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Jobs of the queue.
+#[derive(Debug, Args)]
+pub struct Ids {
+    /// Jobs, arrays or subjobs: 7, 8[], 8[3].
+    #[arg(required = true, value_name = "JOB")]
+    pub(crate) jobs: Vec<String>,
+}
+
+pub(crate) fn connect(place: &Place) -> Result<batch::Client, Error> {
+    batch::Client::connect(&place.admin_socket()).map_err(Error::said)
+}
+
+/// The caller's job in the queue with this id.
+pub(crate) fn find(queue: &mut batch::Client, id: &str) -> Result<Option<batch::Job>, rpc::Error> {
+    id.parse().map_or(Ok(None), |id| queue.find(id))
+}
+
+fn no_such_job(id: &str) -> Error {
+    Error::Said(format!("you have no job {id:?} (ssi jobs lists yours)"))
+}
+
+/// Goes on after a failure, and then ends with 1.
+fn for_each(ids: &[String], mut action: impl FnMut(&str) -> Result<(), Error>) -> u8 {
+    let failures = ids.iter().filter_map(|id| action(id).err()).inspect(|error| note!("ssi: {error}"));
+    u8::from(failures.count() > 0)
+}
+
+impl Ids {
+    fn set_held(&self, dir: Option<&Path>, held: bool) -> Outcome {
+        let mut queue = connect(&Place::find(dir)?)?;
+        Ok(for_each(&self.jobs, |id| {
+            let job = find(&mut queue, id).map_err(Error::said)?.ok_or_else(|| no_such_job(id))?;
+            queue.set_held(job.id(), held).map_err(Error::said)
+        }))
+    }
 }
 
 fn signal(text: &str) -> Result<i32, &'static str> {
@@ -75,7 +136,7 @@ impl Sources {
         Ok(Sources {
             table: view(place)?.0,
             registry: registry::Client::connect(&place.admin_socket()).map_err(Error::said)?,
-            queue: batch::Client::connect(&place.admin_socket()).map_err(Error::said)?,
+            queue: connect(place)?,
         })
     }
 
@@ -89,14 +150,13 @@ impl Sources {
 
     /// Finds the jobs that `id` means and applies `control`. A bare number may be a Slurm job's as well as the queue's.
     fn act(&mut self, id: &str, control: Option<Control>) -> Result<Vec<Row>, rpc::Error> {
-        let number = id.parse::<batch::Number>().ok();
-        if number.is_none_or(|number| number.to_string() != id) {
+        if !id.parse::<batch::Id>().is_ok_and(|parsed| parsed.to_string() == id) {
             let launches = self.launches(Some(id.into()), control)?;
             if !launches.is_empty() {
                 return Ok(launches.into_iter().map(|job| Row::of_launch(job, &self.table)).collect());
             }
         }
-        let Some(mut job) = number.map(|number| self.queue.job(number)).transpose()?.flatten() else {
+        let Some(mut job) = find(&mut self.queue, id)? else {
             return Ok(Vec::new());
         };
         match control {
@@ -112,11 +172,20 @@ impl Sources {
 
     /// The signal goes to the job's ranks; to its script only while it has none.
     fn signal_batch_job(&mut self, job: &batch::Job, signal: Option<Control>) -> Result<(), rpc::Error> {
-        let launches = self.launches(Some(job.id().to_string()), None)?;
+        if job.array.as_ref().is_some_and(|array| array.running > 0) {
+            let subjobs = self.queue.subjobs(job)?;
+            let results: Vec<_> = subjobs
+                .iter()
+                .filter(|subjob| subjob.state().is_active())
+                .map(|subjob| self.signal_batch_job(subjob, signal))
+                .collect();
+            return results.into_iter().collect();
+        }
+        let launches = self.launches(Some(job.full_id().to_string()), None)?;
         if launches.is_empty() {
             return Err(rpc::Error::Refused(format!(
                 "job {} is {} and has no process",
-                job.id(),
+                job.full_id(),
                 job.state().name()
             )));
         }
@@ -127,33 +196,34 @@ impl Sources {
 }
 
 /// The caller's jobs, and the error if those of the queue are missing.
-fn list(place: &Place, with_ended: bool) -> Result<(Vec<Row>, Option<rpc::Error>), Error> {
+fn list(place: &Place, filter: batch::Filter) -> Result<(Vec<Row>, Option<rpc::Error>), Error> {
     let mut sources = Sources::open(place)?;
     let launches = sources.launches(None, None).map_err(Error::said)?;
     let launches = launches
         .into_iter()
         .filter(|job| !job.is_batch_script)
         .map(|job| Row::of_launch(job, &sources.table));
-    let queue = sources.queue.jobs();
-    let queued = queue.iter().flatten().filter(|job| with_ended || !job.state().is_final());
+    let queue = sources.queue.list(filter);
+    let queued = queue.iter().flatten();
     let rows = queued.map(|job| Row::of_batch_job(job.clone(), &sources.table)).chain(launches).collect();
     Ok((rows, queue.err()))
 }
 
 /// The caller's jobs that have not ended.
 pub(crate) fn current(place: &Place) -> Result<Vec<Row>, Error> {
-    let (rows, error) = list(place, false)?;
+    let (rows, error) = list(place, batch::Filter::default())?;
     error.map_or(Ok(rows), |error| Err(Error::said(error)))
 }
 
 impl Jobs {
     /// Prints the list.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let (rows, error) = list(&Place::find(dir)?, self.all)?;
+        let (rows, error) =
+            list(&Place::find(dir)?, batch::Filter { ended: self.all, subjobs: self.subjobs })?;
         if self.json {
             print_json(&serde_json::json!(rows))?;
         } else {
-            print_table(&Row::HEAD, &rows.iter().map(Row::cells).collect::<Vec<_>>())?;
+            print_table(&Row::HEAD, &rows.iter().map(Row::cells_with_reason).collect::<Vec<_>>())?;
         }
         error.map_or(Ok(0), |error| Err(Error::said(error)))
     }
@@ -162,23 +232,32 @@ impl Jobs {
 impl Job {
     /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let (Target { job, json }, control) = match self {
-            Job::Submit(submit) => return submit.run(dir),
-            Job::Show(target) => (target, None),
-            Job::Kill(target) => (target, Some(Control::Kill(()))),
-            Job::Signal { target, signal } => (target, Some(Control::Signal(signal))),
-        };
-        let rows = Sources::open(&Place::find(dir)?)?.act(&job, control).map_err(Error::said)?;
-        if rows.is_empty() {
-            return Err(Error::Said(format!("you have no job {job:?} (ssi jobs lists yours)")));
-        }
-        for row in rows {
-            if json {
-                print_json(&serde_json::json!(row))?;
-            } else if control.is_none() {
-                row.print()?;
+        let (jobs, json, control) = match self {
+            Job::Submit(submit) => return submit.run_with_script(dir),
+            Job::Hold(ids) => return ids.set_held(dir, true),
+            Job::Release(ids) => return ids.set_held(dir, false),
+            Job::Limit(limit) => return limit.run(dir),
+            Job::Config(config) => return config.run(dir),
+            Job::Show(Target { job, json }) => (vec![job], json, None),
+            Job::Kill(Targets { jobs, json }) => (jobs, json, Some(Control::Kill(()))),
+            Job::Signal { target: Target { job, json }, signal } => {
+                (vec![job], json, Some(Control::Signal(signal)))
             }
-        }
-        Ok(0)
+        };
+        let mut sources = Sources::open(&Place::find(dir)?)?;
+        Ok(for_each(&jobs, |id| {
+            let rows = sources.act(id, control).map_err(Error::said)?;
+            if rows.is_empty() {
+                return Err(no_such_job(id));
+            }
+            for row in rows {
+                if json {
+                    print_json(&serde_json::json!(row))?;
+                } else if control.is_none() {
+                    row.print()?;
+                }
+            }
+            Ok(())
+        }))
     }
 }

@@ -30,7 +30,7 @@ pub struct Limit {
 }
 
 /// A limit; 0 is none.
-fn count(text: &str) -> Result<u32, String> {
+pub(super) fn count(text: &str) -> Result<u32, String> {
     match text.parse() {
         _ if text == "none" => Ok(0),
         Ok(count) if count > 0 => Ok(count),

@@ -3,9 +3,9 @@
 use crate::verb::print_table;
 use crate::{Error, say};
 use admin::wire::View;
+use batch::clock::now;
 use launcher::registry::JobInfo;
 use serde::Serialize;
-use std::time::SystemTime;
 
 #[derive(Serialize)]
 pub struct Row {
@@ -25,6 +25,19 @@ pub struct Row {
     command: String,
     exit_code: Option<u32>,
     message: Option<String>,
+    /// Why a queued job has not started.
+    reason: Option<String>,
+    array: Option<ArrayRow>,
+}
+
+#[derive(Serialize)]
+struct ArrayRow {
+    indices: String,
+    queued: u64,
+    running: u32,
+    ended: u32,
+    /// Those that have ended, but not with exit code 0.
+    unsuccessful: u32,
 }
 
 #[derive(Serialize)]
@@ -35,16 +48,12 @@ struct NodeRow {
     ranks: String,
 }
 
-fn user(uid: u32) -> String {
+pub fn user(uid: u32) -> String {
     crate::sys::user_name(uid).unwrap_or_else(|| uid.to_string())
 }
 
-fn now() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
-}
-
 /// Another user's text must not steer the reader's terminal.
-fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
@@ -72,6 +81,8 @@ impl Row {
             command: job.command,
             exit_code: None,
             message: None,
+            reason: None,
+            array: None,
         }
     }
 
@@ -88,8 +99,8 @@ impl Row {
         };
         let end = if job.state().is_final() { job.updated } else { now() };
         Row {
-            id: job.id().to_string(),
-            batch_job: Some(job.id().to_string()),
+            id: job.full_id().to_string(),
+            batch_job: Some(job.full_id().to_string()),
             uid: job.uid,
             user: user(job.uid),
             state: job.state().name(),
@@ -98,6 +109,14 @@ impl Row {
             nodes: job.slots.iter().map(node).collect(),
             started: job.started,
             elapsed_s: job.started.map_or(0, |started| end.saturating_sub(started)),
+            reason: job.reason_text(),
+            array: job.array.map(|array| ArrayRow {
+                indices: array.to_string(),
+                queued: array.queued(),
+                running: array.running,
+                ended: array.ended,
+                unsuccessful: array.unsuccessful,
+            }),
             command: job.name,
             exit_code: job.exit_code,
             message: Some(job.message).filter(|message| !message.is_empty()),
@@ -117,8 +136,25 @@ impl Row {
         ]
     }
 
+    pub fn cells_with_reason(&self) -> Vec<String> {
+        let mut cells = self.cells();
+        cells
+            .last_mut()
+            .zip(self.reason.as_ref())
+            .into_iter()
+            .for_each(|(command, reason)| *command += &format!(" ({reason})"));
+        cells
+    }
+
     pub fn print(&self) -> Result<(), Error> {
+        let progress = |ArrayRow { indices, queued, running, ended, unsuccessful }: &ArrayRow| {
+            format!(
+                "{indices}: {queued} queued, {running} running, {ended} ended, {unsuccessful} of them unsuccessfully"
+            )
+        };
         let more = [
+            ("REASON", self.reason.clone()),
+            ("ARRAY", self.array.as_ref().map(progress)),
             ("HOME", self.home.clone()),
             ("EXIT", self.exit_code.map(|code| code.to_string())),
             ("MESSAGE", self.message.clone()),
