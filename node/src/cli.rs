@@ -75,7 +75,7 @@ pub enum Verb {
     Job(verb::job::Job),
     /// Serve Maui's WIKI protocol, so that Maui schedules the batch queue.
     Wikid(verb::wikid::Wikid),
-    /// Set up PBS for this cluster.
+    /// Use the queue through qsub, qstat and the like, or set up a real PBS.
     #[command(subcommand)]
     Pbs(verb::pbs::Pbs),
     /// Run a shell command line on a node, as rsh does; mpirun uses it.

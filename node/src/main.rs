@@ -37,5 +37,8 @@ fn run() -> u8 {
         return quick::ended(dlm_tool::NAME, dlm_tool::run(arguments));
     }
     let name = node::cli::called_as(&arguments);
+    if let Some(outcome) = node::verb::pbs::run_real_command(&name, &arguments) {
+        return quick::ended(&name, outcome);
+    }
     quick::ended(&name, node::cli::Cli::read(node::cli::normalize(arguments)).run())
 }

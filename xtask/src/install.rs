@@ -6,6 +6,7 @@
 //! PREFIX/lib/libssi.so.1, libssi.so            C programs: -lssi
 //! PREFIX/include/{ssi,sys}/cluster.h, ssi/process.h
 //! PREFIX/lib/ssi/libdlm{,_lt}.so.3             beside the distribution's, not over it: LD_LIBRARY_PATH=PREFIX/lib/ssi
+//! PREFIX/lib/ssi/pbs/qsub, qstat, ...          links to ssi, for a site to add to PATH
 //! PREFIX/lib/systemd/system/ssi{,-monitor}.service
 //! PREFIX/share/man/man{1,3,7}, PREFIX/share/bash-completion/completions/ssi
 //! ```
@@ -43,6 +44,7 @@ const COMMANDS: [&str; 12] = [
     "migrate",
     "loadlevel",
 ];
+const PBS_COMMANDS: [&str; 6] = ["qsub", "qstat", "qdel", "qhold", "qrls", "pbsnodes"];
 const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];
 
 /// The verb `install`.
@@ -101,6 +103,9 @@ pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     manual(&ssi, prefix)?;
     let completion = Run::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;
     link("../bin/ssi", &prefix.join("sbin/mount.ssi"))?;
+    for command in PBS_COMMANDS {
+        link("../../../bin/ssi", &prefix.join("lib/ssi/pbs").join(command))?;
+    }
     for command in COMMANDS {
         let path = prefix.join("bin").join(command);
         if path.exists() && !fs::read_link(&path).is_ok_and(|target| target.ends_with("ssi")) {
@@ -180,6 +185,7 @@ mod tests {
             let read = |path: &str| fs::read_to_string(prefix.join(path)).unwrap();
             assert_eq!(read("lib/libssi.so"), "libssi.so", "the link names the library");
             assert_eq!(read("lib/ssi/libdlm_lt.so.3"), "liblibdlm_lt.so");
+            assert_eq!((read("lib/ssi/pbs/qsub").as_str(), prefix.join("bin/qsub").exists()), (SSI, false));
             assert_eq!(read("share/man/man1/ssi.1"), "one\n");
             assert_eq!(read("share/man/man7/libssi.7"), "seven\n");
             assert_eq!(read("share/bash-completion/completions/ssi"), "complete\n");

@@ -33,7 +33,10 @@ pub const COMMANDS: [&str; 21] = [
 pub fn called_as(arguments: &[OsString]) -> String {
     let called = arguments.first().map(PathBuf::from).unwrap_or_default();
     let name = called.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if ["ssid", verb::mount::HELPER, verb::rsh::NAME].contains(&name) || COMMANDS.contains(&name) {
+    if ["ssid", verb::mount::HELPER, verb::rsh::NAME].contains(&name)
+        || COMMANDS.contains(&name)
+        || verb::pbs::COMMANDS.contains(&name)
+    {
         name.to_owned()
     } else {
         "ssi".to_owned()
@@ -50,6 +53,7 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
         "ssid" => line.push("daemon".into()),
         verb::rsh::NAME => line.push("rsh".into()),
         command if COMMANDS.contains(&command) => line.push(command.into()),
+        command if verb::pbs::COMMANDS.contains(&command) => line.extend(["pbs".into(), command.into()]),
         _ => {}
     }
     line.extend(arguments.into_iter().skip(1));

@@ -11,7 +11,7 @@ use admin::wire::View;
 use clap::{Args, Subcommand};
 use launcher::registry::{self, Control, JobInfo, Query};
 use launcher::rpc;
-pub(crate) use row::{Row, user};
+pub(crate) use row::{Row, printable, user};
 use std::path::Path;
 pub use submit::Submit;
 

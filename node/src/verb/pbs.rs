@@ -1,4 +1,12 @@
-//! `ssi pbs`: help with setting up a PBS server for the cluster.
+//! `ssi pbs`: PBS's commands for the cluster's own queue, and help with setting up a real PBS server.
+
+mod attributes;
+mod change;
+mod links;
+mod pbsnodes;
+mod qstat;
+
+pub use links::{COMMANDS, run_real_command};
 
 use super::{Outcome, view};
 use crate::say;
@@ -6,7 +14,7 @@ use admin::Place;
 use clap::Subcommand;
 use std::path::Path;
 
-/// Set up PBS for this cluster.
+/// Use the queue through PBS's commands, or set up a real PBS.
 #[derive(Debug, Subcommand)]
 pub enum Pbs {
     /// Print qmgr input that creates the cluster's nodes: `ssi pbs nodes | qmgr`.
@@ -15,12 +23,35 @@ pub enum Pbs {
         #[arg(long)]
         torque: bool,
     },
+    /// Queue a batch script; the options override its #PBS lines.
+    Qsub(Box<super::job::Submit>),
+    /// Show the jobs in the queue.
+    Qstat(qstat::Qstat),
+    /// Remove queued jobs and end running ones.
+    Qdel(change::Qdel),
+    /// Keep queued jobs from starting.
+    Qhold(change::Hold),
+    /// Let held jobs start.
+    Qrls(change::Hold),
+    /// Show the nodes and what the queue's jobs occupy.
+    Pbsnodes(pbsnodes::Pbsnodes),
 }
 
 impl Pbs {
-    /// Prints it.
+    /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let Pbs::Nodes { torque } = self;
+        match self {
+            Pbs::Nodes { torque } => Pbs::print_qmgr_input(dir, torque),
+            Pbs::Qsub(submit) => submit.run(dir),
+            Pbs::Qstat(qstat) => qstat.run(dir),
+            Pbs::Qdel(qdel) => qdel.run(dir),
+            Pbs::Qhold(hold) => hold.run(dir, true),
+            Pbs::Qrls(hold) => hold.run(dir, false),
+            Pbs::Pbsnodes(pbsnodes) => pbsnodes.run(dir),
+        }
+    }
+
+    fn print_qmgr_input(dir: Option<&Path>, torque: bool) -> Outcome {
         for admin::wire::Node { name, cpus, memory_bytes, .. } in view(&Place::find(dir)?)?.0.nodes {
             say!("create node {name}")?;
             if torque {

@@ -1,0 +1,78 @@
+//! `qdel`, `qhold` and `qrls`.
+
+use crate::verb::Outcome;
+use crate::verb::job::{Ids, connect, find};
+use crate::{Error, note};
+use admin::Place;
+use clap::Args;
+use std::path::Path;
+
+/// OpenPBS's exit codes.
+pub const UNKNOWN_JOB: u8 = 153;
+pub const FINISHED_JOB: u8 = 35;
+
+/// Jobs to end.
+#[derive(Debug, Args)]
+pub struct Qdel {
+    /// Accept jobs that have ended.
+    #[arg(short = 'x')]
+    ended: bool,
+    /// Accepted, without effect.
+    #[arg(short = 'W', value_name = "force")]
+    _options: Vec<String>,
+    #[command(flatten)]
+    ids: Ids,
+}
+
+/// Jobs to hold or release.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub struct Hold {
+    /// Accepted. Root's hold on another user's job is an operator hold, any other a user hold.
+    #[arg(short = 'h', value_name = "TYPE", value_parser = ["u", "o", "s", "uo", "us", "os", "uos"])]
+    _kind: Option<String>,
+    /// Print help.
+    #[arg(long, action = clap::ArgAction::Help)]
+    help: Option<bool>,
+    #[command(flatten)]
+    ids: Ids,
+}
+
+/// Applies `action` to each job. Returns the exit code of the last failure.
+fn for_each(
+    command: &str,
+    dir: Option<&Path>,
+    ids: &Ids,
+    accepts_ended: bool,
+    action: impl Fn(&mut batch::Client, batch::Number) -> Result<(), launcher::rpc::Error>,
+) -> Outcome {
+    let (mut queue, mut code) = (connect(&Place::find(dir)?)?, 0);
+    for id in &ids.jobs {
+        let failure = match find(&mut queue, id).map_err(Error::said)? {
+            None => Some((UNKNOWN_JOB, format!("Unknown Job Id {id}"))),
+            Some(job) if job.state().is_final() => {
+                (!accepts_ended).then(|| (FINISHED_JOB, format!("Job has finished {}", job.full_id())))
+            }
+            Some(job) => action(&mut queue, job.id()).err().map(|error| (1, error.to_string())),
+        };
+        if let Some((failed, message)) = failure {
+            note!("{command}: {message}");
+            code = failed;
+        }
+    }
+    Ok(code)
+}
+
+impl Qdel {
+    pub fn run(self, dir: Option<&Path>) -> Outcome {
+        for_each("qdel", dir, &self.ids, self.ended, |queue, job| queue.cancel(job, "cancelled by qdel"))
+    }
+}
+
+impl Hold {
+    pub fn run(self, dir: Option<&Path>, held: bool) -> Outcome {
+        for_each(if held { "qhold" } else { "qrls" }, dir, &self.ids, false, |queue, job| {
+            queue.set_held(job, held)
+        })
+    }
+}
