@@ -95,6 +95,7 @@ const NEEDS: &[Need] = &[
     Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Run },
     Need { what: "hpcc", package: "hpcc", purpose: Purpose::Long },
     Need { what: "/usr/share/doc/python3-h5py-mpi", package: "python3-h5py-mpi", purpose: Purpose::Long },
+    Need { what: "/usr/share/doc/python3-venv", package: "python3-venv", purpose: Purpose::Long },
     Need { what: "chromium", package: "chromium", purpose: Purpose::Long },
     Need { what: "strip", package: "binutils", purpose: Purpose::Package },
     Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Package },
@@ -184,6 +185,18 @@ pub fn slurm() -> Result<(), Error> {
         return Ok(());
     }
     package::unpacked_with_dependencies(&PACKAGES, &place::target()?.join("slurm"))
+}
+
+/// Installs dask-jobqueue from PyPI into a virtual environment below cargo's target.
+pub fn dask() -> Result<(), Error> {
+    let environment = place::target()?.join("dask");
+    if environment.join("bin/dask").exists() {
+        return Ok(());
+    }
+    println!("setup: installing dask-jobqueue in {}", environment.display());
+    Run::line("/usr/bin/python3 -m venv").args([&environment]).checked()?;
+    let pip = Run::new([environment.join("bin/pip")]).args(["install", "--quiet", "dask-jobqueue==0.9.0"]);
+    pip.limit(APT_LIMIT).checked().map(drop)
 }
 
 /// Unpacks Prometheus below cargo's target, for `promtool`. Installing it would start its server.

@@ -42,6 +42,7 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     if given.has("long") {
         setup::packages_for(Purpose::Long)?;
         setup::slurm()?;
+        setup::dask()?;
         setup::promtool()?;
     }
     if !given.has("no-lint") {

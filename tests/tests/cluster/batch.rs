@@ -1,4 +1,37 @@
 //! Jobs under PBS and Slurm, and in the cluster's own queue.
 
 mod allocations;
+mod commands;
+mod directives;
+mod ending;
+mod format;
 mod queue;
+
+use crate::launch::TIMEOUT;
+use serde_json::Value;
+use ssi_tests::{Cluster, wait_until};
+
+/// Submits from the cluster's directory.
+fn submit(cluster: &Cluster, options: &str, script: &str) -> String {
+    let directory = cluster.dir.display();
+    cluster.ok(2, &format!("cd {directory}; ssi job submit {options} - <<'SCRIPT'\n{script}\nSCRIPT"))
+}
+
+fn show(cluster: &Cluster, id: &str) -> Value {
+    serde_json::from_str(&cluster.sh(2, &format!("ssi job show {id} --json")).out).unwrap_or_default()
+}
+
+fn wait_for(cluster: &Cluster, id: &str, state: &str) -> Value {
+    wait_until(&format!("job {id} is {state}"), TIMEOUT, || show(cluster, id)["state"] == state);
+    show(cluster, id)
+}
+
+/// A file in the cluster's directory, or nothing.
+fn read(cluster: &Cluster, name: &str) -> String {
+    std::fs::read_to_string(cluster.dir.join(name)).unwrap_or_default()
+}
+
+#[track_caller]
+fn assert_contains(text: &str, parts: &[&str]) {
+    parts.iter().for_each(|part| assert!(text.contains(part), "{part:?} is not in:\n{text}"));
+}

@@ -6,7 +6,7 @@ mod failover;
 mod history;
 mod locks;
 mod python;
-mod stores;
+pub mod stores;
 
 use ssi_tests::{Cluster, cluster, kill, wait_until};
 use std::time::Duration;

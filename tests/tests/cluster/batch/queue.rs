@@ -1,23 +1,10 @@
 //! `ssi job submit`, with and without Maui.
 
+use super::{show, submit, wait_for};
 use crate::launch::{OTHER_USER, TIMEOUT, fails, file};
-use serde_json::Value;
 use ssi_tests::running::{wait_count, wait_state};
 use ssi_tests::wiki::Wikid;
-use ssi_tests::{Cluster, cluster, kill, wait_until};
-
-fn submit(cluster: &Cluster, options: &str, script: &str) -> String {
-    cluster.ok(2, &format!("cd {}; echo '{script}' | ssi job submit {options} -", cluster.dir.display()))
-}
-
-fn show(cluster: &Cluster, id: &str) -> Value {
-    serde_json::from_str(&cluster.sh(2, &format!("ssi job show {id} --json")).out).unwrap_or_default()
-}
-
-fn wait_for(cluster: &Cluster, id: &str, state: &str) -> Value {
-    wait_until(&format!("job {id} is {state}"), TIMEOUT, || show(cluster, id)["state"] == state);
-    show(cluster, id)
-}
+use ssi_tests::{cluster, kill, wait_until};
 
 #[test]
 fn jobs_run_in_order_as_their_submitters() {

@@ -1,0 +1,100 @@
+//! qsub and its relatives.
+
+use super::{assert_contains, read, wait_for};
+use crate::launch::{fails, file};
+use serde_json::Value;
+use ssi_tests::{Cluster, cluster, ssi_binary};
+
+/// Creates the links, and returns shell commands that put them first in PATH and enter the cluster's directory.
+fn with_links(cluster: &Cluster) -> String {
+    let links = cluster.dir.join("pbs");
+    std::fs::create_dir(&links).unwrap();
+    for name in ["qsub", "qstat", "qdel", "qhold", "qrls", "pbsnodes"] {
+        std::os::unix::fs::symlink("/run/ssi/bin/ssi", links.join(name)).unwrap();
+    }
+    format!("cd {}; PATH={}:/run/ssi/bin:/usr/bin:/bin;", cluster.dir.display(), links.display())
+}
+
+#[test]
+fn pbs_commands_print_what_openpbs_prints() {
+    let cluster = cluster!(3, "--cpus", "2");
+    let prelude = with_links(&cluster);
+    let ok = |line: &str| cluster.ok(1, &format!("{prelude} {line}"));
+    assert_eq!(ok("qstat; pbsnodes -l"), "");
+    assert_eq!(
+        ok(
+            "echo sleep 1250 | qsub -N solver -q work -A project -l select=2:ncpus=2:mem=64mb,walltime=1:30:00"
+        ),
+        "1.ssi"
+    );
+    assert_eq!(ok("echo true | qsub -h -J 1-2"), "2[].ssi");
+    wait_for(&cluster, "1", "running");
+    let head = "Job id            Name             User              Time Use S Queue\n\
+                ----------------  ---------------- ----------------  -------- - -----\n1.ssi             solver           ";
+    assert_contains(&ok("qstat"), &[head, " R batch\n2[].ssi           STDIN ", "       0 H batch"]);
+    assert_contains(&ok("qstat -t 2[]"), &["\n2[1].ssi ", "\n2[2].ssi "]);
+    assert_contains(
+        &ok("qstat -ns -u $(id -un)"),
+        &["solver        --    2   4  128mb 01:30 R 00:0", "\n   node1/0*2+node2/0*2\n", "Not Running: held"],
+    );
+    assert_contains(
+        &ok("qstat -f 1"),
+        &["Job Id: 1.ssi\n    Job_Name = solver\n", "    job_state = R\n", "select = 2:ncpus=2:mem=64mb\n"],
+    );
+    let shown: Value = serde_json::from_str(&ok("qstat -f -F json")).unwrap();
+    assert_eq!(shown["Jobs"]["1.ssi"]["Resource_List"]["ncpus"], 4);
+    assert_contains(
+        &ok("pbsnodes -a"),
+        &["node2\n     Mom = node2\n", "state = job-busy\n", "jobs = 1.ssi/0, 1.ssi/1\n", "state = free\n"],
+    );
+    assert_contains(
+        &ok("pbsnodes -aSj"),
+        &["node1           job-busy             1     1      0 ", "0/2     0/0     0/0 1.ssi"],
+    );
+
+    ok("qhold -h u 2[2]; qrls 2[]");
+    wait_for(&cluster, "2", "completed");
+    fails(&cluster, &format!("{prelude} qdel 9 1"), 153, &["qdel: Unknown Job Id 9"]);
+    wait_for(&cluster, "1", "cancelled");
+    fails(&cluster, &format!("{prelude} qstat 1"), 35, &["1.ssi Job has finished"]);
+    assert_contains(&ok("qstat -xf 2[]"), &["job_state = F\n", "Exit_status = 0\n"]);
+    fails(&cluster, &format!("{prelude} qsub -W block=true -o out -- sh -c \"echo 'a  b'; exit 7\""), 7, &[]);
+    assert_eq!(read(&cluster, "out"), "a  b\n");
+    fails(
+        &cluster,
+        &format!("{prelude} echo '#PBS -l ngpus=1' | qsub"),
+        1,
+        &["qsub: STDIN, line 1", "ngpus=1"],
+    );
+    assert_contains(&ok("ssi job submit -h"), &["Usage:"]);
+
+    file(&cluster, "qsub", "#!/bin/sh\necho real \"$@\"");
+    assert_eq!(ok("PATH=$PATH:$PWD qsub -I -X"), "real -I -X");
+}
+
+#[test]
+#[ignore = "long"]
+fn dask_jobqueue_runs_workers_on_three_nodes() {
+    let python = ssi_binary().ancestors().nth(2).unwrap().join("dask/bin/python");
+    if !python.with_file_name("dask").exists() {
+        return println!("skipped: dask-jobqueue, which `cargo xtask test --long` installs");
+    }
+    let cluster = cluster!(3, "--cpus", "1");
+    let program = r#"
+import socket
+from dask.distributed import Client
+from dask_jobqueue import PBSCluster
+
+with PBSCluster(cores=1, memory="500MB", queue="work", account="project", walltime="00:10:00", interface="eth0",
+                log_directory="logs", scheduler_options={"dashboard": False, "dashboard_address": ":0"}) as cluster, Client(cluster) as client:
+    cluster.scale(jobs=3)
+    client.wait_for_workers(3)
+    print(*sorted(client.run(socket.gethostname).values()), sum(client.gather(client.map(abs, range(-100, 0)))))
+"#;
+    let line =
+        format!("{} {} {}", with_links(&cluster), python.display(), file(&cluster, "program.py", program));
+    assert_eq!(cluster.ok(1, &line), "node1 node2 node3 5050");
+    ssi_tests::wait_until("the workers have ended", crate::launch::TIMEOUT, || {
+        cluster.ok(1, "ssi pbs qstat").is_empty()
+    });
+}

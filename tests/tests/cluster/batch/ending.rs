@@ -1,0 +1,61 @@
+//! How a job of the queue ends.
+
+use super::{assert_contains, read, submit, wait_for};
+use crate::launch::TIMEOUT;
+use ssi_tests::running::wait_count;
+use ssi_tests::{cluster, wait_until};
+
+#[test]
+fn nothing_that_a_job_started_stays_on_any_node() {
+    let cluster = cluster!(3, "--cpus", "2");
+    let detached = "env -i setsid sleep 1240 </dev/null >/dev/null 2>&1 &";
+    let script = format!(
+        "{detached}\nonnode 2 sh -c '{detached}'\nonnode 3 sh -c '{detached}'\nssirun -H node2 sh -c '{detached}'\n\
+         until [ -e $PBS_O_WORKDIR/end.$PBS_JOBID ]; do sleep 0.05; done"
+    );
+    cluster.ok(3, &detached.replace("1240", "1241"));
+    submit(
+        &cluster,
+        "-l nodes=node2",
+        &format!("onnode 3 sh -c '{}'; sleep 1000", detached.replace("1240", "1241")),
+    );
+    for state in ["completed", "cancelled", "failed"] {
+        let id = submit(&cluster, "-l nodes=node1+node2", &script);
+        wait_count(&cluster, "sleep 1240", 4);
+        match state {
+            "completed" => std::fs::write(cluster.dir.join(format!("end.{id}")), "").unwrap(),
+            "cancelled" => drop(cluster.ok(2, &format!("ssi job kill {id}"))),
+            _ => cluster.kill_node(1),
+        }
+        wait_for(&cluster, &id, state);
+        wait_count(&cluster, "sleep 1240", 0);
+        wait_count(&cluster, "sleep 1241", 2);
+    }
+}
+
+#[test]
+fn scripts_and_ranks_have_the_kill_delay_to_save_their_results() {
+    let cluster = cluster!(3, "--cpus", "2");
+    assert_contains(&cluster.ok(1, "ssi job config"), &["kill-delay: 10 s"]);
+    cluster.ok(1, "ssi job config --kill-delay 60");
+    // Longer than ssirun's own grace, and than it waits for a silent agent.
+    let saver = |name: &str| {
+        format!("trap \"sleep 3.5; echo saved > $PBS_O_WORKDIR/{name}; exit\" TERM; sleep 1242 & wait")
+    };
+    let ranks =
+        submit(&cluster, "-e ranks.err -l nodes=node3", &format!("ssirun sh -c '{}'; true", saver("rank")));
+    let script = submit(&cluster, "-e script.err -l walltime=2", &saver("script"));
+    wait_until("the rank runs", TIMEOUT, || cluster.sh(3, "localview pgrep -xf 'sleep 1242'").code == 0);
+    cluster.ok(1, &format!("ssi job kill {ranks}"));
+    wait_for(&cluster, &ranks, "cancelled");
+    assert_contains(wait_for(&cluster, &script, "completed")["message"].as_str().unwrap(), &["time limit"]);
+    assert_eq!(read(&cluster, "rank") + &read(&cluster, "script"), "saved\nsaved\n");
+    assert_contains(&read(&cluster, "script.err"), &["job killed: the job exceeded its time limit of 2 s"]);
+    assert_contains(&read(&cluster, "ranks.err"), &["job killed: cancelled by ssi job kill"]);
+
+    cluster.ok(1, "ssi job config --kill-delay 0");
+    let stubborn =
+        submit(&cluster, "-l walltime=1", "trap '' TERM; sleep 8; echo survived > $PBS_O_WORKDIR/late");
+    assert_eq!(wait_for(&cluster, &stubborn, "completed")["exit_code"], 124);
+    assert_eq!(read(&cluster, "late"), "");
+}
