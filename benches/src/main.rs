@@ -10,7 +10,7 @@ mod probe;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: ssi-benches launch|pm [PART]|migrate [PART]|fs [ROW..]|membership [PART]|dlm [PART]|fabric [PART]|fabric-peers|\
+const USAGE: &str = "usage: ssi-benches launch [ROW..]|pm [PART]|migrate [PART]|fs [ROW..]|membership [PART]|dlm [PART]|fabric [PART]|fabric-peers|\
     fabric-verbs poll|sleep [DEVICE [DEVICE [PART]]]";
 
 /// Why a measurement could not be made.
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
         #[cfg(feature = "cluster")]
         ["migrate-worker", words @ ..] => areas::migrate::worker(words),
         #[cfg(feature = "cluster")]
-        ["launch"] => areas::launch::run(),
+        ["launch", rows @ ..] => areas::launch::run(rows),
         #[cfg(feature = "cluster")]
         ["pm"] => areas::pm::run(""),
         #[cfg(feature = "cluster")]

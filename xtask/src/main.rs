@@ -125,7 +125,7 @@ const VERBS: &[Verb] = &[
         flags: &[Flag {
             name: "only",
             value: Some("ROW,.."),
-            help: "of fs: stream, interleaved, read4k, metadata, encrypted, scaling, memory, rdma",
+            help: "of fs: stream, interleaved, read4k, metadata, encrypted, scaling, memory, rdma; of launch: starts, getjobs, array1000, array10000",
         }],
         run: bench::verb,
     },

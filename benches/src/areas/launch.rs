@@ -1,5 +1,6 @@
-//! Starting things elsewhere: `onnode` beside ssh, `ssirun` beside Hydra.
+//! Starting things elsewhere: `onnode` beside ssh, `ssirun` beside Hydra, job arrays beside Slurm.
 
+mod arrays;
 mod jobs;
 mod queue;
 
@@ -14,8 +15,26 @@ use std::time::Duration;
 
 const BLOCKS: usize = 7;
 
-/// Measures and prints.
-pub fn run() -> Result<(), Error> {
+type Row = (&'static str, fn() -> Result<(), Error>);
+
+const ROWS: [Row; 4] = [
+    ("starts", starts),
+    ("getjobs", queue::run),
+    ("array1000", arrays::beside_slurm),
+    ("array10000", arrays::scaling),
+];
+
+/// Measures and prints these rows, or all.
+pub fn run(wanted: &[&str]) -> Result<(), Error> {
+    if let Some(unknown) = wanted.iter().find(|name| ROWS.iter().all(|(known, _)| known != *name)) {
+        return Err(format!("no row {unknown}; there are {}", ROWS.map(|(name, _)| name).join(", ")).into());
+    }
+    ROWS.iter()
+        .filter(|(name, _)| wanted.is_empty() || wanted.contains(name))
+        .try_for_each(|(_, measure)| measure())
+}
+
+fn starts() -> Result<(), Error> {
     let cluster = cluster(3, &[])?;
     jobs::starts(&cluster)?;
     jobs::mpi_init(&cluster)?;
@@ -25,8 +44,7 @@ pub fn run() -> Result<(), Error> {
         alternate(BLOCKS, || in_view(&cluster, 1, &["time", "20", "onnode", "2", "true"]), || ssh.time())?;
     println!("# peer: ssh 10.77.0.2 true, between the same network namespaces");
     print("launch.onnode.true", &blocks, "ssh", Unit::Micros, Target::AtMost(0.1));
-    drop((ssh, cluster));
-    queue::run()
+    Ok(())
 }
 
 /// An sshd in the network namespace of node 2 and what a client of node 1 needs to reach it.
