@@ -17,10 +17,9 @@ pub fn page(queue: &Queue, view: &View, request: &Request, most: u32) -> Vec<Job
     let reason = |job: &Job| {
         // An array waits for what its first queued subjob waits for.
         let job = match job.array {
-            Some(_) => queue
-                .jobs_from(job.number + 1)
-                .take_while(|subjob| job.subjobs().contains(&subjob.number))
-                .find(|subjob| subjob.state() == State::Queued)?,
+            Some(_) => {
+                queue.next_queued(job.number).filter(|subjob| job.subjobs().contains(&subjob.number))?
+            }
             None => Some(job).filter(|job| job.state() == State::Queued)?,
         };
         Some(queue.obstacle(job, request.time, &Default::default()).unwrap_or_else(|| match job {
