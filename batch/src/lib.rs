@@ -33,7 +33,7 @@ pub use job::{
     Chunk, Condition, Dependency, Id, Job, Number, Payload, Reason, Slot, State, Subjob, Submission,
     Subscript,
 };
-pub use server::{Config, Server};
+pub use server::{Config, Server, remove_spool};
 pub use settings::{Limits, Setting, Settings};
 pub use wire::NodeUsage;
 

@@ -7,6 +7,8 @@ mod router;
 mod spool;
 mod sweeper;
 
+pub use spool::remove_spool;
+
 use crate::fifo;
 use crate::job::{CHUNKS_MAX, DEPENDENCIES_MAX, NAME_BYTES_MAX};
 use crate::job::{SUBMISSION_BYTES_MAX, Submission};

@@ -208,6 +208,7 @@ fn claim(dir: &Path) -> Result<(), Error> {
 fn clear(dir: &Path) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if is_ours(&entry.file_name()) {
+            batch::remove_spool(&crate::config::StateDir(entry.path()).run_dir());
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
             let remove = if is_dir { std::fs::remove_dir_all } else { std::fs::remove_file::<PathBuf> };
             let _ = remove(entry.path());

@@ -85,6 +85,7 @@ impl Executor {
                 self.step(job.id(), async move {
                     if let Some(finish) = this.supervise(&job, entry).await {
                         this.router.to_leader(Request::new(job.number, Operation::Finish(finish))).await;
+                        this.wake();
                     }
                 });
             }

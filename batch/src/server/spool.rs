@@ -28,6 +28,11 @@ pub fn numbers(run_dir: &Path) -> Vec<Number> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
+/// Removes the files of all jobs of a node that has ended for good, with their temporary directories.
+pub fn remove_spool(run_dir: &Path) {
+    numbers(run_dir).into_iter().for_each(|number| Entry::of(run_dir, number).remove());
+}
+
 pub fn allow_existing(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) }
 }
