@@ -9,7 +9,7 @@ mod locks;
 mod metadata_disks;
 mod python;
 mod space;
-mod stores;
+pub mod stores;
 mod unfit_nodes;
 
 use ssi_tests::{Cluster, cluster, kill, wait_until};
