@@ -1,6 +1,6 @@
 //! The variables that tell a rank its place in the job and how to reach PMI.
 
-use super::spawn::c_string;
+use super::spawn::{PMI_FD, c_string};
 use crate::protocol::{Mpi, Plan};
 use std::ffi::CString;
 use std::path::Path;
@@ -45,7 +45,7 @@ pub fn of_app(plan: &Plan, app: usize, local_size: usize, added: &[String]) -> V
         format!("OMPI_COMM_WORLD_LOCAL_SIZE={local_size}"),
     ];
     env.extend(ours.map(c_string));
-    env.extend(has_pmi1(plan).then(|| c_string("PMI_FD=3")));
+    env.extend(has_pmi1(plan).then(|| c_string(format!("PMI_FD={PMI_FD}"))));
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
     env.extend((plan.mpi() != Mpi::Pmix).then(|| c_string(format!("PMI_SIZE={size}"))));
     let version = (plan.mpi() == Mpi::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");

@@ -90,14 +90,14 @@ impl Starter {
         let stdin = self.stdin(plan, rank).map_err(Failure::Fork)?;
         let stdout = output.pipe(rank, false).map_err(Failure::Fork)?;
         let stderr = (!plan.merged).then(|| output.pipe(rank, true)).transpose().map_err(Failure::Fork)?;
-        let mut fds = vec![
+        let streams = [
             stdin.as_ref().map_or(self.null.as_fd(), AsFd::as_fd),
             stdout.as_fd(),
             stderr.as_ref().unwrap_or(&stdout).as_fd(),
         ];
-        fds.extend(pmi.as_ref().map(AsFd::as_fd));
+        let pmi = pmi.as_ref().map(AsFd::as_fd);
         let env = environment::of_rank(rank, local, self.has_pmix);
-        self.programs[&plan.app_of(rank)].spawn(&env, &fds, self.affinity.mask(local), self.inherited)
+        self.programs[&plan.app_of(rank)].spawn(&env, streams, pmi, self.affinity.mask(local), self.inherited)
     }
 
     fn stdin(&mut self, plan: &Plan, rank: u32) -> Result<Option<OwnedFd>, Errno> {

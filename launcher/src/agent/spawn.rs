@@ -16,6 +16,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 const STACK_BYTES: usize = 64 << 10;
+/// A rank's PMI-1 socket. Scripts use 3 to 9 and round numbers; shells take their own from 10 up and from 63 down.
+pub const PMI_FD: c_int = 47;
 
 /// The step at which a start failed.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +74,8 @@ struct Child<'a> {
     /// `/bin/sh`, then the arguments.
     argv: Vec<*const c_char>,
     env: Vec<*const c_char>,
-    fds: &'a [BorrowedFd<'a>],
+    streams: [BorrowedFd<'a>; 3],
+    pmi: Option<BorrowedFd<'a>>,
     cpus: Option<CpuSet>,
     inherited: Inherited,
     failure: Option<Failure>,
@@ -91,11 +94,12 @@ impl Program {
         }
     }
 
-    /// Starts it in a process group of its own. `fds` become its descriptors from 0 on, and must all be above those.
+    /// Starts it in a process group of its own. `streams` become its descriptors 0 to 2, and must all be above those.
     pub fn spawn(
         &self,
         more_env: &[CString],
-        fds: &[BorrowedFd<'_>],
+        streams: [BorrowedFd<'_>; 3],
+        pmi: Option<BorrowedFd<'_>>,
         cpus: Option<CpuSet>,
         inherited: Inherited,
     ) -> Result<Pid, Failure> {
@@ -106,7 +110,7 @@ impl Program {
             .chain(end)
             .collect();
         let env = self.env.iter().chain(more_env).map(|pair| pair.as_ptr()).chain(end).collect();
-        let mut child = Child { program: self, argv, env, fds, cpus, inherited, failure: None };
+        let mut child = Child { program: self, argv, env, streams, pmi, cpus, inherited, failure: None };
         let mut stack = Vec::<u128>::with_capacity(STACK_BYTES / size_of::<u128>());
         let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
@@ -135,14 +139,19 @@ impl Child<'_> {
     fn exec(&mut self) -> Result<(), Failure> {
         process::setpgid(None, None).map_err(Failure::Fork)?;
         process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(Failure::Fork)?;
-        for (number, fd) in (0..).zip(self.fds) {
-            // SAFETY: the child has its own descriptor table and never uses what this replaces.
-            if unsafe { libc::dup2(fd.as_raw_fd(), number) } < 0 {
+        for (number, fd) in (0..).zip(self.streams).chain(self.pmi.map(|fd| (PMI_FD, fd))) {
+            // SAFETY: the child has its own descriptor table and never uses what this replaces. dup2 leaves the flags alone
+            // if the descriptor has that number already.
+            if unsafe { libc::dup2(fd.as_raw_fd(), number) < 0 || libc::fcntl(number, libc::F_SETFD, 0) < 0 }
+            {
                 return Err(Failure::Fork(errno()));
             }
         }
         // SAFETY: as above. libpmix opens descriptors without O_CLOEXEC.
-        unsafe { libc::syscall(libc::SYS_close_range, self.fds.len(), u32::MAX, 0) };
+        unsafe {
+            libc::syscall(libc::SYS_close_range, 3, PMI_FD - c_int::from(self.pmi.is_some()), 0);
+            libc::syscall(libc::SYS_close_range, PMI_FD + 1, u32::MAX, 0);
+        }
         process::setrlimit(Resource::Nofile, self.inherited.open_files).map_err(Failure::Fork)?;
         if let Some(cpus) = &self.cpus {
             sched_setaffinity(None, cpus).map_err(Failure::Bind)?;
@@ -165,7 +174,7 @@ impl Child<'_> {
     }
 }
 
-/// A copy of the channel to `ssirun`. The original stays open, so that no other file gets the number of `PMI_FD`.
+/// A copy of the channel to `ssirun`.
 pub fn channel() -> std::io::Result<std::os::fd::OwnedFd> {
     // SAFETY: `ssi-init` passes the channel as descriptor 3, which nothing here closes. Without it, this fails with EBADF.
     let channel = unsafe { BorrowedFd::borrow_raw(3) };

@@ -102,7 +102,7 @@ fn failures_name_rank_node_and_cause() {
     fails(&cluster, "ssirun --timeout 0.2 -n 3 sleep 100", 124, &["time limit"]);
     fails(
         &cluster,
-        "ssirun sleep 100 : -H node2 sh -c 'cat /dev/urandom >&3'",
+        "ssirun sleep 100 : -H node2 bash -c 'cat /dev/urandom >&$PMI_FD'",
         1,
         &["rank 1 on node2", "PMI"],
     );

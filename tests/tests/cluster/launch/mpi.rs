@@ -41,6 +41,18 @@ fn barriers_are_strict_and_cost_messages_per_node() {
 }
 
 #[test]
+fn a_wrapper_may_use_descriptors_3_to_9() {
+    let cluster = cluster!(2);
+    let client = file(&cluster, "client", PMI_CLIENT);
+    let wrapper = format!("#!/bin/sh\nexec 3>&1 4>&1 5>&1 6>&1 7>&1 8>&1 9>&1\n{client} >&9\n");
+    let wrapper = file(&cluster, "wrapper", &wrapper);
+    assert_eq!(cluster.ok(1, &format!("ssirun -ppn 1 {wrapper} | sort | xargs")), "found found p0");
+    // Among so many ranks, the agent's end of some pipe or socket has the number of PMI_FD itself.
+    let open = "ssirun --localview -H 1:24 sh -c 'ls /proc/$$/fd; :' | sort -n | uniq -c | xargs";
+    assert_eq!(cluster.ok(1, open), "24 0 24 1 24 2 24 47");
+}
+
+#[test]
 fn mpi4py_on_open_mpi_forms_one_world() {
     let cluster = cluster!(3);
     let program = file(&cluster, "world.py", MPI4PY);
