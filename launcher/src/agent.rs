@@ -9,6 +9,7 @@ mod environment;
 mod hwloc;
 mod io;
 mod pmix;
+mod python;
 mod ranks;
 mod spawn;
 mod stdio;

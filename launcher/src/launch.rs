@@ -61,6 +61,8 @@ pub struct Launch {
     pub stdin: Stdin,
     /// Put `[rank] ` in front of each line of output.
     pub label: bool,
+    /// Give each rank a terminal as its stdout, so that it writes every line at once.
+    pub unbuffered: bool,
     /// File name patterns for stdout and stderr: `%r` or `%t` is the rank, `%h` or `%N` the node, `%j` the job.
     pub output_files: [Option<String>; 2],
     /// Abort the job after this time.
@@ -112,6 +114,7 @@ impl Launch {
             binding: self.binding,
             report_bindings: self.report_bindings || self.dry_run,
             dry_run: self.dry_run,
+            unbuffered: self.unbuffered,
             merged: match &self.output_files {
                 [None, None] => here.stdio() != Stdio::Pipes,
                 [out, err] => out == err,

@@ -60,6 +60,9 @@ pub struct Plan {
     pub attach: Vec<String>,
     #[prost(bool, tag = "15")]
     pub report_host_pid: bool,
+    /// Every rank's stdout is a terminal.
+    #[prost(bool, tag = "16")]
+    pub unbuffered: bool,
 }
 
 impl Plan {

@@ -76,6 +76,9 @@ pub fn for_open_mpi(directory: &Path, local_size: usize) -> Vec<String> {
         "JSM_JSRUN_PORT=1".into(),
         // It must not bind itself.
         "OMPI_MCA_orte_bound_at_launch=1".into(),
+        // Its mpirun gives ranks a terminal, so that stdout is line-buffered. These do that for versions 4 and 5 on a pipe.
+        "OMPI_MCA_ess_base_stream_buffering=1".into(),
+        "OMPI_MCA_ompi_stream_buffering=1".into(),
         format!("OMPI_MCA_mpi_oversubscribe={}", u8::from(local_size > cpus)),
         format!("OMPI_MCA_btl_vader_backing_directory={}", directory.display()),
         format!("OMPI_MCA_btl_sm_backing_directory={}", directory.display()),

@@ -88,8 +88,11 @@ impl Starter {
         pmi: Option<OwnedFd>,
     ) -> Result<Pid, Failure> {
         let stdin = self.stdin(plan, rank).map_err(Failure::Fork)?;
-        let stdout = output.pipe(rank, false).map_err(Failure::Fork)?;
-        let stderr = (!plan.merged).then(|| output.pipe(rank, true)).transpose().map_err(Failure::Fork)?;
+        let program = &self.programs[&plan.app_of(rank)];
+        let stdout =
+            output.pipe(rank, false, plan.unbuffered || program.uses_mpi4py).map_err(Failure::Fork)?;
+        let stderr =
+            (!plan.merged).then(|| output.pipe(rank, true, false)).transpose().map_err(Failure::Fork)?;
         let streams = [
             stdin.as_ref().map_or(self.null.as_fd(), AsFd::as_fd),
             stdout.as_fd(),
@@ -97,7 +100,7 @@ impl Starter {
         ];
         let pmi = pmi.as_ref().map(AsFd::as_fd);
         let env = environment::of_rank(rank, local, self.has_pmix);
-        self.programs[&plan.app_of(rank)].spawn(&env, streams, pmi, self.affinity.mask(local), self.inherited)
+        program.spawn(&env, streams, pmi, self.affinity.mask(local), self.inherited)
     }
 
     fn stdin(&mut self, plan: &Plan, rank: u32) -> Result<Option<OwnedFd>, Errno> {

@@ -33,6 +33,7 @@ pub struct Program {
     path: CString,
     /// It is built for another architecture, so it is no script for /bin/sh either.
     is_foreign: bool,
+    pub uses_mpi4py: bool,
     argv: Vec<CString>,
     env: Vec<CString>,
     cwd: CString,
@@ -88,6 +89,7 @@ impl Program {
         Program {
             path,
             is_foreign: arch::is_foreign(&file),
+            uses_mpi4py: super::python::uses_mpi4py(app, &file),
             argv: app.argv.iter().map(c_string).collect(),
             env,
             cwd: c_string(&app.cwd),

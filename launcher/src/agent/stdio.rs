@@ -5,6 +5,8 @@ use crate::protocol::Chunk;
 use bytes::Bytes;
 use rustix::io::{Errno, Result, read};
 use rustix::pipe::{PipeFlags, pipe_with};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
+use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Write;
@@ -36,6 +38,18 @@ fn chunk(key: usize) -> Chunk {
     Chunk { rank: (key / 2) as u32, stderr: key % 2 == 1, ..Chunk::default() }
 }
 
+/// Both ends of a pseudo-terminal that passes every byte unchanged.
+fn raw_terminal() -> Result<(OwnedFd, OwnedFd)> {
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let ours = openpt(flags)?;
+    unlockpt(&ours)?;
+    let theirs = ioctl_tiocgptpeer(&ours, flags)?;
+    let mut settings = tcgetattr(&theirs)?;
+    settings.make_raw();
+    tcsetattr(&theirs, OptionalActions::Now, &settings)?;
+    Ok((ours, theirs))
+}
+
 impl Collector {
     pub fn new(to_launcher: OwnedFd) -> Result<Collector> {
         let (open, partial, loader_errors) = Default::default();
@@ -50,9 +64,10 @@ impl Collector {
         })
     }
 
-    /// Makes a pipe and returns the rank's end.
-    pub fn pipe(&mut self, rank: u32, stderr: bool) -> Result<OwnedFd> {
-        let (ours, theirs) = pipe_with(PipeFlags::CLOEXEC)?;
+    /// Makes a pipe, or a terminal if that is wanted and the node has one left, and returns the rank's end.
+    pub fn pipe(&mut self, rank: u32, stderr: bool, wants_terminal: bool) -> Result<OwnedFd> {
+        let terminal = wants_terminal.then(raw_terminal).and_then(Result::ok);
+        let (ours, theirs) = terminal.map_or_else(|| pipe_with(PipeFlags::CLOEXEC), Ok)?;
         let key = rank as usize * 2 + usize::from(stderr);
         self.pipes.add(&ours, key)?;
         self.open.insert(key, (ours, false));

@@ -91,6 +91,7 @@ impl Ssirun {
         launch.dry_run = self.dry_run;
         launch.stdin = self.stdin;
         launch.label = self.prepend_rank;
+        launch.unbuffered = self.unbuffered;
         launch.output_files = [(&self.outfile_pattern, "stdout"), (&self.error, "stderr")]
             .map(|(own, stream)| own.clone().or(self.output.clone()).or(in_directory(stream)));
         launch.timeout = self.timeout.or_else(from_environment).filter(|timeout| !timeout.is_zero());

@@ -94,6 +94,9 @@ pub struct Ssirun {
     /// Put the rank in front of each line of output.
     #[arg(short = 'l', long, visible_aliases = ["label", "tag-output"], help_heading = STREAMS)]
     pub(super) prepend_rank: bool,
+    /// Give each rank a terminal as its stdout, so that it writes every line at once.
+    #[arg(short, long, help_heading = STREAMS)]
+    pub(super) unbuffered: bool,
     /// Write stdout and stderr to files: %r or %t is the rank, %h or %N the node, %j the job.
     #[arg(short, long, value_name = "PATTERN", help_heading = STREAMS)]
     pub(super) output: Option<String>,

@@ -86,6 +86,31 @@ fn mpi4py_on_open_mpi_forms_one_world() {
 }
 
 #[test]
+fn printed_lines_survive_an_abort_and_bytes_stay_exact() {
+    let cluster = cluster!(2);
+    // One line through the buffer of Python, and one through that of the C library.
+    let source = "#!/usr/bin/python3
+import ctypes, sys
+from mpi4py import MPI
+print('python')
+ctypes.CDLL(None).puts(b'c')
+MPI.COMM_WORLD.Barrier()
+MPI.COMM_WORLD.Abort(3) if MPI.COMM_WORLD.rank else MPI.COMM_WORLD.Barrier()
+";
+    let program = file(&cluster, "fail.py", source);
+    let lines = |command: &str| {
+        cluster.ok(1, &format!("unset PYTHONUNBUFFERED; ssirun -ppn 1 {command} | sort | xargs"))
+    };
+    for command in [program.clone(), format!("/usr/bin/python3 -B {program}"), format!("-u env {program}")] {
+        assert_eq!(lines(&command), "c c python python", "{command}");
+    }
+    // Behind a wrapper the rank has a pipe, and Open MPI sets the buffering.
+    assert_eq!(lines(&format!("env {program}")), "c c");
+    assert_eq!(cluster.ok(1, "ssirun sh -c 'test -t 1 || echo pipe'"), "pipe");
+    cluster.ok(1, "cd /dev/shm; head -c 1M /dev/urandom > data; ssirun -u -H node2 cat < data | cmp - data");
+}
+
+#[test]
 #[ignore = "long"]
 fn hpcc_verifies_its_results() {
     let cluster = cluster!(3);
