@@ -200,7 +200,7 @@ impl Agent {
         let has_pmix = matches!(self.plan.mpi(), Mpi::Auto | Mpi::Pmix);
         let mut added = Vec::new();
         if has_pmix {
-            let pmix = self.wireup.pmix.insert(Pmix::listen(&self.plan, self.node)?);
+            let pmix = self.wireup.pmix.insert(Pmix::listen(&self.plan, self.node, affinity.localities())?);
             added =
                 [pmix.environment(&self.plan)?, environment::for_open_mpi(pmix.directory(), count)].concat();
             if self.plan.mpi() == Mpi::Pmix {

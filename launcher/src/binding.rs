@@ -1,7 +1,7 @@
 //! Which processors of a node each rank gets. Pure: the topology comes from hwloc, by way of the agent.
 
 use crate::job::ranges;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A level of a machine's topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -38,9 +38,23 @@ pub struct Binding {
 /// Hardware threads, by the kernel's numbers.
 pub(crate) type Cpus = BTreeSet<u32>;
 
-/// The objects of each [`Level`], in logical order.
+/// The objects of each [`Level`] in logical order, then those of [`L2_CACHES`] and [`L1_CACHES`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Topology(pub [Vec<Cpus>; 6]);
+pub(crate) struct Topology(pub [Vec<Cpus>; 8]);
+
+pub(crate) const L2_CACHES: usize = 6;
+pub(crate) const L1_CACHES: usize = 7;
+
+/// Where a bound rank runs, in the notation of PMIx.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Locality {
+    /// The logical indices of the objects that it touches: `SK0:L30:CR2-3`.
+    pub objects: String,
+    /// `hwloc:4-7`.
+    pub cpus: String,
+    /// How many earlier ranks of the node are in its socket. Open MPI chooses a network adapter by it.
+    pub package_rank: u16,
+}
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("a rank needs {needed} CPUs but only {available} are available; lower --cpus-per-task")]
@@ -113,6 +127,39 @@ impl Topology {
             assigned.push(touched.flatten().copied().collect());
         }
         Ok(assigned)
+    }
+
+    /// The locality of each rank, from its processors.
+    pub fn localities(&self, ranks: &[Cpus]) -> Vec<Locality> {
+        let levels = [
+            ("SK", Level::Package as usize),
+            ("L3", Level::L3Cache as usize),
+            ("L2", L2_CACHES),
+            ("L1", L1_CACHES),
+            ("CR", Level::Core as usize),
+            ("HT", Level::Thread as usize),
+            ("NM", Level::Numa as usize),
+        ];
+        let list = |numbers: &[u32]| ranges(numbers).replace(' ', "");
+        let mut in_package: BTreeMap<Vec<u32>, u16> = BTreeMap::new();
+        let locality = |cpus: &Cpus| {
+            let touched = |level: usize| -> Vec<u32> {
+                let objects = (0..).zip(&self.0[level]);
+                objects.filter(|(_, object)| !object.is_disjoint(cpus)).map(|(index, _)| index).collect()
+            };
+            let parts = levels.iter().map(|(name, level)| (name, touched(*level)));
+            let parts = parts.filter(|(_, indices)| !indices.is_empty());
+            let earlier = in_package.entry(touched(Level::Package as usize)).or_default();
+            Locality {
+                objects: parts
+                    .map(|(name, indices)| format!("{name}{}", list(&indices)))
+                    .collect::<Vec<_>>()
+                    .join(":"),
+                cpus: format!("hwloc:{}", list(&Vec::from_iter(cpus.iter().copied()))),
+                package_rank: std::mem::replace(earlier, earlier.saturating_add(1)),
+            }
+        };
+        ranks.iter().map(locality).collect()
     }
 
     /// `socket 1 core 4-5 cpu 8-11`.

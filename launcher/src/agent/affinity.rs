@@ -1,7 +1,7 @@
 //! Chooses the processors of this node's ranks, and holds them against other jobs.
 
 use super::{Error, hwloc};
-use crate::binding::{Cpus, Level, Topology};
+use crate::binding::{Cpus, Level, Locality, Topology};
 use crate::protocol::Plan;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use std::os::linux::net::SocketAddrExt;
@@ -52,6 +52,11 @@ impl Affinity {
         let mut mask = CpuSet::new();
         cpus.range(..CpuSet::MAX_CPU as u32).for_each(|cpu| mask.set(*cpu as usize));
         Some(mask)
+    }
+
+    /// By local rank; empty if the job is not bound.
+    pub fn localities(&self) -> Vec<Locality> {
+        self.topology.localities(&self.cpus)
     }
 
     pub fn describe(&self, local: usize) -> String {

@@ -2,7 +2,7 @@
 #![allow(unsafe_code)]
 
 use super::Error;
-use crate::binding::{Cpus, Level, Topology};
+use crate::binding::{Cpus, L1_CACHES, L2_CACHES, Level, Topology};
 use libloading::Library;
 use std::ffi::{c_int, c_uint, c_void};
 
@@ -35,8 +35,15 @@ struct Object {
 }
 
 /// The `hwloc_obj_type_t` of each level.
-const TYPES: [(Level, c_int); 5] =
-    [(Level::Package, 1), (Level::Core, 2), (Level::Thread, 3), (Level::L3Cache, 6), (Level::Numa, 13)];
+const TYPES: [(usize, c_int); 7] = [
+    (Level::Package as usize, 1),
+    (Level::Core as usize, 2),
+    (Level::Thread as usize, 3),
+    (L1_CACHES, 4),
+    (L2_CACHES, 5),
+    (Level::L3Cache as usize, 6),
+    (Level::Numa as usize, 13),
+];
 
 /// The topology, and whether it is this machine's: `HWLOC_SYNTHETIC` and `HWLOC_XMLFILE` describe another.
 pub fn load() -> Result<(Topology, bool), Error> {
@@ -67,7 +74,7 @@ fn read() -> Result<Option<(Topology, bool)>, libloading::Error> {
         let mut topology = Topology::default();
         for (level, kind) in TYPES {
             let depth = depth_of(handle, kind);
-            topology.0[level as usize] =
+            topology.0[level] =
                 (0..).map_while(|index| object_at(handle, depth, index).as_ref()).map(cpus).collect();
         }
         let is_real = is_real(handle) != 0;

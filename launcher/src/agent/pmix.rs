@@ -10,6 +10,7 @@ mod namespace;
 pub use ffi::Upcall;
 
 use super::Error;
+use crate::binding::Locality;
 use crate::peer::tcp_peer_uid;
 use crate::protocol::{Fence, Modex, Plan, Report};
 use ffi::{Completion, Library, Value};
@@ -27,6 +28,7 @@ pub struct Pmix {
     directory: TempDir,
     namespace: String,
     node: u32,
+    localities: Vec<Locality>,
     library: Option<Library>,
     /// Fences in progress, oldest first, by their participants.
     fences: Vec<(Vec<u32>, Completion)>,
@@ -34,7 +36,7 @@ pub struct Pmix {
 }
 
 impl Pmix {
-    pub fn listen(plan: &Plan, node: u32) -> Result<Pmix, Error> {
+    pub fn listen(plan: &Plan, node: u32, localities: Vec<Locality>) -> Result<Pmix, Error> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         // All ranks may connect while the library loads.
         rustix::net::listen(&listener, libc::SOMAXCONN)?;
@@ -48,6 +50,7 @@ impl Pmix {
             directory,
             namespace: format!("ssi-{}", plan.job),
             node,
+            localities,
             library: None,
             fences: Vec::new(),
             fetches: Vec::new(),
@@ -104,7 +107,7 @@ impl Pmix {
             (c"pmix.sys.tmpdir", Value::Text(directory.clone())),
             (c"pmix.srvr.share", Value::Flag(true)),
         ])?;
-        let description = namespace::describe(plan, self.node, &directory);
+        let description = namespace::describe(plan, self.node, &directory, &self.localities);
         let server = library.register(&self.namespace, &description, &plan.ranks_of(self.node))?;
         self.library = Some(library);
         Ok(relay(self.listener.try_clone()?, self.first.take(), server)?)

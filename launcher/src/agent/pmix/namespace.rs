@@ -2,15 +2,17 @@
 
 use super::ffi::Info;
 use super::ffi::Value::{Flag, List, NodeMap, ProcMap, Rank, Text, U16, U32};
+use crate::binding::Locality;
 use crate::protocol::Plan;
 
-pub fn describe(plan: &Plan, node: u32, directory: &str) -> Vec<Info> {
+/// `localities` are those of this node's ranks, if they are bound.
+pub fn describe(plan: &Plan, node: u32, directory: &str, localities: &[Locality]) -> Vec<Info> {
     let mut by_node = vec![Vec::new(); plan.nodes.len()];
     let mut processes = Vec::new();
     for (rank, &at) in (0..).zip(&plan.placement) {
         let (local, app) = (by_node[at as usize].len() as u16, plan.app_of(rank));
         by_node[at as usize].push(rank);
-        let process = vec![
+        let mut process = vec![
             (c"pmix.rank", Rank(rank)),
             (c"pmix.grank", Rank(rank)),
             (c"pmix.appnum", U32(app as u32)),
@@ -19,6 +21,13 @@ pub fn describe(plan: &Plan, node: u32, directory: &str) -> Vec<Info> {
             (c"pmix.nrank", U16(local)),
             (c"pmix.nodeid", U32(at)),
         ];
+        if let Some(locality) = localities.get(usize::from(local)).filter(|_| at == node) {
+            process.extend([
+                (c"pmix.locstr", Text(locality.objects.clone())),
+                (c"pmix.cpuset", Text(locality.cpus.clone())),
+                (c"pmix.pkgrank", U16(locality.package_rank)),
+            ]);
+        }
         processes.push((c"pmix.pdata", List(process)));
     }
     let list = |ranks: &Vec<u32>| ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(",");

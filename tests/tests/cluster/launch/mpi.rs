@@ -111,6 +111,23 @@ MPI.COMM_WORLD.Abort(3) if MPI.COMM_WORLD.rank else MPI.COMM_WORLD.Barrier()
 }
 
 #[test]
+fn open_mpi_knows_which_ranks_share_a_socket() {
+    let cluster = cluster!(1);
+    // 6 is OMPI_COMM_TYPE_SOCKET, and 2 is OMPI_COMM_TYPE_CORE.
+    let source = "#!/usr/bin/python3
+from mpi4py import MPI
+world = MPI.COMM_WORLD
+seen = world.gather([world.Split_type(kind).allgather(world.rank) for kind in (6, 2)])
+if seen:
+    print(*seen)
+";
+    let program = file(&cluster, "split.py", source);
+    let job =
+        format!("HWLOC_SYNTHETIC='pack:2 core:2 pu:1' ssirun -n 3 --map-by socket --bind-to core {program}");
+    assert_eq!(cluster.ok(1, &job), "[[0, 2], [0]] [[1], [1]] [[0, 2], [2]]");
+}
+
+#[test]
 #[ignore = "long"]
 fn hpcc_verifies_its_results() {
     let cluster = cluster!(3);
