@@ -210,7 +210,10 @@ impl Agent {
         let mut programs = HashMap::new();
         for app in self.ranks.numbers.iter().map(|rank| self.plan.app_of(*rank)) {
             programs.entry(app).or_insert_with(|| {
-                Program::new(&self.plan.apps[app], environment::of_app(&self.plan, app, count, &added))
+                Program::new(
+                    &self.plan.apps[app],
+                    environment::of_app(&self.plan, self.node, app, count, &added),
+                )
             });
         }
         Ok(Starter {

@@ -1,9 +1,11 @@
 //! The nodes and slots that PBS or Slurm has given to the batch job that we run in.
 
 mod attachment;
+mod gpus;
 mod slurm;
+mod step;
 
-pub(crate) use attachment::Attachment;
+pub(crate) use attachment::{Attachment, Notice};
 
 use crate::hosts::{Error, Host, Resolver};
 use base::NodeId;

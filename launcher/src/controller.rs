@@ -5,7 +5,7 @@ mod fences;
 mod input;
 mod output;
 
-use crate::allocation::Attachment;
+use crate::allocation::{Attachment, Notice};
 use crate::job::{Config, Effect, Event, Job, Severity, ranges};
 use crate::pmi::{Names, Phase};
 use crate::protocol::{Chunk, Order, Plan, RankEvent, Report, ReportFrame};
@@ -70,12 +70,12 @@ impl<'a> Controller<'a> {
     ) -> Result<Self, Error> {
         let here = TaskSpec::from_here(Vec::new())?;
         let (mut plan, nodes) = launch.plan(&here)?;
-        let attachment =
-            launch.allocation.as_ref().map(|allocation| Attachment::prepare(allocation, &mut plan, &nodes));
+        let attachment = launch.allocation.as_ref().map(Attachment::new);
+        attachment.iter().for_each(|attachment| attachment.extend(&mut plan, &nodes));
         // Caught before the first rank starts, so that ^C always ends the job in order.
         let signals =
             Signals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
-        let agents = Agents::open(socket, &plan)?;
+        let agents = Agents::open(socket, &plan, &nodes)?;
         let width = launch.binding.map_or(1, |binding| binding.width.max(1));
         let shares = nodes.iter().zip(&agents.links).map(|(node, link)| Share {
             node: node.0,
@@ -206,8 +206,11 @@ impl<'a> Controller<'a> {
                 format!("the job exceeded its time limit of {} s", (timeout - self.start).as_secs_f64()),
             );
         }
-        if let Some(why) = self.attachment.as_mut().and_then(|attachment| attachment.check(now)) {
-            self.fail(128 + SIGTERM as u8, why);
+        for notice in self.attachment.as_mut().map(|attachment| attachment.check(now)).unwrap_or_default() {
+            match notice {
+                Notice::Abort(why) => self.fail(128 + SIGTERM as u8, why),
+                Notice::Signal(number) => self.forward(number),
+            }
         }
         let written = self.output.tick(now);
         self.check_written(written);
@@ -437,9 +440,10 @@ impl<'a> Controller<'a> {
                     self.output.outputs.say(&format!("ssirun: {name}: {text}"));
                 }
             }
-            Report::HostPid(pid) => {
-                self.attachment.iter_mut().for_each(|attachment| attachment.track(node, pid))
-            }
+            Report::HostPid(pid) => self
+                .attachment
+                .iter_mut()
+                .for_each(|attachment| attachment.track(self.agents.links[node as usize].node, pid)),
         }
     }
 }

@@ -133,7 +133,7 @@ impl Launch {
             for (node, name) in &app.placement {
                 plan.placement.push(*indices.entry(*node).or_insert_with(|| {
                     ids.push(*node);
-                    plan.nodes.push(PlanNode { name: name.clone(), cpus: Vec::new() });
+                    plan.nodes.push(PlanNode { name: name.clone(), ..PlanNode::default() });
                     ids.len() as u32 - 1
                 }));
             }

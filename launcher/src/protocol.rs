@@ -84,6 +84,9 @@ pub struct PlanNode {
     /// Logical indices of the hardware threads that the batch system allocated; empty: all.
     #[prost(uint32, repeated, tag = "2")]
     pub cpus: Vec<u32>,
+    /// `NAME=VALUE` pairs that replace the programs' own on this node.
+    #[prost(string, repeated, tag = "3")]
+    pub env: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -33,10 +33,14 @@ pub fn has_pmi1(plan: &Plan) -> bool {
 }
 
 /// The environment that the local ranks of one program share. `added` does not override the user's settings.
-pub fn of_app(plan: &Plan, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
-    let is_stale = |pair: &[u8]| STALE.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
+pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
+    let of_node = &plan.nodes[node as usize].env;
+    let replaced = of_node.iter().filter_map(|pair| pair.split_inclusive('=').next());
+    let dropped: Vec<&str> = STALE.into_iter().chain(replaced).collect();
+    let is_dropped = |pair: &[u8]| dropped.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
     let mut env: Vec<CString> =
-        plan.apps[app].env.iter().filter(|pair| !is_stale(pair)).map(c_string).collect();
+        plan.apps[app].env.iter().filter(|pair| !is_dropped(pair)).map(c_string).collect();
+    env.extend(of_node.iter().map(c_string));
     let size = plan.placement.len();
     let ours = [
         format!("SSI_JOB_ID={}", plan.job),

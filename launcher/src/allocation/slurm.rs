@@ -2,7 +2,7 @@
 
 use super::{Allocation, CommandError, System, output_of, variable};
 use crate::hosts::{Error, Problem, Resolver, count, expand, split_list};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::process::Command;
 
 pub fn node_list() -> Option<String> {
@@ -51,17 +51,47 @@ pub fn has_ended(shown: &str, job: &str) -> bool {
     state.is_some_and(|state| !matches!(state, "RUNNING" | "SUSPENDED" | "CONFIGURING" | "RESIZING"))
 }
 
-/// The CPU ids of each node. Slurm counts by socket, core and thread, as hwloc's logical indices do.
-pub fn cpus(shown: &str, job: &str) -> HashMap<String, Vec<u32>> {
-    let mut cpus = HashMap::new();
+/// What a job has on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Resources {
+    /// Slurm counts by socket, core and thread, as hwloc's logical indices do.
+    pub cpus: Vec<u32>,
+    /// Indices among all GPUs of the node.
+    pub gpus: Vec<u32>,
+}
+
+/// `0-1,4` as numbers.
+fn indices(list: &str) -> Vec<u32> {
+    expand(&format!("[{list}]")).unwrap_or_default().iter().filter_map(|id| id.parse().ok()).collect()
+}
+
+/// The GPUs in `gpu:a100:2(IDX:0,3),nic:1(IDX:0)`. A shard or an MPS share is on the GPU of its index too.
+fn gpus(gres: &str) -> Vec<u32> {
+    let items = gres.split(')').filter_map(|item| item.split_once("(IDX:"));
+    let is_gpu = |names: &str| {
+        let name = names.rsplit(',').next().unwrap_or_default().trim_start_matches("gres/");
+        matches!(name.split(':').next(), Some("gpu" | "mps" | "shard"))
+    };
+    let found: BTreeSet<u32> =
+        items.filter(|(names, _)| is_gpu(names)).flat_map(|(_, list)| indices(list)).collect();
+    found.into_iter().collect()
+}
+
+/// The job's resources, by node name.
+pub fn resources(shown: &str, job: &str) -> HashMap<String, Resources> {
+    let mut by_node = HashMap::new();
     for (nodes, rest) in
         record(shown, job).filter_map(|line| line.strip_prefix("Nodes=")?.split_once(" CPU_IDs="))
     {
-        let ids = expand(&format!("[{}]", rest.split(' ').next().unwrap_or_default())).unwrap_or_default();
-        let ids: Vec<u32> = ids.iter().filter_map(|id| id.parse().ok()).collect();
-        cpus.extend(split_list(nodes).flat_map(expand).flatten().map(|name| (name, ids.clone())));
+        let gres =
+            rest.split(' ').find_map(|field| field.strip_prefix("GRES=").or(field.strip_prefix("GRES_IDX=")));
+        let resources = Resources {
+            cpus: indices(rest.split(' ').next().unwrap_or_default()),
+            gpus: gpus(gres.unwrap_or_default()),
+        };
+        by_node.extend(split_list(nodes).flat_map(expand).flatten().map(|name| (name, resources.clone())));
     }
-    cpus
+    by_node
 }
 
 #[cfg(test)]
@@ -77,10 +107,28 @@ mod tests {
     }
 
     #[test]
+    fn gpus_are_told_from_other_generic_resources() {
+        assert_eq!(gpus("gpu:a100:2(IDX:0,3),nic:1(IDX:1),bandwidth(CNT:4),gpu:t4:2(IDX:4-5)"), [0, 3, 4, 5]);
+        assert_eq!(gpus("scratch:10,gpu(IDX:2)"), [2]);
+        assert_eq!([gpus(""), gpus("gpu:0(IDX:N/A)"), gpus("gpumem:1(IDX:0)")], [[0; 0]; 3]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_gres_text_gives_ascending_indices(text in "(gpu|nic|:|,|[(]IDX:|[)]|-|[0-9]|é){0,16}") {
+            proptest::prop_assert!(gpus(&text).is_sorted());
+        }
+    }
+
+    #[test]
     fn only_our_task_of_an_array_is_read() {
         let shown = "JobId=7 JobName=a\n JobState=RUNNING Reason=None\n  Nodes=n[1,3],m CPU_IDs=0-1,4 Mem=0\n\n\
                      JobId=8 JobName=a\n JobState=CANCELLED Reason=None\n  Nodes=m CPU_IDs=9 Mem=0\n";
-        assert_eq!(cpus(shown, "7"), ["n1", "n3", "m"].map(|name| (name.into(), vec![0, 1, 4])).into());
+        let expected = Resources { cpus: vec![0, 1, 4], gpus: Vec::new() };
+        assert_eq!(
+            resources(shown, "7"),
+            ["n1", "n3", "m"].map(|name| (name.into(), expected.clone())).into()
+        );
         assert_eq!((has_ended(shown, "7"), has_ended(shown, "8")), (false, true));
     }
 }

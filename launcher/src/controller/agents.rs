@@ -18,6 +18,7 @@ const OWN_VARIABLES: [&str; 2] = ["PMIX_MCA_gds=hash", "HWLOC_PLUGINS_PATH="];
 
 #[derive(Default)]
 pub struct Link {
+    pub node: NodeId,
     pub ranks: Vec<u32>,
     pub reports: Decoder,
     pub chunks: Decoder,
@@ -33,8 +34,8 @@ pub struct Agents {
 }
 
 impl Agents {
-    pub fn open(socket: &Path, plan: &Plan) -> Result<Agents, Error> {
-        let mut links: Vec<Link> = plan.nodes.iter().map(|_| Link::default()).collect();
+    pub fn open(socket: &Path, plan: &Plan, nodes: &[NodeId]) -> Result<Agents, Error> {
+        let mut links: Vec<Link> = nodes.iter().map(|node| Link { node: *node, ..Link::default() }).collect();
         (0..).zip(&plan.placement).for_each(|(rank, node)| links[*node as usize].ranks.push(rank));
         Ok(Agents { tasks: Tasks::open(socket)?, links, alive: BTreeSet::new() })
     }

@@ -3,6 +3,7 @@
 mod command_line;
 mod life_cycle;
 mod mpi;
+mod slurm;
 
 use serde_json::Value;
 use ssi_tests::{Cluster, Ran};
