@@ -6,6 +6,7 @@
 
 mod ffi;
 mod namespace;
+mod types;
 
 pub use ffi::Upcall;
 
@@ -13,12 +14,13 @@ use super::Error;
 use crate::binding::Locality;
 use crate::peer::tcp_peer_uid;
 use crate::protocol::{Fence, Modex, Plan, Report};
-use ffi::{Completion, Library, Value};
+use ffi::{Completion, Library};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use tempfile::TempDir;
+use types::Value;
 
 pub struct Pmix {
     listener: TcpListener,

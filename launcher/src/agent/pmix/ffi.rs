@@ -1,79 +1,29 @@
 //! The server interface of OpenPMIx 4.1 and later, loaded at run time.
 //!
 //! The library calls back on its own thread. Those calls only queue an [`Upcall`] for the agent's event loop. The server lives
-//! as long as the process, so the library is never unloaded and the one-time set-up data is never freed.
+//! as long as the process, so the library is never unloaded.
 #![allow(unsafe_code)]
 
+use super::types::{
+    Arena, Info, NOT_FOUND, OPERATION_SUCCEEDED, Opaque, Proc, RawInfo, SUCCESS, Status, slice,
+};
 use crate::agent::Error;
-use crate::agent::spawn::c_string;
 use crate::pmi::Phase;
 use crate::protocol::{Fence, Modex};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::ptr::null_mut;
 use std::sync::OnceLock;
 
-type Opaque = *mut c_void;
-type Status = c_int;
 type ModexCallback =
     unsafe extern "C" fn(Status, *const u8, usize, Opaque, unsafe extern "C" fn(Opaque), Opaque);
 type FetchCallback = unsafe extern "C" fn(Status, *const u8, usize, Opaque);
 
-const SUCCESS: Status = 0;
-const NOT_FOUND: Status = -46;
-/// Done at once: the callback will not be called.
-const OPERATION_SUCCEEDED: Status = -157;
 const RANK_WILDCARD: u32 = u32::MAX - 1;
-
-/// `pmix_data_type_t`.
-#[repr(u16)]
-enum Type {
-    Bool = 1,
-    String = 3,
-    U16 = 13,
-    U32 = 14,
-    DataArray = 39,
-    Rank = 40,
-    Regex = 49,
-}
-
-#[repr(C)]
-struct Proc {
-    namespace: [u8; 256],
-    rank: u32,
-}
-
-impl Proc {
-    fn new(name: &str, rank: u32) -> Proc {
-        let mut namespace = [0; 256];
-        namespace[..name.len()].copy_from_slice(name.as_bytes());
-        Proc { namespace, rank }
-    }
-}
-
-#[repr(C)]
-struct DataArray {
-    kind: u16,
-    size: usize,
-    array: Opaque,
-}
-
-pub enum Value {
-    Flag(bool),
-    Text(String),
-    U16(u16),
-    U32(u32),
-    Rank(u32),
-    List(Vec<Info>),
-    NodeMap(String),
-    ProcMap(String),
-}
-
-pub type Info = (&'static CStr, Value);
 
 /// What the server wants from the agent. Ranks are those of the job.
 pub enum Upcall {
@@ -111,13 +61,6 @@ fn queue(upcall: Upcall) {
     if let Some(waker) = WAKER.get() {
         let _ = rustix::io::write(waker, &1u64.to_ne_bytes());
     }
-}
-
-/// # Safety
-/// `start` is null or points to `length` items that outlive the result.
-unsafe fn slice<'a, T>(start: *const T, length: usize) -> &'a [T] {
-    // SAFETY: the caller's promise.
-    if start.is_null() { &[] } else { unsafe { std::slice::from_raw_parts(start, length) } }
 }
 
 extern "C" fn connected(proc: &Proc, _: Opaque, _: Opaque, _: Opaque) -> Status {
@@ -159,16 +102,15 @@ unsafe extern "C" fn fence(
     argument: Opaque,
 ) -> Status {
     // SAFETY: the library passes arrays of these lengths, valid during the call.
-    let (procs, data) = unsafe { (slice(procs, count), slice(data, length)) };
+    let (procs, copy) = unsafe { (slice(procs, count), Bytes::copy_from_slice(slice(data, length))) };
+    // SAFETY: the library has allocated the data with malloc, and leaves it to us.
+    unsafe { libc::free(data.cast_mut().cast()) };
     let mut ranks: Vec<u32> = procs.iter().map(|proc| proc.rank).collect();
     ranks.sort_unstable();
     if ranks.contains(&RANK_WILDCARD) {
         ranks.clear();
     }
-    queue(Upcall::Fence(
-        Fence { pmix: true, ranks, data: Bytes::copy_from_slice(data) },
-        Completion(callback, argument),
-    ));
+    queue(Upcall::Fence(Fence { pmix: true, ranks, data: copy }, Completion(callback, argument)));
     SUCCESS
 }
 
@@ -223,6 +165,8 @@ impl Library {
             library: Box::leak(Box::new(library.map_err(Error::NoPmix)?.into())),
             waker: WAKER.get_or_init(|| waker),
         };
+        // SAFETY: the symbol is only looked for. Version 3 has the same soname, but lacks it.
+        unsafe { this.library.get::<Opaque>("PMIx_Group_construct") }.map_err(Error::NoPmix)?;
         // `pmix_server_module_t` is a row of optional functions that grows with each version.
         let module = Box::leak(Box::new([null_mut(); 64]));
         module[..5].copy_from_slice(&[
@@ -232,49 +176,12 @@ impl Library {
             fence as Opaque,
             direct_modex as Opaque,
         ]);
-        let settings = this.array(settings)?;
+        let infos = Box::leak(Box::<Arena>::default()).infos(settings);
         // SAFETY: the signature of pmix_server.h; both arguments live for ever.
         unsafe {
-            call!(this.PMIx_server_init(module.as_ptr() => *const Opaque, settings.array => Opaque, settings.size => usize))
+            call!(this.PMIx_server_init(module.as_ptr() => *const Opaque, infos => *const RawInfo, settings.len() => usize))
         };
         Ok(this)
-    }
-
-    /// An array of `pmix_info_t`, built by the library so that its layout does not matter here.
-    fn array(&self, infos: &[Info]) -> Result<DataArray, Error> {
-        let mut array = DataArray { kind: 0, size: 0, array: null_mut() };
-        // SAFETY: the signatures of pmix.h. Each value has the type that is named with it, and is copied by the call.
-        unsafe {
-            let list = call!(self.PMIx_Info_list_start() -> Opaque);
-            for (key, value) in infos {
-                let add = |value: *const c_void, kind: Type| {
-                    call!(self.PMIx_Info_list_add(list => Opaque, key.as_ptr() => *const c_char, value => *const c_void, kind as u16 => u16));
-                    Ok(())
-                };
-                let mut regex = null_mut();
-                match value {
-                    Value::Flag(flag) => add(std::ptr::from_ref(flag).cast(), Type::Bool),
-                    Value::Text(text) => add(c_string(text).as_ptr().cast(), Type::String),
-                    Value::U16(number) => add(std::ptr::from_ref(number).cast(), Type::U16),
-                    Value::U32(number) => add(std::ptr::from_ref(number).cast(), Type::U32),
-                    Value::Rank(rank) => add(std::ptr::from_ref(rank).cast(), Type::Rank),
-                    Value::List(infos) => {
-                        add(std::ptr::from_ref(&self.array(infos)?).cast(), Type::DataArray)
-                    }
-                    Value::NodeMap(text) => {
-                        call!(self.PMIx_generate_regex(c_string(text).as_ptr() => *const c_char, &raw mut regex => *mut Opaque));
-                        add(regex, Type::Regex)
-                    }
-                    Value::ProcMap(text) => {
-                        call!(self.PMIx_generate_ppn(c_string(text).as_ptr() => *const c_char, &raw mut regex => *mut Opaque));
-                        add(regex, Type::Regex)
-                    }
-                }?;
-            }
-            call!(self.PMIx_Info_list_convert(list => Opaque, &raw mut array => *mut DataArray));
-            call!(self.PMIx_Info_list_release(list => Opaque) -> ());
-        }
-        Ok(array)
     }
 
     /// Registers the job and its local ranks. Returns the address that the server listens on.
@@ -284,7 +191,8 @@ impl Library {
         description: &[Info],
         ranks: &[u32],
     ) -> Result<SocketAddr, Error> {
-        let infos = self.array(description)?;
+        let mut arena = Arena::default();
+        let infos = arena.infos(description);
         let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
         let first = Proc::new(namespace, ranks[0]);
         let mut env: *const *const c_char = std::ptr::null();
@@ -293,7 +201,7 @@ impl Library {
         let address = unsafe {
             call!(self.PMIx_server_register_nspace(
                 first.namespace.as_ptr() => *const u8, ranks.len() as c_int => c_int,
-                infos.array => Opaque, infos.size => usize, null_mut() => Opaque, null_mut() => Opaque
+                infos => *const RawInfo, description.len() => usize, null_mut() => Opaque, null_mut() => Opaque
             ));
             for rank in ranks {
                 call!(self.PMIx_server_register_client(

@@ -1,7 +1,7 @@
 //! The description of a job in the attributes of the PMIx standard.
 
-use super::ffi::Info;
-use super::ffi::Value::{Flag, List, NodeMap, ProcMap, Rank, Text, U16, U32};
+use super::types::Info;
+use super::types::Value::{Flag, List, Rank, Text, U16, U32};
 use crate::binding::Locality;
 use crate::protocol::Plan;
 
@@ -40,8 +40,8 @@ pub fn describe(plan: &Plan, node: u32, directory: &str, localities: &[Locality]
         (c"pmix.max.size", U32(size)),
         (c"pmix.job.napps", U32(plan.apps.len() as u32)),
         (c"pmix.num.nodes", U32(names.len() as u32)),
-        (c"pmix.nmap", NodeMap(names.join(","))),
-        (c"pmix.pmap", ProcMap(by_node.iter().map(list).collect::<Vec<_>>().join(";"))),
+        (c"pmix.nmap", Text(format!("raw:{}", names.join(",")))),
+        (c"pmix.pmap", Text(format!("raw:{}", by_node.iter().map(list).collect::<Vec<_>>().join(";")))),
         (c"pmix.local.size", U32(here.len() as u32)),
         (c"pmix.node.size", U32(here.len() as u32)),
         (c"pmix.lpeers", Text(list(here))),
