@@ -1,7 +1,7 @@
-//! The job agent: one process per node and job, running as the job's user.
+//! The job agent: one process per node and world of a job, running as the job's user.
 //!
 //! It forks the node's ranks, binds them, serves PMI to them, collects their output and ends what they leave behind. It stays
-//! until `ssirun` says that the whole job is over, or is gone.
+//! until `ssirun` says that the job or its spawned world is over, or is gone.
 
 mod affinity;
 mod descendants;
@@ -413,10 +413,15 @@ impl Agent {
                 self.output.last_activity = Instant::now();
             }
             Order::Fence(fence) => self.wireup.complete(fence, &mut self.ranks),
-            Order::ModexRequest(request) => self.with_pmix(|pmix, plan| pmix.serve_fetch(plan, request)),
+            Order::ModexRequest(request) => self.with_pmix(|pmix, _| pmix.serve_fetch(request)),
             Order::ModexReply(reply) => {
-                self.wireup.pmix.iter_mut().for_each(|pmix| pmix.complete_fetch(&reply))
+                if let Some(pmix) = &mut self.wireup.pmix {
+                    pmix.exchanges.complete_fetch(reply);
+                }
             }
+            Order::Reply(reply) => self.wireup.complete_request(reply, &self.ranks),
+            Order::WorldStarted(world) => self.with_pmix(|pmix, plan| pmix.add_world(plan, world)),
+            Order::WorldEnded(world) => self.with_pmix(|pmix, plan| pmix.remove_world(plan, world)),
             Order::NameReply(reply) => {
                 if let Some(local) = self.ranks.local(reply.rank) {
                     self.wireup.reply(local, reply.text.as_bytes(), &self.ranks);

@@ -1,29 +1,36 @@
 //! The event loop of `ssirun`: it connects the job agents, the [`Job`] state machine, our streams and signals.
 
 mod agents;
+mod directory;
 mod fences;
 mod input;
 mod output;
+mod requests;
+mod spawn;
+mod worlds;
 
 use crate::allocation::{Attachment, Notice};
 use crate::job::{Config, Effect, Event, Job, Severity, ranges};
 use crate::pmi::{Names, Phase};
-use crate::protocol::{Chunk, Order, Plan, RankEvent, Report, ReportFrame};
+use crate::protocol::{Chunk, Modex, Order, Plan, RankEvent, Report, ReportFrame};
 use crate::registry::{self, Control, JobInfo, Registration, Share};
 use crate::{Error, KILL_GRACE, Launch};
-use agents::Agents;
-use base::Time;
+use agents::{Agents, Link};
+use base::{NodeId, Time};
+use directory::Directory;
 use fences::Fences;
 use input::Forwarder;
 use libc::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
 use output::{FileError, Merger};
 use pm::client::{Credit, Ending, News, Signals, TaskEvent, Watch};
 use pm::wire::{CHANNEL, Change, STDERR, STDOUT, TaskSpec};
+use requests::WaitingSpawn;
 use rustix::event::PollFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
+use worlds::Worlds;
 
 /// How long our last messages to `ssid` may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,11 +41,18 @@ const TIMED_OUT: u8 = 124;
 
 pub(crate) struct Controller<'a> {
     launch: &'a Launch,
+    socket: &'a Path,
+    /// That of the first world.
     plan: Plan,
+    worlds: Worlds,
     job: Job,
     agents: Agents,
     fences: Fences,
     names: Names,
+    directory: Directory,
+    spawns: Vec<WaitingSpawn>,
+    /// A rank has ended since the waiting spawns were tried.
+    has_new_slots: bool,
     input: Forwarder,
     output: Merger,
     signals: Signals,
@@ -62,30 +76,39 @@ pub(crate) struct Controller<'a> {
     messages: u64,
 }
 
+/// What the ranks of these agents occupy on each node.
+fn shares<'a>(launch: &Launch, links: impl IntoIterator<Item = &'a Link>) -> Vec<Share> {
+    let mut by_node: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
+    links.into_iter().for_each(|link| by_node.entry(link.node).or_default().extend(&link.ranks));
+    let mut by_node = Vec::from_iter(by_node);
+    by_node.sort_by_key(|(_, ranks)| ranks.first().copied());
+    let width = launch.binding.map_or(1, |binding| binding.width.max(1));
+    let share = |(node, ranks): (NodeId, Vec<u32>)| Share {
+        node: node.0,
+        cores: width.saturating_mul(ranks.len() as u32),
+        ranks: ranges(&ranks).replace(' ', ""),
+    };
+    by_node.into_iter().map(share).collect()
+}
+
 impl<'a> Controller<'a> {
     pub fn start(
         launch: &'a Launch,
-        socket: &Path,
+        socket: &'a Path,
         reservation: Option<registry::Client>,
     ) -> Result<Self, Error> {
         let here = TaskSpec::from_here(Vec::new())?;
-        let (mut plan, nodes) = launch.plan(&here)?;
+        let (plan, nodes) = launch.plan(&here)?;
         let attachment = launch.allocation.as_ref().map(Attachment::new);
-        attachment.iter().for_each(|attachment| attachment.extend(&mut plan, &nodes));
         // Caught before the first rank starts, so that ^C always ends the job in order.
         let signals =
             Signals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
-        let agents = Agents::open(socket, &plan, &nodes)?;
-        let width = launch.binding.map_or(1, |binding| binding.width.max(1));
-        let shares = nodes.iter().zip(&agents.links).map(|(node, link)| Share {
-            node: node.0,
-            cores: width.saturating_mul(link.ranks.len() as u32),
-            ranks: ranges(&link.ranks).replace(' ', ""),
-        });
+        let mut agents = Agents::open(socket, here)?;
+        agents.add_world(&plan, &nodes, 0);
         let info = JobInfo {
             id: plan.job,
             ranks: plan.placement.len() as u32,
-            shares: shares.collect(),
+            shares: shares(launch, &agents.links),
             command: launch.command(),
             is_batch_script: launch.batch_script.is_some(),
             batch_job: launch.allocation.as_ref().map(|allocation| allocation.job.clone()),
@@ -97,6 +120,10 @@ impl<'a> Controller<'a> {
             job: Job::new(Config { placement: launch.placement().cloned().collect(), grace: KILL_GRACE }),
             fences: Fences::default(),
             names: Names::default(),
+            worlds: Worlds::default(),
+            directory: Directory::default(),
+            spawns: Vec::new(),
+            has_new_slots: false,
             input: Forwarder::new(&plan),
             output: Merger::new(launch, &plan),
             registration: Registration::new(socket, reservation, info),
@@ -112,17 +139,33 @@ impl<'a> Controller<'a> {
             warnings: BTreeSet::new(),
             messages: 0,
             launch,
-            plan,
+            socket,
+            plan: plan.clone(),
             agents,
             signals,
             attachment,
             start,
         };
-        match controller.output.create_files() {
-            Ok(()) => controller.agents.spawn(launch, &controller.plan, &nodes, here, &controller.input)?,
-            failed => controller.check_written(failed),
-        }
+        controller.start_world(plan, &nodes)?;
         Ok(controller)
+    }
+
+    /// Starts the agents of the world whose links were added last.
+    fn start_world(&mut self, mut plan: Plan, nodes: &[NodeId]) -> Result<(), Error> {
+        self.attachment.iter().for_each(|attachment| attachment.extend(&mut plan, nodes));
+        self.worlds.add(&plan, (self.agents.links.len() - nodes.len()) as u32);
+        match self.output.add_world(self.launch, &plan) {
+            Ok(()) => self.agents.spawn(self.launch, &plan, &self.input)?,
+            failed => self.check_written(failed),
+        }
+        Ok(())
+    }
+
+    /// Tells the registry of the worlds that run now.
+    fn update_registration(&mut self) {
+        let links = self.agents.links.iter().filter(|link| self.worlds.get(link.world).is_some());
+        let ranks = self.worlds.sizes().map(|size| size.ranks).sum();
+        self.registration.set_shares(ranks, shares(self.launch, links));
     }
 
     pub fn run(mut self) -> Result<u8, Error> {
@@ -155,6 +198,7 @@ impl<'a> Controller<'a> {
             self.give_up_at(),
             self.output.deadline(),
             self.registration.deadline(),
+            self.request_deadline(),
             batch,
         ];
         let timeout =
@@ -212,6 +256,7 @@ impl<'a> Controller<'a> {
                 Notice::Signal(number) => self.forward(number),
             }
         }
+        self.tick_requests(now);
         let written = self.output.tick(now);
         self.check_written(written);
         if self.give_up_at().is_some_and(|at| at <= now) {
@@ -310,7 +355,7 @@ impl<'a> Controller<'a> {
     }
 
     fn on_task(&mut self, TaskEvent { index: node, news }: TaskEvent) {
-        let name = &self.plan.nodes[node as usize].name;
+        let name = &self.agents.links[node as usize].name;
         match news {
             News::Started(started) => self.input.started(node, &started),
             News::Output { stream: STDERR, data } => {
@@ -330,7 +375,12 @@ impl<'a> Controller<'a> {
                 }
                 match Ending::of(&change) {
                     None => {}
-                    Some(_) if self.code.is_some() => self.agents.forget(node),
+                    Some(_)
+                        if self.code.is_some()
+                            || self.worlds.get(self.agents.links[node as usize].world).is_none() =>
+                    {
+                        self.agents.forget(node)
+                    }
                     Some(ending) => {
                         let message = format!("the job agent on {name} ended with status {}", ending.code());
                         self.lose_agent(node, &Ending::Lost { message });
@@ -357,7 +407,8 @@ impl<'a> Controller<'a> {
             link.chunks.push(data);
             link.unacknowledged += data.len();
         }
-        while let Some(chunk) = self.agents.links[node as usize].chunks.pop()? {
+        while let Some(mut chunk) = self.agents.links[node as usize].chunks.pop::<Chunk>()? {
+            chunk.rank += self.agents.links[node as usize].first_rank;
             let written = self.output.push(chunk);
             self.check_written(written);
         }
@@ -385,48 +436,68 @@ impl<'a> Controller<'a> {
         }
     }
 
-    fn on_report(&mut self, node: u32, report: Report) {
+    /// Prints a warning, unless that has been done for any node.
+    fn warn(&mut self, agent: u32, text: String) {
+        if self.warnings.insert(text.clone()) {
+            self.output.outputs.say(&format!("ssirun: {}: {text}", self.agents.links[agent as usize].name));
+        }
+    }
+
+    fn on_report(&mut self, node: u32, mut report: Report) {
+        let Link { world, first_rank, .. } = self.agents.links[node as usize];
+        if let Report::Exited(event)
+        | Report::NotStarted(event)
+        | Report::Aborted(event)
+        | Report::Broken(event)
+        | Report::Failed(event)
+        | Report::Bound(event) = &mut report
+        {
+            event.rank += first_rank;
+        }
         self.messages += u64::from(!matches!(report, Report::Exited(_)));
         if let Report::Exited(event) | Report::Aborted(event) | Report::Broken(event) = &report {
             self.handle(Event::Started(event.rank, event.pid));
         }
-        let name = &self.plan.nodes[node as usize].name;
+        let name = &self.agents.links[node as usize].name;
         match report {
             Report::Exited(event) => {
                 if let Some(ending) =
                     Ending::of(&Change { wait_status: event.code, ended: true, ..Change::default() })
                 {
                     self.handle(Event::Ended(event.rank, ending, event.phase()));
+                    self.release_slot(world);
                 }
             }
             Report::NotStarted(RankEvent { rank, code, text, .. }) => {
                 let ending = Ending::NotStarted { code: code as u8, message: format!("{name}: {text}") };
                 self.handle(Event::Ended(rank, ending, Phase::Fresh));
             }
-            Report::Joined(rank) => self.handle(Event::Joined(rank)),
+            Report::Joined(rank) => self.handle(Event::Joined(first_rank + rank)),
             Report::Aborted(event) => self.handle(Event::Abort(event.rank, event.code as u8, event.text)),
             Report::Broken(event) => self.handle(Event::Broken(event.rank, event.text)),
             Report::Failed(RankEvent { rank, code, text, .. }) => {
                 self.fail(code as u8, format!("rank {rank}: {name}: {text}"))
             }
-            Report::Fence(part) => match self.fences.contribute(node, part, &self.plan.placement) {
+            Report::Fence(part) => match self.fences.contribute(node, world, part, &self.worlds) {
                 Ok(Some((fence, nodes))) => self.agents.send(nodes, Order::Fence(fence)),
                 Ok(None) => {}
                 Err(error) => self.fail(1, format!("{name}: {error}")),
             },
-            Report::ModexRequest(request) => match self.plan.placement.get(request.rank as usize) {
-                Some(owner) => self.agents.send([*owner], Order::ModexRequest(request)),
-                None => self
-                    .fail(1, format!("{name}: PMIx_Get names rank {}, which does not exist", request.rank)),
+            Report::ModexRequest(request) => match self.worlds.agent_of(request.member()) {
+                Ok(owner) => self.agents.send([owner], Order::ModexRequest(Modex { node, ..request })),
+                Err(_) => {
+                    self.agents.send([node], Order::ModexReply(Modex { status: Modex::NOT_FOUND, ..request }))
+                }
             },
+            Report::Request(request) => self.on_request(node, request),
             Report::ModexReply(reply) => self.agents.send([reply.node], Order::ModexReply(reply)),
             Report::NameRequest(request) => match self.names.serve(&request.text) {
                 Ok(text) => self.agents.send([node], Order::NameReply(RankEvent { text, ..request })),
-                Err(why) => self.handle(Event::Broken(request.rank, why)),
+                Err(why) => self.handle(Event::Broken(first_rank + request.rank, why)),
             },
             Report::Bound(RankEvent { rank, text, .. }) => {
                 self.bindings.insert(rank, format!("rank {rank} on {name}: {text}\n"));
-                if self.bindings.len() == self.plan.placement.len() {
+                if world != 0 || self.bindings.len() >= self.plan.placement.len() {
                     let lines: String = std::mem::take(&mut self.bindings).into_values().collect();
                     self.output.outputs.push(
                         if self.plan.dry_run { STDOUT } else { STDERR },
@@ -435,11 +506,7 @@ impl<'a> Controller<'a> {
                     );
                 }
             }
-            Report::Warning(text) => {
-                if self.warnings.insert(text.clone()) {
-                    self.output.outputs.say(&format!("ssirun: {name}: {text}"));
-                }
-            }
+            Report::Warning(text) => self.warn(node, text),
             Report::HostPid(pid) => self
                 .attachment
                 .iter_mut()

@@ -155,6 +155,12 @@ impl Job {
         effects
     }
 
+    /// Adds spawned ranks, which are numbered on from the last.
+    pub(crate) fn extend(&mut self, placement: impl IntoIterator<Item = (NodeId, String)>) {
+        self.config.placement.extend(placement);
+        self.ranks.resize(self.config.placement.len(), Rank::default());
+    }
+
     /// Aborts the job for a cause outside its ranks, unless it is ending already.
     pub(crate) fn fail(&mut self, now: Time, code: u8, why: String) -> Vec<Effect> {
         self.end(now, Severity::Terminate, code, Some(why))

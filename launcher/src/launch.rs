@@ -3,7 +3,7 @@
 use crate::allocation::Allocation;
 use crate::controller::Controller;
 use crate::protocol::{Plan, PlanApp, PlanNode};
-use crate::{Binding, Error, Mpi, RANKS_MAX, registry};
+use crate::{Binding, Error, Mpi, RANKS_MAX, Universe, registry};
 use base::{JobId, NodeId};
 use bytes::Bytes;
 use pm::wire::{Allowance, Stdio, TaskSpec};
@@ -49,6 +49,8 @@ impl Default for Stdin {
 pub struct Launch {
     /// The programs, in the order of their ranks.
     pub apps: Vec<App>,
+    /// Where the ranks go that those spawn.
+    pub universe: Universe,
     /// Which PMI the ranks are offered.
     pub mpi: Mpi,
     /// `None` leaves the ranks unbound.
@@ -102,15 +104,11 @@ impl Launch {
 
     /// The plan, and the id of each of its nodes. `here` is what a child of this process would inherit.
     pub(crate) fn plan(&self, here: &TaskSpec) -> Result<(Plan, Vec<NodeId>), Error> {
-        let (asked, max) = (self.placement().count(), RANKS_MAX as usize);
-        match asked {
-            0 => return Err(Error::NoRanks),
-            _ if asked > max => return Err(Error::TooManyRanks { asked, max }),
-            _ => {}
-        }
+        let asked = self.placement().count();
         let mut plan = Plan {
             job: job_id().0,
             mpi: self.mpi.into(),
+            universe: self.universe.size.max(asked as u32),
             binding: self.binding,
             report_bindings: self.report_bindings || self.dry_run,
             dry_run: self.dry_run,
@@ -127,18 +125,33 @@ impl Launch {
             Stdin::Rank(rank) if (rank as usize) < asked => plan.stdin_rank = Some(rank),
             stdin => plan.stdin_to_all = stdin == Stdin::All && !self.dry_run,
         }
+        let nodes = plan.set_apps(&self.apps, &here.cwd)?;
+        Ok((plan, nodes))
+    }
+}
+
+impl Plan {
+    /// Replaces the programs and their ranks, and returns the id of each node. Directories are relative to `here`.
+    pub(crate) fn set_apps(&mut self, apps: &[App], here: &[u8]) -> Result<Vec<NodeId>, Error> {
+        let (asked, max) = (apps.iter().map(|app| app.placement.len()).sum(), RANKS_MAX as usize);
+        match asked {
+            0 => return Err(Error::NoRanks),
+            _ if asked > max => return Err(Error::TooManyRanks { asked, max }),
+            _ => {}
+        }
+        (self.apps, self.nodes, self.placement) = Default::default();
         let (mut ids, mut indices) = (Vec::new(), BTreeMap::new());
-        for app in &self.apps {
-            plan.apps.push(app.plan(plan.placement.len() as u32, &here.cwd)?);
+        for app in apps {
+            self.apps.push(app.plan(self.placement.len() as u32, here)?);
             for (node, name) in &app.placement {
-                plan.placement.push(*indices.entry(*node).or_insert_with(|| {
+                self.placement.push(*indices.entry(*node).or_insert_with(|| {
                     ids.push(*node);
-                    plan.nodes.push(PlanNode { name: name.clone(), ..PlanNode::default() });
+                    self.nodes.push(PlanNode { name: name.clone(), ..PlanNode::default() });
                     ids.len() as u32 - 1
                 }));
             }
         }
-        Ok((plan, ids))
+        Ok(ids)
     }
 }
 

@@ -20,6 +20,7 @@ mod error;
 pub mod hosts;
 mod job;
 mod launch;
+mod naming;
 pub mod peer;
 pub mod placement;
 pub mod pmi;
@@ -27,6 +28,7 @@ mod protocol;
 pub mod registry;
 pub mod rpc;
 mod run;
+mod universe;
 
 pub use binding::{Binding, Level};
 pub use error::Error;
@@ -35,6 +37,7 @@ pub use launch::{App, Launch, Stdin};
 pub use loadlevel::RANKS_MAX;
 pub use protocol::Mpi;
 pub use run::{Options, run};
+pub use universe::Universe;
 
 /// Between SIGTERM and SIGKILL when a job is aborted.
 const KILL_GRACE: std::time::Duration = std::time::Duration::from_secs(2);

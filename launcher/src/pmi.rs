@@ -19,6 +19,7 @@ mod line;
 mod mapping;
 mod names;
 mod server;
+mod spawn;
 
 pub use mapping::process_mapping;
 pub(crate) use names::Names;

@@ -3,6 +3,12 @@
 //! [`Order`]s and [`Report`]s use the agent's channel. [`Chunk`]s use its stdout, so that a flood of output never delays
 //! them. A frame is a 32-bit little-endian length and a protobuf message; a fence can exceed the 4 MiB of `base`'s frames.
 
+mod requests;
+
+pub use requests::{
+    Entry, Lookup, Operation, Outcome, Pair, Publish, Reply, Request, Spawn, SpawnApp, Unpublish,
+};
+
 use crate::binding::Binding;
 use bytes::{Buf, Bytes, BytesMut};
 use prost::{Enumeration, Message, Oneof};
@@ -24,7 +30,7 @@ pub enum Mpi {
     None = 3,
 }
 
-/// The whole job. Every agent gets the same.
+/// One world of a job: the ranks that `ssirun` starts, or those of one spawn. Each of its agents gets the same.
 #[derive(Clone, PartialEq, Message)]
 pub struct Plan {
     #[prost(uint64, tag = "1")]
@@ -63,12 +69,59 @@ pub struct Plan {
     /// Every rank's stdout is a terminal.
     #[prost(bool, tag = "16")]
     pub unbuffered: bool,
+    /// 0 for the first.
+    #[prost(uint32, tag = "17")]
+    pub world: u32,
+    /// The job's other worlds.
+    #[prost(message, repeated, tag = "18")]
+    pub others: Vec<WorldSize>,
+    /// `MPI_UNIVERSE_SIZE`. 0 from an older `ssirun`, which does not serve [`Request`]s.
+    #[prost(uint32, tag = "19")]
+    pub universe: u32,
+    /// See [`Spawn::pairs`].
+    #[prost(message, repeated, tag = "20")]
+    pub pairs: Vec<Pair>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct WorldSize {
+    #[prost(uint32, tag = "1")]
+    pub world: u32,
+    #[prost(uint32, tag = "2")]
+    pub ranks: u32,
+}
+
+/// A rank of one of the job's worlds.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Member {
+    #[prost(uint32, tag = "1")]
+    pub world: u32,
+    #[prost(uint32, tag = "2")]
+    pub rank: u32,
+}
+
+impl Member {
+    /// In place of a rank: the whole world.
+    pub const ALL: u32 = u32::MAX;
+
+    /// For world 0 this is the rank, which is what older agents send.
+    pub fn pack(self) -> u64 {
+        u64::from(self.world) << 32 | u64::from(self.rank)
+    }
+
+    pub fn unpack(packed: u64) -> Member {
+        Member { world: (packed >> 32) as u32, rank: packed as u32 }
+    }
 }
 
 impl Plan {
     /// The ranks of a node, ascending.
     pub fn ranks_of(&self, node: u32) -> Vec<u32> {
         (0..).zip(&self.placement).filter(|(_, at)| **at == node).map(|(rank, _)| rank).collect()
+    }
+
+    pub fn universe_size(&self) -> u32 {
+        self.universe.max(self.placement.len() as u32)
     }
 
     /// The index of the program that `rank` runs.
@@ -113,7 +166,7 @@ pub enum Order {
     /// Send this signal to every descendant, and SIGKILL after the grace period.
     #[prost(int32, tag = "2")]
     Abort(i32),
-    /// All ranks of the job have ended: deliver the remaining output and exit.
+    /// All ranks of the job, or of this spawned world, have ended: deliver the remaining output and exit.
     #[prost(message, tag = "3")]
     Finish(()),
     /// A fence is complete, with the data of all its nodes.
@@ -126,11 +179,17 @@ pub enum Order {
     /// The reply to [`Report::NameRequest`].
     #[prost(message, tag = "7")]
     NameReply(RankEvent),
+    #[prost(message, tag = "8")]
+    Reply(Reply),
+    #[prost(message, tag = "9")]
+    WorldStarted(WorldSize),
+    #[prost(uint32, tag = "10")]
+    WorldEnded(u32),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct OrderFrame {
-    #[prost(oneof = "Order", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Order", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub order: Option<Order>,
 }
 
@@ -172,11 +231,13 @@ pub enum Report {
     Failed(RankEvent),
     #[prost(uint32, tag = "13")]
     HostPid(u32),
+    #[prost(message, tag = "14")]
+    Request(Request),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportFrame {
-    #[prost(oneof = "Report", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Report", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub report: Option<Report>,
 }
 
@@ -194,15 +255,40 @@ pub struct RankEvent {
     pub phase: i32,
 }
 
-#[derive(Clone, PartialEq, Message)]
+/// The PMIx operation that a [`Fence`] stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Collective {
+    Fence = 0,
+    Connect = 1,
+    Disconnect = 2,
+    GroupConstruct = 3,
+    GroupDestruct = 4,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Fence {
     #[prost(bool, tag = "1")]
     pub pmix: bool,
-    /// The participants, ascending; empty: all ranks.
-    #[prost(uint32, repeated, tag = "2")]
-    pub ranks: Vec<u32>,
+    /// The participants as packed [`Member`]s, ascending; empty: all ranks of the agent's world.
+    #[prost(uint64, repeated, tag = "2")]
+    pub members: Vec<u64>,
     #[prost(bytes = "bytes", tag = "3")]
     pub data: Bytes,
+    #[prost(enumeration = "Collective", tag = "4")]
+    pub kind: i32,
+    #[prost(string, tag = "5")]
+    pub group: String,
+    /// The id that `ssirun` has given a new group.
+    #[prost(uint64, tag = "6")]
+    pub context: u64,
+}
+
+impl Fence {
+    /// What the parts and the whole of one fence have in common.
+    pub fn identity(&self) -> Fence {
+        Fence { data: Bytes::new(), context: 0, ..self.clone() }
+    }
 }
 
 /// PMIx's direct modex: one node fetches what a rank of another has put.
@@ -210,13 +296,25 @@ pub struct Fence {
 pub struct Modex {
     #[prost(uint32, tag = "1")]
     pub rank: u32,
-    /// The node that asks.
+    /// The agent that asks.
     #[prost(uint32, tag = "2")]
     pub node: u32,
     #[prost(sint32, tag = "3")]
     pub status: i32,
     #[prost(bytes = "bytes", tag = "4")]
     pub data: Bytes,
+    /// The world of `rank`.
+    #[prost(uint32, tag = "5")]
+    pub world: u32,
+}
+
+impl Modex {
+    /// PMIx's status for data that does not exist.
+    pub const NOT_FOUND: i32 = -46;
+
+    pub fn member(&self) -> Member {
+        Member { world: self.world, rank: self.rank }
+    }
 }
 
 /// Output of a rank. Without data and `end` it means: the rank has paused within a line.

@@ -93,6 +93,8 @@ const NEEDS: &[Need] = &[
     Need { what: "mpiexec.hydra", package: "mpich", purpose: Purpose::Demo },
     Need { what: "/usr/lib/python3/dist-packages/mpi4py", package: "python3-mpi4py", purpose: Purpose::Run },
     Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Run },
+    Need { what: "/usr/share/doc/libpmix-dev", package: "libpmix-dev", purpose: Purpose::Run },
+    Need { what: "pkg-config", package: "pkg-config", purpose: Purpose::Run },
     Need { what: "hpcc", package: "hpcc", purpose: Purpose::Long },
     Need { what: "/usr/share/doc/python3-h5py-mpi", package: "python3-h5py-mpi", purpose: Purpose::Long },
     Need { what: "chromium", package: "chromium", purpose: Purpose::Long },

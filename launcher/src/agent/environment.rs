@@ -28,6 +28,9 @@ const STALE: [&str; 19] = [
     "OMPI_MCA_btl_sm_backing_directory=/dev/shm/ssi-job-",
 ];
 
+/// What tells a rank that it was spawned.
+const OF_SPAWNED: [&str; 2] = ["PMI_SPAWNED=", "OMPI_PARENT_PORT="];
+
 pub fn has_pmi1(plan: &Plan) -> bool {
     matches!(plan.mpi(), Mpi::Auto | Mpi::Pmi1)
 }
@@ -36,7 +39,8 @@ pub fn has_pmi1(plan: &Plan) -> bool {
 pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
     let of_node = &plan.nodes[node as usize].env;
     let replaced = of_node.iter().filter_map(|pair| pair.split_inclusive('=').next());
-    let dropped: Vec<&str> = STALE.into_iter().chain(replaced).collect();
+    let dropped: Vec<&str> =
+        STALE.into_iter().chain(replaced).chain(OF_SPAWNED.into_iter().filter(|_| plan.world == 0)).collect();
     let is_dropped = |pair: &[u8]| dropped.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
     let mut env: Vec<CString> =
         plan.apps[app].env.iter().filter(|pair| !is_dropped(pair)).map(c_string).collect();
@@ -53,7 +57,9 @@ pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[St
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
     env.extend((plan.mpi() != Mpi::Pmix).then(|| c_string(format!("PMI_SIZE={size}"))));
     let version = (plan.mpi() == Mpi::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");
-    for pair in added.iter().map(String::as_str).chain(version) {
+    for pair in
+        added.iter().map(String::as_str).chain(version).chain((plan.world != 0).then_some("PMI_SPAWNED=1"))
+    {
         let name = pair.split_inclusive('=').next().unwrap_or_default();
         if !env.iter().any(|set| set.as_bytes().starts_with(name.as_bytes())) {
             env.push(c_string(pair));

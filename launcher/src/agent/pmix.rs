@@ -4,23 +4,28 @@
 //! launches. So ranks get the address of a loopback port of ours. The first connection starts the real server, and all
 //! connections are relayed to it.
 
+mod exchanges;
 mod ffi;
 mod namespace;
 mod types;
+mod upcalls;
 
-pub use ffi::Upcall;
+pub use types::NOT_SUPPORTED;
+pub use upcalls::Upcall;
 
 use super::Error;
 use crate::binding::Locality;
+use crate::naming;
 use crate::peer::tcp_peer_uid;
-use crate::protocol::{Fence, Modex, Plan, Report};
-use ffi::{Completion, Library};
+use crate::protocol::{Modex, Plan, WorldSize};
+use exchanges::Exchanges;
+use ffi::Library;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use tempfile::TempDir;
-use types::Value;
+use types::{Proc, Value};
 
 pub struct Pmix {
     listener: TcpListener,
@@ -32,9 +37,11 @@ pub struct Pmix {
     node: u32,
     localities: Vec<Locality>,
     library: Option<Library>,
-    /// Fences in progress, oldest first, by their participants.
-    fences: Vec<(Vec<u32>, Completion)>,
-    fetches: Vec<(u32, Completion)>,
+    /// The job's other worlds, until the server starts.
+    others: Vec<WorldSize>,
+    /// Requests for the data of our ranks, until the server starts.
+    early_fetches: Vec<Modex>,
+    pub exchanges: Exchanges,
 }
 
 impl Pmix {
@@ -50,12 +57,13 @@ impl Pmix {
             listener,
             first: None,
             directory,
-            namespace: format!("ssi-{}", plan.job),
+            namespace: naming::namespace(plan.job, plan.world),
             node,
             localities,
             library: None,
-            fences: Vec::new(),
-            fetches: Vec::new(),
+            others: plan.others.clone(),
+            early_fetches: Vec::new(),
+            exchanges: Exchanges::new(plan.job, plan.world, node),
         })
     }
 
@@ -80,7 +88,7 @@ impl Pmix {
 
     /// Readable when there is work for [`Pmix::accept`] or [`Pmix::upcalls`].
     pub fn fd(&self) -> BorrowedFd<'_> {
-        self.library.as_ref().map_or(self.listener.as_fd(), Library::fd)
+        self.library.as_ref().map_or(self.listener.as_fd(), |library| library.inbox.fd())
     }
 
     /// Starts the server if the job's user has connected.
@@ -101,50 +109,55 @@ impl Pmix {
             return Ok(());
         }
         let directory = self.directory().display().to_string();
-        let library = Library::start(&[
-            (c"pmix.srv.nspace", Value::Text(format!("{}-agent", self.namespace))),
-            (c"pmix.srv.rank", Value::Rank(self.node)),
-            (c"pmix.hname", Value::Text(plan.nodes[self.node as usize].name.clone())),
-            (c"pmix.srvr.tmpdir", Value::Text(directory.clone())),
-            (c"pmix.sys.tmpdir", Value::Text(directory.clone())),
-            (c"pmix.srvr.share", Value::Flag(true)),
-        ])?;
+        let name = std::env::var_os("SSI_PMIX_LIBRARY").unwrap_or_else(|| "libpmix.so.2".into());
+        let library = Library::start(
+            &name,
+            &[
+                (c"pmix.srv.nspace", Value::Text(format!("{}-agent", self.namespace))),
+                (c"pmix.srv.rank", Value::Rank(self.node)),
+                (c"pmix.hname", Value::Text(plan.nodes[self.node as usize].name.clone())),
+                (c"pmix.srvr.tmpdir", Value::Text(directory.clone())),
+                (c"pmix.sys.tmpdir", Value::Text(directory.clone())),
+                (c"pmix.srvr.share", Value::Flag(true)),
+            ],
+        )?;
         let description = namespace::describe(plan, self.node, &directory, &self.localities);
-        let server = library.register(&self.namespace, &description, &plan.ranks_of(self.node))?;
+        let ranks = plan.ranks_of(self.node);
+        library.register(&self.namespace, &description, &ranks)?;
+        let server = library.address(&Proc::new(&self.namespace, ranks[0]))?;
         self.library = Some(library);
+        std::mem::take(&mut self.others).into_iter().try_for_each(|world| self.add_world(plan, world))?;
+        std::mem::take(&mut self.early_fetches)
+            .into_iter()
+            .try_for_each(|request| self.serve_fetch(request))?;
         Ok(relay(self.listener.try_clone()?, self.first.take(), server)?)
     }
 
     pub fn upcalls(&self) -> Vec<Upcall> {
-        self.library.as_ref().map(Library::upcalls).unwrap_or_default()
+        self.library.as_ref().map(|library| library.inbox.take()).unwrap_or_default()
     }
 
-    pub fn begin_fence(&mut self, fence: Fence, completion: Completion) -> Report {
-        self.fences.push((fence.ranks.clone(), completion));
-        Report::Fence(fence)
+    pub fn add_world(&mut self, plan: &Plan, world: WorldSize) -> Result<(), Error> {
+        let Some(library) = &self.library else {
+            self.others.push(world);
+            return Ok(());
+        };
+        library.register(&naming::namespace(plan.job, world.world), &namespace::describe_other(world), &[])
     }
 
-    pub fn complete_fence(&mut self, fence: Fence) {
-        if let Some(at) = self.fences.iter().position(|(ranks, _)| *ranks == fence.ranks) {
-            self.fences.remove(at).1.finish(0, &fence.data);
-        }
-    }
-
-    pub fn begin_fetch(&mut self, rank: u32, completion: Completion) -> Report {
-        self.fetches.push((rank, completion));
-        Report::ModexRequest(Modex { rank, node: self.node, ..Modex::default() })
-    }
-
-    pub fn complete_fetch(&mut self, modex: &Modex) {
-        if let Some(at) = self.fetches.iter().position(|(rank, _)| *rank == modex.rank) {
-            self.fetches.remove(at).1.finish(modex.status, &modex.data);
-        }
+    pub fn remove_world(&mut self, plan: &Plan, world: u32) -> Result<(), Error> {
+        self.others.retain(|other| other.world != world);
+        let library = self.library.as_ref().filter(|_| world != plan.world);
+        library.map_or(Ok(()), |library| library.deregister(&naming::namespace(plan.job, world)))
     }
 
     /// Another node wants the data of a local rank; the result comes as [`Upcall::Fetched`].
-    pub fn serve_fetch(&mut self, plan: &Plan, request: Modex) -> Result<(), Error> {
-        self.start(plan)?;
-        self.library.as_ref().map_or(Ok(()), |library| library.fetch(&self.namespace, request))
+    pub fn serve_fetch(&mut self, request: Modex) -> Result<(), Error> {
+        let Some(library) = &self.library else {
+            self.early_fetches.push(request);
+            return Ok(());
+        };
+        library.fetch(&self.namespace, request)
     }
 }
 

@@ -1,11 +1,11 @@
 //! Connects this node's ranks to the PMI-1 and PMIx servers, and those to `ssirun`.
 
 use super::io::ReadSet;
-use super::pmix::{Pmix, Upcall};
+use super::pmix::{NOT_SUPPORTED, Pmix, Upcall};
 use super::ranks::Ranks;
 use super::{Error, descendants};
 use crate::pmi::{Output, Phase, Server};
-use crate::protocol::{Fence, Plan, Report};
+use crate::protocol::{Collective, Fence, Operation, Outcome, Plan, Reply, Report, Request};
 use base::{JobId, NodeId, Time};
 use rustix::io::{Errno, read, write};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
@@ -20,6 +20,8 @@ pub struct Wireup {
     server: Server,
     open: Vec<Option<OwnedFd>>,
     has_joined: bool,
+    /// False under an older `ssirun`, which would ignore a request or a group.
+    is_dynamic: bool,
     epoch: Instant,
 }
 
@@ -31,9 +33,14 @@ impl Wireup {
             sockets: ReadSet::new()?,
             pmix: None,
             reports: Vec::new(),
-            server: Server::new(JobId(plan.job), &placement, &apps),
+            server: Server::new(JobId(plan.job), &placement, &apps).in_world(
+                plan.world,
+                plan.universe_size(),
+                &plan.pairs,
+            ),
             open: apps.iter().map(|_| None).collect(),
             has_joined: false,
+            is_dynamic: plan.universe != 0,
             epoch: Instant::now(),
         })
     }
@@ -76,11 +83,25 @@ impl Wireup {
 
     pub fn complete(&mut self, fence: Fence, ranks: &mut Ranks) {
         match &mut self.pmix {
-            Some(pmix) if fence.pmix => pmix.complete_fence(fence),
+            Some(pmix) if fence.pmix => pmix.exchanges.complete_fence(fence),
             _ => {
                 let outputs = self.server.complete_fence(self.now(), &fence.data);
                 self.apply(outputs, ranks);
             }
+        }
+    }
+
+    pub fn complete_request(&mut self, reply: Reply, ranks: &Ranks) {
+        let for_pmi1 = match &mut self.pmix {
+            Some(pmix) => pmix.exchanges.complete_request(reply),
+            None => Some(reply),
+        };
+        if let Some(reply) = for_pmi1.filter(|reply| reply.id < self.open.len() as u64) {
+            self.reply(
+                reply.id as usize,
+                Server::spawn_result(reply.outcome() == Outcome::Done).as_bytes(),
+                ranks,
+            );
         }
     }
 
@@ -107,6 +128,14 @@ impl Wireup {
                 Output::Name { rank, line } => {
                     self.reports.push(Report::NameRequest(ranks.event(rank as usize, 0, line)))
                 }
+                Output::Spawn { rank, .. } if !self.is_dynamic => {
+                    self.reply(rank as usize, Server::spawn_result(false).as_bytes(), ranks)
+                }
+                Output::Spawn { rank, request } => self.reports.push(Report::Request(Request {
+                    id: rank.into(),
+                    rank: ranks.numbers[rank as usize],
+                    operation: Some(Operation::Spawn(request)),
+                })),
                 Output::Fence(data) => {
                     self.reports.push(Report::Fence(Fence { data: data.into(), ..Fence::default() }))
                 }
@@ -134,8 +163,21 @@ impl Wireup {
                 Upcall::Abort(rank, code, message) => self.reports.extend(
                     ranks.local(rank).map(|local| Report::Aborted(ranks.event(local, code.into(), message))),
                 ),
-                Upcall::Fence(fence, completion) => self.reports.push(pmix.begin_fence(fence, completion)),
-                Upcall::Fetch(rank, completion) => self.reports.push(pmix.begin_fetch(rank, completion)),
+                Upcall::Fence(_, fence, completion)
+                    if !self.is_dynamic && fence.kind() != Collective::Fence =>
+                {
+                    completion.fail(NOT_SUPPORTED)
+                }
+                Upcall::Request(.., completion) if !self.is_dynamic => completion.fail(NOT_SUPPORTED),
+                Upcall::Fence(procs, fence, completion) => {
+                    self.reports.extend(pmix.exchanges.begin_fence(&procs, fence, completion))
+                }
+                Upcall::Fetch(proc, completion) => {
+                    self.reports.extend(pmix.exchanges.begin_fetch(&proc, completion))
+                }
+                Upcall::Request(rank, operation, completion) => {
+                    self.reports.push(pmix.exchanges.begin_request(rank, operation, completion))
+                }
                 Upcall::Fetched(modex) => self.reports.push(Report::ModexReply(modex)),
             }
         }

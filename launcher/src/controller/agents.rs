@@ -1,4 +1,4 @@
-//! The launcher's connections to its job agents. The agent of node n of the plan is task n.
+//! The launcher's connections to its job agents. Agent n is task n; those of the first world are in the order of its nodes.
 
 use super::input::Forwarder;
 use crate::protocol::{Decoder, Order, OrderFrame, Plan, frame};
@@ -19,6 +19,11 @@ const OWN_VARIABLES: [&str; 2] = ["PMIX_MCA_gds=hash", "HWLOC_PLUGINS_PATH="];
 #[derive(Default)]
 pub struct Link {
     pub node: NodeId,
+    pub name: String,
+    pub world: u32,
+    /// The job's number for rank 0 of that world.
+    pub first_rank: u32,
+    /// By the job's numbers.
     pub ranks: Vec<u32>,
     pub reports: Decoder,
     pub chunks: Decoder,
@@ -31,23 +36,33 @@ pub struct Agents {
     pub tasks: Tasks,
     pub links: Vec<Link>,
     pub alive: BTreeSet<u32>,
+    /// What a child of this process would inherit.
+    here: TaskSpec,
 }
 
 impl Agents {
-    pub fn open(socket: &Path, plan: &Plan, nodes: &[NodeId]) -> Result<Agents, Error> {
-        let mut links: Vec<Link> = nodes.iter().map(|node| Link { node: *node, ..Link::default() }).collect();
-        (0..).zip(&plan.placement).for_each(|(rank, node)| links[*node as usize].ranks.push(rank));
-        Ok(Agents { tasks: Tasks::open(socket)?, links, alive: BTreeSet::new() })
+    pub fn open(socket: &Path, here: TaskSpec) -> Result<Agents, Error> {
+        Ok(Agents { tasks: Tasks::open(socket)?, links: Vec::new(), alive: BTreeSet::new(), here })
     }
 
-    pub fn spawn(
-        &mut self,
-        launch: &Launch,
-        plan: &Plan,
-        nodes: &[NodeId],
-        here: TaskSpec,
-        input: &Forwarder,
-    ) -> Result<(), Error> {
+    /// Adds a link for each node of a world.
+    pub fn add_world(&mut self, plan: &Plan, nodes: &[NodeId], first_rank: u32) {
+        let first = self.links.len();
+        self.links.extend(nodes.iter().zip(&plan.nodes).map(|(node, entry)| Link {
+            node: *node,
+            name: entry.name.clone(),
+            world: plan.world,
+            first_rank,
+            ..Link::default()
+        }));
+        (first_rank..)
+            .zip(&plan.placement)
+            .for_each(|(rank, node)| self.links[first + *node as usize].ranks.push(rank));
+    }
+
+    /// Starts the agents of the world that was added last.
+    pub fn spawn(&mut self, launch: &Launch, plan: &Plan, input: &Forwarder) -> Result<(), Error> {
+        let here = self.here.clone();
         let is_shared =
             |pair: &&Bytes| SHARED_VARIABLES.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
         let with_agent = |given: Allowance| Allowance {
@@ -74,14 +89,15 @@ impl Agents {
             ..here
         };
         let plan_frame = frame(plan);
-        for ((index, node), link) in (0..).zip(nodes).zip(&mut self.links) {
+        let first = self.links.len() - plan.nodes.len();
+        for (index, link) in (0..).zip(&mut self.links[first..]) {
             let spec = TaskSpec {
                 argv: vec![agent::NAME.into(), plan.job.to_string().into(), format!("{index}").into()],
                 agent: Some(JobAgent { launcher: 0, ranks: link.ranks.len() as u32 }),
-                sips: input.sips(index),
+                sips: plan.world == 0 && input.sips(index),
                 ..common.clone()
             };
-            self.alive.insert(self.tasks.spawn(*node, spec)?);
+            self.alive.insert(self.tasks.spawn(link.node, spec)?);
             link.unsent.push(plan_frame.clone());
         }
         Ok(())
@@ -95,7 +111,7 @@ impl Agents {
     }
 
     pub fn broadcast(&mut self, order: Order) {
-        self.send(0..self.links.len() as u32, order);
+        self.send(self.alive.clone(), order);
     }
 
     /// Sends queued orders as far as the windows allow. With `wants_output`, lets the agents send more of that.

@@ -1,75 +1,127 @@
-//! Gathers the nodes' contributions to fences. Pure.
+//! Gathers the agents' contributions to fences. Pure.
 
-use crate::protocol::{FENCE_BYTES_MAX, Fence};
+use super::worlds::{NoSuchRank, Worlds};
+use crate::protocol::{Collective, FENCE_BYTES_MAX, Fence, Member};
 use bytes::Bytes;
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("a fence names rank {0}, which does not exist")]
-    NoSuchRank(u32),
+    #[error("a fence cannot complete: {0}")]
+    NoSuchRank(#[from] NoSuchRank),
     #[error("a fence carries more than {FENCE_BYTES_MAX} bytes")]
     TooLarge,
 }
 
-/// What each participating node has sent, oldest first.
+/// What each participating agent has sent, oldest first.
 type Contributions = BTreeMap<u32, VecDeque<Bytes>>;
 
 #[derive(Default)]
 pub struct Fences {
-    open: HashMap<(bool, Vec<u32>), Contributions>,
+    /// By [`Fence::identity`], with the members filled in.
+    open: HashMap<Fence, Contributions>,
     pub completed: u64,
+    groups: u64,
 }
 
 impl Fences {
-    /// Takes a node's part. With the last one, returns the whole and the nodes that wait for it.
+    /// Takes the part of an agent of `world`. With the last one, returns the whole and the agents that wait for it.
     pub fn contribute(
         &mut self,
-        node: u32,
+        agent: u32,
+        world: u32,
         part: Fence,
-        placement: &[u32],
+        worlds: &Worlds,
     ) -> Result<Option<(Fence, Vec<u32>)>, Error> {
-        if let Some(rank) = part.ranks.iter().find(|rank| **rank as usize >= placement.len()) {
-            return Err(Error::NoSuchRank(*rank));
+        let mut key = part.identity();
+        if key.members.is_empty() {
+            key.members.push(Member { world, rank: Member::ALL }.pack());
         }
-        let key = (part.pmix, part.ranks.clone());
-        let nodes = self.open.entry(key.clone()).or_insert_with(|| match &part.ranks[..] {
-            [] => placement.iter().map(|node| (*node, VecDeque::new())).collect(),
-            ranks => ranks.iter().map(|rank| (placement[*rank as usize], VecDeque::new())).collect(),
-        });
-        nodes.entry(node).or_default().push_back(part.data);
-        if nodes.values().any(VecDeque::is_empty) {
+        let agents = match self.open.entry(key.clone()) {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(new) => {
+                let agents = worlds.agents_of(key.members.iter().copied().map(Member::unpack))?;
+                new.insert(agents.into_iter().map(|agent| (agent, VecDeque::new())).collect())
+            }
+        };
+        agents.entry(agent).or_default().push_back(part.data.clone());
+        if agents.values().any(VecDeque::is_empty) {
             return Ok(None);
         }
-        let parts: Vec<Bytes> = nodes.values_mut().filter_map(VecDeque::pop_front).collect();
+        let parts: Vec<Bytes> = agents.values_mut().filter_map(VecDeque::pop_front).collect();
         if parts.iter().map(Bytes::len).sum::<usize>() > FENCE_BYTES_MAX {
             return Err(Error::TooLarge);
         }
-        let waiting = nodes.keys().copied().collect();
-        if nodes.values().all(VecDeque::is_empty) {
+        let waiting = agents.keys().copied().collect();
+        if agents.values().all(VecDeque::is_empty) {
             self.open.remove(&key);
         }
         self.completed += 1;
-        Ok(Some((Fence { data: parts.concat().into(), ..part }, waiting)))
+        let mut whole = Fence { data: parts.concat().into(), ..part };
+        if whole.kind() == Collective::GroupConstruct {
+            // From the top, as Open MPI's own launcher counts: the library uses small ids itself.
+            whole.context = u64::from(u32::MAX) - self.groups;
+            self.groups += 1;
+        }
+        Ok(Some((whole, waiting)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::{Plan, PlanNode};
+
+    /// World 0 has four ranks on the agents 0 to 2, and world 1 has two on the agents 3 and 4.
+    fn worlds() -> Worlds {
+        let mut worlds = Worlds::default();
+        for (placement, nodes, first_agent) in [(vec![0, 0, 1, 2], 3, 0), (vec![0, 1], 2, 3)] {
+            worlds.add(
+                &Plan { placement, nodes: vec![PlanNode::default(); nodes], ..Plan::default() },
+                first_agent,
+            );
+        }
+        worlds
+    }
 
     #[test]
-    fn fences_wait_for_their_own_nodes_and_keep_their_order() {
-        let mut fences = Fences::default();
-        let mut send = |node, ranks: &[u32], data: &'static str| {
-            let part = Fence { pmix: true, ranks: ranks.into(), data: data.into() };
-            fences.contribute(node, part, &[0, 0, 1, 2]).unwrap().map(|(fence, nodes)| (fence.data, nodes))
+    fn fences_wait_for_their_own_agents_and_keep_their_order() {
+        let (mut fences, worlds) = (Fences::default(), worlds());
+        let mut send = |agent, members: &[u64], data: &'static str| {
+            let part = Fence { pmix: true, members: members.into(), data: data.into(), ..Fence::default() };
+            fences
+                .contribute(agent, agent / 3, part, &worlds)
+                .unwrap()
+                .map(|(fence, agents)| (fence.data, agents))
         };
         assert_eq!(
-            [send(0, &[], "a"), send(0, &[], "next"), send(2, &[1, 3], "y"), send(2, &[], "c")],
-            [const { None }; 4]
+            [
+                send(0, &[], "a"),
+                send(0, &[], "next"),
+                send(2, &[1, 3], "y"),
+                send(2, &[], "c"),
+                send(3, &[], "k")
+            ],
+            [const { None }; 5]
         );
         assert_eq!(send(0, &[1, 3], "x"), Some(("xy".into(), vec![0, 2])));
         assert_eq!(send(1, &[], "b"), Some(("abc".into(), vec![0, 1, 2])));
+        let both = [2, Member { world: 1, rank: Member::ALL }.pack()];
+        assert_eq!([send(1, &both, "p"), send(3, &both, "q")], [None, None]);
+        assert_eq!(send(4, &both, "r"), Some(("pqr".into(), vec![1, 3, 4])));
+        assert_eq!(send(4, &[], "l"), Some(("kl".into(), vec![3, 4])));
+    }
+
+    #[test]
+    fn groups_of_the_same_ranks_stay_apart_and_get_different_ids() {
+        let (mut fences, worlds) = (Fences::default(), worlds());
+        let mut send = |agent, group: &str| {
+            let part =
+                Fence { kind: Collective::GroupConstruct.into(), group: group.into(), ..Fence::default() };
+            fences.contribute(agent, 1, part, &worlds).unwrap().map(|(fence, _)| fence.context)
+        };
+        assert_eq!([send(3, "a"), send(4, "b")], [None, None]);
+        assert_eq!([send(4, "a"), send(3, "b")], [Some(0xffff_ffff), Some(0xffff_fffe)]);
     }
 }

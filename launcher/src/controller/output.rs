@@ -35,6 +35,9 @@ pub struct Merger {
     /// The sink of each source: twice the rank, plus one for stderr.
     routes: Vec<usize>,
     label: bool,
+    /// For `%j`.
+    job: String,
+    by_path: HashMap<PathBuf, usize>,
     files: HashMap<usize, File>,
     /// For each sink where ranks wait behind a partial line: when to break it.
     blocked: HashMap<usize, Instant>,
@@ -68,12 +71,27 @@ impl Merger {
     pub fn new(launch: &Launch, plan: &Plan) -> Merger {
         let job =
             launch.allocation.as_ref().map_or(plan.job.to_string(), |allocation| allocation.job.clone());
-        let (mut sinks, mut routes, mut by_path) =
-            (vec![Sink::default(), Sink::default()], Vec::new(), HashMap::new());
-        for (rank, (_, node)) in (0..).zip(launch.placement()) {
+        Merger {
+            outputs: Outputs::here(),
+            sinks: vec![Sink::default(), Sink::default()],
+            routes: Vec::new(),
+            label: launch.label,
+            job,
+            by_path: HashMap::new(),
+            files: HashMap::new(),
+            blocked: HashMap::new(),
+        }
+    }
+
+    /// Adds the ranks of the next world, and creates or empties the output files that are new with them.
+    pub fn add_world(&mut self, launch: &Launch, plan: &Plan) -> Result<(), FileError> {
+        let Merger { sinks, routes, by_path, job, .. } = self;
+        let known = sinks.len();
+        for (rank, node) in (routes.len() as u32 / 2..).zip(&plan.placement) {
+            let node = &plan.nodes[*node as usize].name;
             for (stream, pattern) in launch.output_files.iter().enumerate() {
                 let sink = pattern.as_ref().filter(|_| !plan.dry_run).map_or(stream, |pattern| {
-                    *by_path.entry(expand(pattern, rank, node, &job)).or_insert_with_key(|path| {
+                    *by_path.entry(expand(pattern, rank, node, job)).or_insert_with_key(|path| {
                         sinks.push(Sink { path: Some(path.clone()), ..Sink::default() });
                         sinks.len() - 1
                     })
@@ -85,19 +103,7 @@ impl Merger {
                 routes.push(sink);
             }
         }
-        Merger {
-            outputs: Outputs::here(),
-            sinks,
-            routes,
-            label: launch.label,
-            files: HashMap::new(),
-            blocked: HashMap::new(),
-        }
-    }
-
-    /// Creates or empties the output files.
-    pub fn create_files(&self) -> Result<(), FileError> {
-        let mut paths = self.sinks.iter().filter_map(|sink| sink.path.clone());
+        let mut paths = sinks[known..].iter().filter_map(|sink| sink.path.clone());
         paths.try_for_each(|path| create(&path).map(drop).map_err(|source| FileError { path, source }))
     }
 

@@ -2,7 +2,9 @@
 
 use super::barrier::Barrier;
 use super::line::{Line, Lines, excerpt};
+use super::spawn::Parser;
 use super::{KEY_BYTES_MAX, KVSNAME_MAX, PAIRS_PER_RANK_MAX, VALUE_BYTES_MAX, process_mapping};
+use crate::protocol::{Pair, Spawn};
 use base::{JobId, NodeId, Time};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -21,6 +23,8 @@ pub enum Output {
     Phase { rank: u32, phase: Phase },
     /// Pass this request on to the job's name service.
     Name { rank: u32, line: String },
+    /// Pass this request on to `ssirun`, and answer with [`Server::spawn_result`].
+    Spawn { rank: u32, request: Spawn },
     /// Send these bytes to this rank.
     Reply {
         /// The rank.
@@ -61,10 +65,7 @@ pub enum Phase {
 struct Rank {
     lines: Lines,
     app: usize,
-    /// Inside `mcmd=spawn ... endcmd`, the one message that has many lines.
-    in_spawn: bool,
-    /// The blocks of a spawn request: how many there are, and how many have come.
-    spawn_blocks: (u32, u32),
+    spawn: Parser,
     broken: bool,
 }
 
@@ -75,6 +76,7 @@ pub struct Server {
     kvsname: String,
     pairs: HashMap<String, String>,
     size: usize,
+    universe: usize,
     /// What was put here since the last fence.
     unsent: String,
     /// MPICH has exchanged its addresses.
@@ -84,8 +86,6 @@ pub struct Server {
     linger_until: Option<Time>,
     barrier: Barrier,
 }
-
-const SPAWN_REFUSED: &str = "cmd=spawn_result rc=-1 status=-1 errcodes=-1 msg=spawning_is_not_supported";
 
 impl Server {
     /// Rank r of the job runs on `placement[r]`; `apps` has the application number of each local rank.
@@ -97,11 +97,30 @@ impl Server {
             kvsname: format!("kvs_{job}"),
             pairs,
             size: placement.len(),
+            universe: placement.len(),
             unsent: String::new(),
             is_wired_up: false,
             is_sending: false,
             linger_until: None,
             barrier: Barrier::new(apps.len()),
+        }
+    }
+
+    /// Makes it the server of this world of the job. The key-value space starts with `pairs`.
+    pub fn in_world(mut self, world: u32, universe: u32, pairs: &[Pair]) -> Server {
+        if world != 0 {
+            self.kvsname += &format!("_{world}");
+        }
+        self.pairs.extend(pairs.iter().map(|pair| (pair.key.clone(), pair.value.clone())));
+        Server { universe: universe as usize, ..self }
+    }
+
+    /// The line that answers a spawn request.
+    pub fn spawn_result(has_started: bool) -> &'static str {
+        if has_started {
+            "cmd=spawn_result rc=0\n"
+        } else {
+            "cmd=spawn_result rc=-1 status=-1 errcodes=-1 msg=refused\n"
         }
     }
 
@@ -156,7 +175,9 @@ impl Server {
     }
 
     fn line(&mut self, now: Time, rank: u32, bytes: &[u8], outputs: &mut Vec<Output>) -> Result<(), String> {
-        if self.skips_spawn(rank, bytes, outputs) {
+        let spawn = &mut self.ranks[rank as usize].spawn;
+        if spawn.takes(bytes) {
+            outputs.extend(spawn.push(bytes)?.map(|request| Output::Spawn { rank, request }));
             return Ok(());
         }
         let line = Line::parse(bytes)?;
@@ -180,28 +201,6 @@ impl Server {
         Ok(())
     }
 
-    /// A spawn comes as one block of lines for each program, and is refused after the last.
-    fn skips_spawn(&mut self, rank: u32, bytes: &[u8], outputs: &mut Vec<Output>) -> bool {
-        let from = &mut self.ranks[rank as usize];
-        let number = |name: &str| str::from_utf8(bytes).ok()?.strip_prefix(name)?.trim().parse::<u32>().ok();
-        if bytes.starts_with(b"mcmd=") {
-            from.in_spawn = true;
-        } else if !from.in_spawn {
-            return false;
-        } else if let Some(total) = number("totspawns=") {
-            from.spawn_blocks.0 = total;
-        } else if let Some(so_far) = number("spawnssofar=") {
-            from.spawn_blocks.1 = so_far;
-        } else if bytes.starts_with(b"endcmd") {
-            from.in_spawn = false;
-            let (total, so_far) = std::mem::take(&mut from.spawn_blocks);
-            if so_far >= total {
-                outputs.push(Output::Reply { rank, bytes: format!("{SPAWN_REFUSED}\n").into_bytes() });
-            }
-        }
-        true
-    }
-
     fn answer(&mut self, rank: u32, line: &Line<'_>, outputs: &mut Vec<Output>) -> Result<String, String> {
         Ok(match line.command {
             "init" => {
@@ -219,11 +218,11 @@ impl Server {
                 )
             }
             "get_appnum" => format!("cmd=appnum appnum={}", self.ranks[rank as usize].app),
-            "get_universe_size" => format!("cmd=universe_size size={}", self.size),
+            "get_universe_size" => format!("cmd=universe_size size={}", self.universe),
             "get_my_kvsname" => format!("cmd=my_kvsname kvsname={}", self.kvsname),
             "put" => self.put(line)?,
             "get" => self.get(line)?,
-            "spawn" => SPAWN_REFUSED.to_owned(),
+            "spawn" => Server::spawn_result(false).trim_end().to_owned(),
             other => return Err(format!("an unknown command: {:?}", excerpt(other))),
         })
     }

@@ -107,17 +107,28 @@ fn only_mpich_over_ucx_leaves_a_barrier_early_and_only_after_wire_up() {
 }
 
 #[test]
-fn abort_carries_its_code_and_spawn_is_refused_politely() {
+fn abort_carries_its_code() {
     let mut server = server(2);
     let abort = Output::Abort { rank: 1, code: 3, message: "no more memory".into() };
     assert_eq!(server.receive(Time(0), 1, b"cmd=abort exitcode=3 message=no more memory\n"), [abort]);
     assert!(matches!(server.receive(Time(0), 1, b"cmd=abort\n")[..], [Output::Abort { code: 1, .. }]));
     assert!(ask(&mut server, 0, "cmd=spawn nprocs=2 execname=a").starts_with("cmd=spawn_result rc=-1"));
-    let long = "mcmd=spawn\nnprocs=2\nexecname=a\nendcmd";
-    assert!(ask(&mut server, 0, long).starts_with("cmd=spawn_result rc=-1"));
-    let two =
-        "mcmd=spawn\ntotspawns=2\nspawnssofar=1\nendcmd\nmcmd=spawn\ntotspawns=2\nspawnssofar=2\nendcmd";
-    assert!(ask(&mut server, 0, two).starts_with("cmd=spawn_result rc=-1"));
+}
+
+#[test]
+fn a_spawn_of_two_programs_is_one_request() {
+    let mut server = server(1);
+    let lines = "mcmd=spawn nprocs=2 execname=a totspawns=2 spawnssofar=1 argcnt=1 arg1=x=1 preput_num=1 preput_key_0=port \
+                 preput_val_0=p endcmd mcmd=spawn nprocs=1 execname=b totspawns=2 spawnssofar=2 info_num=1 info_key_0=host \
+                 info_val_0=node2 endcmd ";
+    let outputs = server.receive(Time(0), 0, lines.replace(' ', "\n").as_bytes());
+    let [Output::Spawn { rank: 0, request }] = &outputs[..] else { panic!("{outputs:?}") };
+    let apps: Vec<_> =
+        request.apps.iter().map(|app| (app.ranks, app.argv.join(&b' '), app.hint("host"))).collect();
+    assert_eq!(apps, [(2, b"a x=1".into(), None), (1, b"b".into(), Some("node2"))]);
+    let mut child = self::server(3).in_world(1, 8, &request.pairs);
+    assert!(ask(&mut child, 0, "cmd=get kvsname=kvs_7_1 key=port").ends_with("value=p"));
+    assert_eq!(ask(&mut child, 0, "cmd=get_universe_size"), "cmd=universe_size size=8");
 }
 
 #[test]

@@ -65,6 +65,11 @@ impl Registration {
         self.client.take_if(|client| client.0.send(&request).is_err());
     }
 
+    pub fn set_shares(&mut self, ranks: u32, shares: Vec<super::Share>) {
+        (self.info.ranks, self.info.shares) = (ranks, shares);
+        self.register();
+    }
+
     pub fn set_stopped(&mut self, stopped: bool) {
         self.info.stopped = stopped;
         self.register();

@@ -10,15 +10,15 @@ pub use spelling::normalize;
 use super::{Outcome, view};
 use crate::Error;
 use admin::Place;
-use admin::wire::View;
+use admin::wire::{NodeState, View};
 use base::NodeId;
 use launcher::allocation::Allocation;
 use launcher::arch::{self, Builds};
-use launcher::hosts::Resolver;
+use launcher::hosts::{Host, Resolver};
 use launcher::placement::{Part, Policy};
-use launcher::{App, Binding, Launch, Level, Stdin, registry};
+use launcher::{App, Binding, Launch, Level, Stdin, Universe, registry};
 use options::Program;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -49,6 +49,7 @@ impl Ssirun {
             cyclic: map_by.cyclic,
             oversubscribe: self.oversubscribe || map_by.oversubscribe,
         };
+        launch.universe = self.universe(&policy, &parts);
         let suitable = programs.iter().map(|program| {
             let directory = program.wdir.as_deref().or(self.first.wdir.as_deref()).unwrap_or(Path::new(""));
             let builds = Builds::find(&program.command[0], directory);
@@ -99,6 +100,28 @@ impl Ssirun {
         launch.verbose = self.verbose;
         launch.allowance = self.allowance.given();
         launch
+    }
+
+    /// Spawned ranks stay on the nodes that the command line names.
+    fn universe(&self, policy: &Policy<'_>, parts: &[Part]) -> Universe {
+        let mut universe = Universe::default();
+        universe.oversubscribe = policy.oversubscribe;
+        if parts.first().is_some_and(|first| !first.hosts.is_empty()) {
+            universe.hosts = parts.iter().flat_map(|part| part.hosts.clone()).collect();
+        }
+        let slots = |hosts: &[Host]| match policy.per_node {
+            Some(each) => {
+                each.saturating_mul(hosts.iter().map(|host| host.node).collect::<BTreeSet<_>>().len() as u32)
+            }
+            None => hosts.iter().map(|host| host.slots.unwrap_or(1)).fold(0, u32::saturating_add),
+        };
+        let up = policy.view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.draining);
+        universe.size = self.usize.unwrap_or_else(|| match policy.allocation {
+            _ if !universe.hosts.is_empty() => slots(&universe.hosts),
+            Some(allocation) => slots(&allocation.hosts),
+            None => up.map(|node| node.cpus / policy.cores_per_rank.max(1)).sum(),
+        });
+        universe
     }
 
     /// Ranks are bound only on request; a missing option follows from the others.

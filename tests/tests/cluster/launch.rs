@@ -1,6 +1,7 @@
 //! `ssirun`: command lines, placement, the life cycle of jobs, and MPI libraries.
 
 mod command_line;
+mod dynamic;
 mod life_cycle;
 mod mpi;
 mod slurm;

@@ -3,7 +3,13 @@
 use super::types::Info;
 use super::types::Value::{Flag, List, Rank, Text, U16, U32};
 use crate::binding::Locality;
-use crate::protocol::Plan;
+use crate::protocol::{Plan, WorldSize};
+
+/// Another world of the job. Its ranks have their own servers, so even on this node they count as remote: Open MPI needs
+/// all ranks to agree on who is local, and uses shared memory only within a world.
+pub fn describe_other(world: WorldSize) -> Vec<Info> {
+    vec![(c"pmix.job.size", U32(world.ranks))]
+}
 
 /// `localities` are those of this node's ranks, if they are bound.
 pub fn describe(plan: &Plan, node: u32, directory: &str, localities: &[Locality]) -> Vec<Info> {
@@ -36,8 +42,9 @@ pub fn describe(plan: &Plan, node: u32, directory: &str, localities: &[Locality]
     let mut job = vec![
         (c"pmix.jobid", Text(plan.job.to_string())),
         (c"pmix.job.size", U32(size)),
-        (c"pmix.univ.size", U32(size)),
-        (c"pmix.max.size", U32(size)),
+        (c"pmix.univ.size", U32(plan.universe_size())),
+        (c"pmix.max.size", U32(plan.universe_size())),
+        (c"pmix.spawned", Flag(plan.world != 0)),
         (c"pmix.job.napps", U32(plan.apps.len() as u32)),
         (c"pmix.num.nodes", U32(names.len() as u32)),
         (c"pmix.nmap", Text(format!("raw:{}", names.join(",")))),

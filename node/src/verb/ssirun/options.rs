@@ -68,6 +68,9 @@ pub struct Ssirun {
     /// Allow more ranks than a batch allocation or max_slots has room for.
     #[arg(long, alias = "overcommit", help_heading = PLACEMENT)]
     pub(super) oversubscribe: bool,
+    /// MPI_UNIVERSE_SIZE [default: the slots of the host list or allocation, or else the cluster's CPUs].
+    #[arg(long, value_name = "N", value_parser = values::count, help_heading = PLACEMENT)]
+    pub(super) usize: Option<u32>,
     /// Print each rank's node and CPUs to stderr.
     #[arg(long, alias = "display-map", help_heading = PLACEMENT)]
     pub(super) report_bindings: bool,

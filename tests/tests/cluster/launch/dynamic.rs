@@ -1,0 +1,183 @@
+//! MPI's dynamic processes: spawn, connect and accept, and published names.
+
+use super::{TIMEOUT, fails, file, finish, jobs, start};
+use ssi_tests::running::wait_count;
+use ssi_tests::{Cluster, cluster, wait_until};
+
+/// A rank spawns bash scripts. A child prints what its parent has put, and the size of its world.
+const PMI_PARENT: &str = r#"#!/bin/bash
+ask() { echo "cmd=$*" >&$PMI_FD; read -r reply <&$PMI_FD; }
+spawn() {
+    printf '%s\n' mcmd=spawn nprocs=$1 "execname=${4:-$0}" totspawns=1 spawnssofar=1 argcnt=1 "arg1=$2" preput_num=1 \
+        preput_key_0=port preput_val_0=p info_num=$((${#3} > 0)) info_key_0=${3%%=*} info_val_0=${3#*=} endcmd >&$PMI_FD
+    read -r _ reply _ <&$PMI_FD; [ $reply = rc=0 ]
+}
+report() { ask barrier_in; ask get_my_kvsname; ask get kvsname=${reply##*=} key=port; echo $(hostname)/${reply##*=}/$PMI_SIZE; }
+ask init; eval "$1"; ask finalize
+"#;
+
+/// An mpi4py program; `names` gathers the nodes of a communicator's other side.
+fn python(cluster: &Cluster, body: &str) -> String {
+    let head = "#!/usr/bin/python3
+import os, sys
+from mpi4py import MPI
+world, parent, node = MPI.COMM_WORLD, MPI.Comm.Get_parent(), MPI.Get_processor_name()
+names = lambda comm: ','.join(comm.allgather(node))
+";
+    file(cluster, "program.py", &format!("{head}{body}"))
+}
+
+#[test]
+fn spawned_ranks_take_free_slots_within_the_allocation() {
+    let cluster = cluster!(3);
+    let parent = file(&cluster, "parent", PMI_PARENT);
+    let batch = format!("PBS_JOBID=7 PBS_NODEFILE={}", file(&cluster, "nodes", "node2\nnode2\nnode3\n"));
+    let run = |launcher: &str, script: &str| format!("{launcher} -n 1 {parent} '{script}'");
+    for (launcher, script, expected) in [
+        ("ssirun -l -H node1:2,node3", "spawn 2 report", "[1] node1/p/2 [2] node3/p/2"),
+        ("ssirun", "spawn 1 report host=node3", "node3/p/1"),
+        ("ssirun -H node1", "spawn 1 pwd wdir=/usr", "/usr"),
+        ("ssirun -H 1,2,3", r#"spawn 1 "spawn 1 report host=localhost""#, "node2/p/1"),
+        ("ssirun -H 1:2,2:3", "ask get_universe_size; echo ${reply##*=}", "5"),
+        ("ssirun -usize 9", "ask get_universe_size; echo ${reply##*=}", "9"),
+        // The second spawn needs the slots of the first.
+        (
+            &format!("{batch} ssirun"),
+            "spawn 2 report; spawn 2 report",
+            "node2/p/2 node2/p/2 node3/p/2 node3/p/2",
+        ),
+    ] {
+        assert_eq!(cluster.ok(1, &format!("{} | sort | xargs", run(launcher, script))), expected, "{script}");
+    }
+    for (arguments, reason) in [
+        ("3 :", "not enough free slots"),
+        ("1 : host=node1", "node1 is not in the allocation"),
+        ("1 : host=far", "no node \"far\""),
+        ("70000 :", "at most 65536"),
+    ] {
+        let script = format!("spawn {arguments} || {{ ask finalize; exit 9; }}");
+        fails(&cluster, &run(&format!("{batch} ssirun"), &script), 9, &["rank 0 cannot spawn", reason]);
+    }
+}
+
+#[test]
+fn spawned_ranks_share_the_fate_of_their_job() {
+    let cluster = cluster!(2);
+    let parent = file(&cluster, "parent", PMI_PARENT);
+    let run = |script: &str| format!("ssirun -n 1 -H node1,node2 {parent} '{script}'");
+    fails(&cluster, &run(r#"spawn 1 "exit 5"; sleep 100"#), 5, &["rank 1 on node2", "without MPI_Finalize"]);
+    fails(&cluster, &run(r#"spawn 1 : "" absent; sleep 100"#), 127, &["rank 1: node2: exec absent"]);
+
+    // The parent ends first, and the first child's agent does not stay.
+    let job = start(&cluster, 1, &run(r#"spawn 1 :; spawn 2 "sleep 1212""#));
+    wait_count(&cluster, "sleep 1212", 2);
+    wait_until("the job lists the running worlds", TIMEOUT, || jobs(&cluster, 2)[0]["ranks"] == 3);
+    cluster.ok(2, &format!("ssi job kill {}", jobs(&cluster, 2)[0]["id"].to_string().trim_matches('"')));
+    assert_eq!(finish(job).code, 143);
+    wait_count(&cluster, "sleep 1212", 0);
+}
+
+#[test]
+fn open_mpi_spawns_across_nodes() {
+    let cluster = cluster!(3);
+    let program = python(
+        &cluster,
+        "
+other = parent or world.Spawn(sys.argv[0], ['an argument'], 2)
+seen, merged = names(other), other.Merge(bool(parent))
+total = merged.allreduce(merged.rank)
+if world.rank == 0:
+    print(seen, total, world.Get_attr(MPI.UNIVERSE_SIZE), sys.argv[1:])
+merged.Free()
+other.Disconnect()
+",
+    );
+    assert_eq!(
+        cluster.ok(1, &format!("ssirun -n 2 -H node1,node2:2,node3 {program} | sort")),
+        "node1,node2 6 4 ['an argument']\nnode2,node3 6 4 []"
+    );
+    assert_eq!(cluster.ok(1, "onall ls /dev/shm"), "");
+}
+
+#[test]
+fn open_mpi_connects_by_a_published_name() {
+    let cluster = cluster!(2);
+    let program = python(
+        &cluster,
+        "
+if world.rank == 0:
+    port = MPI.Open_port()
+    MPI.Publish_name('service', port)
+world.Barrier()
+other = MPI.COMM_SELF.Connect(MPI.Lookup_name('service')) if world.rank else MPI.COMM_SELF.Accept(port)
+seen = names(other)
+other.Disconnect()
+if world.rank == 0:
+    MPI.Unpublish_name('service', port)
+    for call in (lambda: MPI.Lookup_name('service'), lambda: MPI.COMM_SELF.Connect('12345.0:678')):
+        try:
+            call()
+        except MPI.Exception:
+            seen += ' refused'
+    print(seen)
+",
+    );
+    let ran = cluster.sh(1, &format!("ssirun -ppn 1 {program}"));
+    assert_eq!((ran.code, ran.out.trim()), (0, "node2 refused refused"), "{ran:?}");
+    assert!(ran.err.contains("no rank of this job has opened the port \"12345.0:678\""), "{ran:?}");
+}
+
+/// What Open MPI 5 does for MPI_Comm_create_from_group. Debian has only version 4, so this calls PMIx itself.
+#[test]
+fn pmix_groups_get_one_context_id_each() {
+    let cluster = cluster!(2);
+    let source = r#"#include <pmix.h>
+#include <stdio.h>
+int main(void) {
+    pmix_proc_t all; pmix_info_t assign, *results; size_t count;
+    if (PMIx_Init(&all, NULL, 0)) return 1;
+    pmix_value_t address = {PMIX_STRING, {.string = "address"}};
+    if (PMIx_Put(PMIX_GLOBAL, "key", &address) || PMIx_Commit()) return 1;
+    all.rank = PMIX_RANK_WILDCARD;
+    PMIx_Info_load(&assign, PMIX_GROUP_ASSIGN_CONTEXT_ID, NULL, PMIX_BOOL);
+    for (int round = 0; round < 2; round++) {
+        if (PMIx_Group_construct("group", &all, 1, &assign, 1, &results, &count)) return 2;
+        for (size_t i = 0; i < count; i++)
+            if (PMIX_CHECK_KEY(&results[i], PMIX_GROUP_CONTEXT_ID)) printf("%zx\n", results[i].value.data.size);
+        if (PMIx_Group_destruct("group", NULL, 0)) return 3;
+    }
+    return PMIx_Finalize(NULL, 0);
+}"#;
+    let program = cluster.dir.join("group").display().to_string();
+    let source = file(&cluster, "group.c", source);
+    cluster.ok(1, &format!("cc -o {program} {source} $(pkg-config --cflags --libs pmix)"));
+    assert_eq!(
+        cluster.ok(1, &format!("ssirun -H 1:2,2 {program} | sort | uniq -c | xargs")),
+        "3 fffffffe 3 ffffffff"
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn mpi_pool_executor_uses_three_nodes() {
+    let cluster = cluster!(3);
+    let source = "import socket, time
+from mpi4py.futures import MPIPoolExecutor
+def work(n):
+    time.sleep(0.05)
+    return socket.gethostname(), n * n
+if __name__ == '__main__':
+    for _ in range(2):
+        with MPIPoolExecutor() as pool:
+            nodes, squares = zip(*pool.map(work, range(100)))
+        print(*sorted(set(nodes)), sum(squares))
+";
+    let program = file(&cluster, "pool.py", source);
+    assert_eq!(
+        cluster.ok(
+            1,
+            &format!("ssirun -n 1 -H node1:2,node2,node3 /usr/bin/python3 {program} | uniq -c | xargs")
+        ),
+        "2 node1 node2 node3 328350"
+    );
+}
