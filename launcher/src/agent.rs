@@ -203,9 +203,6 @@ impl Agent {
             let pmix = self.wireup.pmix.insert(Pmix::listen(&self.plan, self.node, affinity.localities())?);
             added =
                 [pmix.environment(&self.plan)?, environment::for_open_mpi(pmix.directory(), count)].concat();
-            if self.plan.mpi() == Mpi::Pmix {
-                pmix.start(&self.plan)?;
-            }
         }
         let mut programs = HashMap::new();
         for app in self.ranks.numbers.iter().map(|rank| self.plan.app_of(*rank)) {

@@ -2,6 +2,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::HashMap;
+use std::path::Path;
 
 /// The kernel's own procfs in a node view.
 pub const PROC: &str = "/run/ssi/localproc";
@@ -40,6 +41,20 @@ pub fn signal(signals: &[Signal]) {
 /// True if one of them computes or waits for a disk.
 pub fn any_busy() -> bool {
     list().iter().any(|(_, state)| matches!(state, 'R' | 'D'))
+}
+
+/// The first file with a wanted name that one of them has mapped. Those in a container are skipped: their paths are not ours.
+pub fn mapped_file(is_wanted: impl Fn(&str) -> bool) -> Option<String> {
+    let mounts = |pid: u32| std::fs::read_link(format!("{PROC}/{pid}/ns/mnt")).ok();
+    let ours = mounts(std::process::id());
+    list().into_iter().filter(|(pid, _)| mounts(pid.cast_unsigned()) == ours).find_map(|(pid, _)| {
+        let maps = std::fs::read(format!("{PROC}/{pid}/maps")).ok()?;
+        let maps = String::from_utf8_lossy(&maps);
+        let mut paths = maps.lines().filter_map(|line| Some(&line[line.find('/')?..]));
+        let is_found =
+            |path: &&str| path.rsplit('/').next().is_some_and(&is_wanted) && Path::new(path).is_file();
+        paths.find(is_found).map(String::from)
+    })
 }
 
 /// True if the rank, or a program that it runs, has both MPICH and UCX loaded.

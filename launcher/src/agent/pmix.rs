@@ -13,13 +13,14 @@ mod upcalls;
 pub use types::NOT_SUPPORTED;
 pub use upcalls::Upcall;
 
-use super::Error;
+use super::{Error, descendants};
 use crate::binding::Locality;
 use crate::naming;
 use crate::peer::tcp_peer_uid;
 use crate::protocol::{Modex, Plan, WorldSize};
 use exchanges::Exchanges;
 use ffi::Library;
+use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::PermissionsExt;
@@ -103,15 +104,10 @@ impl Pmix {
         Ok(())
     }
 
-    /// Starts the server, unless it runs.
-    pub fn start(&mut self, plan: &Plan) -> Result<(), Error> {
-        if self.library.is_some() {
-            return Ok(());
-        }
+    fn start(&mut self, plan: &Plan) -> Result<(), Error> {
         let directory = self.directory().display().to_string();
-        let name = std::env::var_os("SSI_PMIX_LIBRARY").unwrap_or_else(|| "libpmix.so.2".into());
         let library = Library::start(
-            &name,
+            &library_name(),
             &[
                 (c"pmix.srv.nspace", Value::Text(format!("{}-agent", self.namespace))),
                 (c"pmix.srv.rank", Value::Rank(self.node)),
@@ -159,6 +155,17 @@ impl Pmix {
         };
         library.fetch(&self.namespace, request)
     }
+}
+
+/// The library that the user names, else the one that the ranks have loaded, else the system's. Open MPI often brings its
+/// own, and groups work only between clients and servers of one version.
+fn library_name() -> OsString {
+    // The minor version of the soname is 5 in OpenPMIx 4.1.
+    let is_recent = |name: &str| {
+        name.strip_prefix("libpmix.so.2.")?.split('.').next()?.parse().ok().map(|minor: u32| minor >= 5)
+    };
+    let of_ranks = || descendants::mapped_file(|name| is_recent(name) == Some(true)).map(OsString::from);
+    std::env::var_os("SSI_PMIX_LIBRARY").or_else(of_ranks).unwrap_or_else(|| "libpmix.so.2".into())
 }
 
 /// Relays `first` and every later connection to `server`, on a thread.

@@ -86,6 +86,20 @@ fn mpi4py_on_open_mpi_forms_one_world() {
 }
 
 #[test]
+fn the_pmix_server_uses_the_library_of_the_ranks() {
+    let cluster = cluster!(1);
+    let source = "#!/usr/bin/python3
+import os
+from mpi4py import MPI
+print(*{os.path.dirname(line.split()[-1]) for line in open(f'/proc/{os.getppid()}/maps') if 'libpmix.so' in line})
+";
+    let (program, dir) = (file(&cluster, "maps.py", source), cluster.dir.display());
+    let copy = format!("cp -P $(pkg-config --variable=libdir pmix)/libpmix.so.2* {dir}");
+    let job = format!("ssirun --localview env LD_PRELOAD={dir}/libpmix.so.2 {program}");
+    assert_eq!(cluster.ok(1, &format!("{copy}; {job}")), dir.to_string());
+}
+
+#[test]
 fn printed_lines_survive_an_abort_and_bytes_stay_exact() {
     let cluster = cluster!(2);
     // One line through the buffer of Python, and one through that of the C library.
