@@ -6,6 +6,7 @@
 
 mod exchanges;
 mod ffi;
+mod group;
 mod namespace;
 mod types;
 mod upcalls;

@@ -4,6 +4,7 @@ mod command_line;
 mod dynamic;
 mod life_cycle;
 mod mpi;
+mod pmix;
 mod slurm;
 
 use serde_json::Value;

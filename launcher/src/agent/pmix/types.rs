@@ -108,6 +108,7 @@ union Data {
     u64: u64,
     text: *const c_char,
     blob: Blob,
+    proc: *const Proc,
     array: *const DataArray,
     whole: [u64; 3],
 }
@@ -172,6 +173,23 @@ impl RawInfo {
         }
     }
 
+    pub fn proc(&self) -> Option<&Proc> {
+        // SAFETY: the field that `kind` names.
+        (self.value.kind == kind::PROC).then(|| unsafe { self.value.data.proc.as_ref() })?
+    }
+
+    /// Empty unless the value is an array of attributes.
+    pub fn list(&self) -> &[RawInfo] {
+        // SAFETY: the field that `kind` names, and items of the type that the array names.
+        unsafe {
+            let array =
+                (self.value.kind == kind::DATA_ARRAY).then(|| self.value.data.array.as_ref()).flatten();
+            array
+                .filter(|array| array.kind == kind::INFO)
+                .map_or(&[], |array| slice(array.array.cast(), array.size))
+        }
+    }
+
     /// A copy for publishing, if the value is a string, a byte object or a number.
     pub fn entry(&self) -> Option<Entry> {
         let data = self.bytes().or_else(|| {
@@ -218,6 +236,8 @@ pub enum Value {
     Size(u64),
     Blob(Bytes),
     Procs(Vec<Proc>),
+    /// A list of a rank's name and then its values.
+    Entries(Proc, Vec<Entry>),
     List(Vec<Info>),
 }
 
@@ -252,6 +272,18 @@ impl Arena {
                 let array =
                     DataArray { kind: kind::PROC, size: procs.len(), array: self.keep(procs.clone()).cast() };
                 (kind, data.array) = (kind::DATA_ARRAY, self.keep(vec![array]));
+            }
+            Value::Entries(owner, entries) => {
+                data.proc = self.keep(vec![owner.clone()]);
+                let owner = RawValue { kind: kind::PROC, data };
+                let mut raw = vec![RawInfo { key: padded(b"pmix.procid"), flags: 0, value: owner }];
+                raw.extend(entries.iter().map(|entry| RawInfo {
+                    key: padded(entry.key.as_bytes()),
+                    flags: 0,
+                    value: self.published_value(entry),
+                }));
+                let array = DataArray { kind: kind::INFO, size: raw.len(), array: self.keep(raw).cast() };
+                return RawValue { kind: kind::DATA_ARRAY, data: Data { array: self.keep(vec![array]) } };
             }
             Value::List(infos) => {
                 let array =

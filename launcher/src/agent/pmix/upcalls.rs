@@ -4,9 +4,10 @@
 //! loop. For what has no function here, the library answers "not supported" at once.
 #![allow(unsafe_code)]
 
+use super::group::Group;
 use super::types::{
-    App, Arena, NOT_SUPPORTED, OPERATION_SUCCEEDED, Opaque, Proc, Published, RawInfo, SUCCESS, Status, Value,
-    find, slice, string, strings,
+    App, Arena, NOT_SUPPORTED, OPERATION_SUCCEEDED, Opaque, Proc, Published, RawInfo, SUCCESS, Status, find,
+    slice, string, strings,
 };
 use crate::pmi::Phase;
 use crate::protocol::{
@@ -57,8 +58,7 @@ pub enum Upcall {
 enum Callback {
     Status(StatusCallback),
     Data(DataCallback),
-    /// With the members.
-    Group(InfoCallback, Vec<Proc>),
+    Group(InfoCallback, Group),
     Lookup(LookupCallback),
     Spawn(SpawnCallback),
 }
@@ -107,12 +107,8 @@ impl Completion {
                     let start = arena.keep(data.to_vec());
                     callback(status, start, data.len(), argument, release, Box::into_raw(arena).cast())
                 }
-                Callback::Group(callback, members) => {
-                    let mut results = vec![
-                        (c"pmix.grp.ctxid", Value::Size(context)),
-                        (c"pmix.grp.mbrs", Value::Procs(members)),
-                    ];
-                    results.extend((!data.is_empty()).then_some((c"pmix.grp.endpt", Value::Blob(data))));
+                Callback::Group(callback, group) => {
+                    let results = group.results(context, data);
                     let start = arena.infos(&results);
                     callback(status, start, results.len(), argument, release, Box::into_raw(arena).cast())
                 }
@@ -254,9 +250,9 @@ unsafe extern "C" fn group(
         1 if !is_open => Collective::GroupDestruct,
         _ => return NOT_SUPPORTED,
     };
-    let data = find(infos, "pmix.grp.endpt").and_then(RawInfo::bytes).unwrap_or_default();
+    let (group, data) = Group::new(procs, infos);
     let fence = Fence { kind: kind.into(), group: text(&name), data, ..Fence::default() };
-    queue(Upcall::Fence(procs.into(), fence, Completion(Callback::Group(callback, procs.into()), argument)))
+    queue(Upcall::Fence(procs.into(), fence, Completion(Callback::Group(callback, group), argument)))
 }
 
 extern "C" fn direct_modex(

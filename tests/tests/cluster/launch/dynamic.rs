@@ -37,7 +37,7 @@ fn spawned_ranks_take_free_slots_within_the_allocation() {
         ("ssirun -l -H node1:2,node3", "spawn 2 report", "[1] node1/p/2 [2] node3/p/2"),
         ("ssirun", "spawn 1 report host=node3", "node3/p/1"),
         ("ssirun -H node1", "spawn 1 pwd wdir=/usr", "/usr"),
-        ("ssirun -H 1,2,3", r#"spawn 1 "spawn 1 report host=localhost""#, "node2/p/1"),
+        ("ssirun -H 1:1,2,3", r#"spawn 1 "spawn 1 report host=localhost""#, "node2/p/1"),
         ("ssirun -H 1:2,2:3", "ask get_universe_size; echo ${reply##*=}", "5"),
         ("ssirun -usize 9", "ask get_universe_size; echo ${reply##*=}", "9"),
         // The second spawn needs the slots of the first.
@@ -64,15 +64,15 @@ fn spawned_ranks_take_free_slots_within_the_allocation() {
 fn spawned_ranks_share_the_fate_of_their_job() {
     let cluster = cluster!(2);
     let parent = file(&cluster, "parent", PMI_PARENT);
-    let run = |script: &str| format!("ssirun -n 1 -H node1,node2 {parent} '{script}'");
+    let run = |script: &str| format!("ssirun -n 1 -H node1:1,node2 {parent} '{script}'");
     fails(&cluster, &run(r#"spawn 1 "exit 5"; sleep 100"#), 5, &["rank 1 on node2", "without MPI_Finalize"]);
     fails(&cluster, &run(r#"spawn 1 : "" absent; sleep 100"#), 127, &["rank 1: node2: exec absent"]);
 
-    // The parent ends first, and the first child's agent does not stay.
+    // The parent ends first, and the world of the first child is not counted any more.
     let job = start(&cluster, 1, &run(r#"spawn 1 :; spawn 2 "sleep 1212""#));
     wait_count(&cluster, "sleep 1212", 2);
     wait_until("the job lists the running worlds", TIMEOUT, || jobs(&cluster, 2)[0]["ranks"] == 3);
-    cluster.ok(2, &format!("ssi job kill {}", jobs(&cluster, 2)[0]["id"].to_string().trim_matches('"')));
+    cluster.ok(2, &format!("ssi job kill {}", jobs(&cluster, 2)[0]["id"]));
     assert_eq!(finish(job).code, 143);
     wait_count(&cluster, "sleep 1212", 0);
 }
@@ -125,36 +125,6 @@ if world.rank == 0:
     let ran = cluster.sh(1, &format!("ssirun -ppn 1 {program}"));
     assert_eq!((ran.code, ran.out.trim()), (0, "node2 refused refused"), "{ran:?}");
     assert!(ran.err.contains("no rank of this job has opened the port \"12345.0:678\""), "{ran:?}");
-}
-
-/// What Open MPI 5 does for MPI_Comm_create_from_group. Debian has only version 4, so this calls PMIx itself.
-#[test]
-fn pmix_groups_get_one_context_id_each() {
-    let cluster = cluster!(2);
-    let source = r#"#include <pmix.h>
-#include <stdio.h>
-int main(void) {
-    pmix_proc_t all; pmix_info_t assign, *results; size_t count;
-    if (PMIx_Init(&all, NULL, 0)) return 1;
-    pmix_value_t address = {PMIX_STRING, {.string = "address"}};
-    if (PMIx_Put(PMIX_GLOBAL, "key", &address) || PMIx_Commit()) return 1;
-    all.rank = PMIX_RANK_WILDCARD;
-    PMIx_Info_load(&assign, PMIX_GROUP_ASSIGN_CONTEXT_ID, NULL, PMIX_BOOL);
-    for (int round = 0; round < 2; round++) {
-        if (PMIx_Group_construct("group", &all, 1, &assign, 1, &results, &count)) return 2;
-        for (size_t i = 0; i < count; i++)
-            if (PMIX_CHECK_KEY(&results[i], PMIX_GROUP_CONTEXT_ID)) printf("%zx\n", results[i].value.data.size);
-        if (PMIx_Group_destruct("group", NULL, 0)) return 3;
-    }
-    return PMIx_Finalize(NULL, 0);
-}"#;
-    let program = cluster.dir.join("group").display().to_string();
-    let source = file(&cluster, "group.c", source);
-    cluster.ok(1, &format!("cc -o {program} {source} $(pkg-config --cflags --libs pmix)"));
-    assert_eq!(
-        cluster.ok(1, &format!("ssirun -H 1:2,2 {program} | sort | uniq -c | xargs")),
-        "3 fffffffe 3 ffffffff"
-    );
 }
 
 #[test]
