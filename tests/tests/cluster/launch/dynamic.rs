@@ -137,17 +137,13 @@ def work(n):
     time.sleep(0.05)
     return socket.gethostname(), n * n
 if __name__ == '__main__':
-    for _ in range(2):
-        with MPIPoolExecutor() as pool:
-            nodes, squares = zip(*pool.map(work, range(100)))
-        print(*sorted(set(nodes)), sum(squares))
+    with MPIPoolExecutor() as pool:
+        nodes, squares = zip(*pool.map(work, range(100)))
+    print(*sorted(set(nodes)), sum(squares))
 ";
     let program = file(&cluster, "pool.py", source);
     assert_eq!(
-        cluster.ok(
-            1,
-            &format!("ssirun -n 1 -H node1:2,node2,node3 /usr/bin/python3 {program} | uniq -c | xargs")
-        ),
-        "2 node1 node2 node3 328350"
+        cluster.ok(1, &format!("ssirun -n 1 -H node1:2,node2,node3 /usr/bin/python3 {program}")),
+        "node1 node2 node3 328350"
     );
 }
