@@ -1,6 +1,6 @@
 //! The variables that tell a rank its place in the job and how to reach PMI.
 
-use super::spawn::c_string;
+use super::spawn::{PMI_FD, c_string};
 use crate::protocol::{Mpi, Plan};
 use std::ffi::CString;
 use std::path::Path;
@@ -28,15 +28,23 @@ const STALE: [&str; 19] = [
     "OMPI_MCA_btl_sm_backing_directory=/dev/shm/ssi-job-",
 ];
 
+/// What tells a rank that it was spawned.
+const OF_SPAWNED: [&str; 2] = ["PMI_SPAWNED=", "OMPI_PARENT_PORT="];
+
 pub fn has_pmi1(plan: &Plan) -> bool {
     matches!(plan.mpi(), Mpi::Auto | Mpi::Pmi1)
 }
 
 /// The environment that the local ranks of one program share. `added` does not override the user's settings.
-pub fn of_app(plan: &Plan, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
-    let is_stale = |pair: &[u8]| STALE.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
+pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
+    let of_node = &plan.nodes[node as usize].env;
+    let replaced = of_node.iter().filter_map(|pair| pair.split_inclusive('=').next());
+    let dropped: Vec<&str> =
+        STALE.into_iter().chain(replaced).chain(OF_SPAWNED.into_iter().filter(|_| plan.world == 0)).collect();
+    let is_dropped = |pair: &[u8]| dropped.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
     let mut env: Vec<CString> =
-        plan.apps[app].env.iter().filter(|pair| !is_stale(pair)).map(c_string).collect();
+        plan.apps[app].env.iter().filter(|pair| !is_dropped(pair)).map(c_string).collect();
+    env.extend(of_node.iter().map(c_string));
     let size = plan.placement.len();
     let ours = [
         format!("SSI_JOB_ID={}", plan.job),
@@ -45,11 +53,13 @@ pub fn of_app(plan: &Plan, app: usize, local_size: usize, added: &[String]) -> V
         format!("OMPI_COMM_WORLD_LOCAL_SIZE={local_size}"),
     ];
     env.extend(ours.map(c_string));
-    env.extend(has_pmi1(plan).then(|| c_string("PMI_FD=3")));
+    env.extend(has_pmi1(plan).then(|| c_string(format!("PMI_FD={PMI_FD}"))));
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
     env.extend((plan.mpi() != Mpi::Pmix).then(|| c_string(format!("PMI_SIZE={size}"))));
     let version = (plan.mpi() == Mpi::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");
-    for pair in added.iter().map(String::as_str).chain(version) {
+    for pair in
+        added.iter().map(String::as_str).chain(version).chain((plan.world != 0).then_some("PMI_SPAWNED=1"))
+    {
         let name = pair.split_inclusive('=').next().unwrap_or_default();
         if !env.iter().any(|set| set.as_bytes().starts_with(name.as_bytes())) {
             env.push(c_string(pair));
@@ -76,6 +86,9 @@ pub fn for_open_mpi(directory: &Path, local_size: usize) -> Vec<String> {
         "JSM_JSRUN_PORT=1".into(),
         // It must not bind itself.
         "OMPI_MCA_orte_bound_at_launch=1".into(),
+        // Its mpirun gives ranks a terminal, so that stdout is line-buffered. These do that for versions 4 and 5 on a pipe.
+        "OMPI_MCA_ess_base_stream_buffering=1".into(),
+        "OMPI_MCA_ompi_stream_buffering=1".into(),
         format!("OMPI_MCA_mpi_oversubscribe={}", u8::from(local_size > cpus)),
         format!("OMPI_MCA_btl_vader_backing_directory={}", directory.display()),
         format!("OMPI_MCA_btl_sm_backing_directory={}", directory.display()),

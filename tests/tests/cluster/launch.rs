@@ -1,8 +1,11 @@
 //! `ssirun`: command lines, placement, the life cycle of jobs, and MPI libraries.
 
 mod command_line;
+mod dynamic;
 mod life_cycle;
 mod mpi;
+mod pmix;
+mod slurm;
 
 use serde_json::Value;
 use ssi_tests::{Cluster, Ran};

@@ -1,16 +1,24 @@
 //! The description of a job in the attributes of the PMIx standard.
 
-use super::ffi::Info;
-use super::ffi::Value::{Flag, List, NodeMap, ProcMap, Rank, Text, U16, U32};
-use crate::protocol::Plan;
+use super::types::Info;
+use super::types::Value::{Flag, List, Rank, Text, U16, U32};
+use crate::binding::Locality;
+use crate::protocol::{Plan, WorldSize};
 
-pub fn describe(plan: &Plan, node: u32, directory: &str) -> Vec<Info> {
+/// Another world of the job. Its ranks have their own servers, so even on this node they count as remote: Open MPI needs
+/// all ranks to agree on who is local, and uses shared memory only within a world.
+pub fn describe_other(world: WorldSize) -> Vec<Info> {
+    vec![(c"pmix.job.size", U32(world.ranks))]
+}
+
+/// `localities` are those of this node's ranks, if they are bound.
+pub fn describe(plan: &Plan, node: u32, directory: &str, localities: &[Locality]) -> Vec<Info> {
     let mut by_node = vec![Vec::new(); plan.nodes.len()];
     let mut processes = Vec::new();
     for (rank, &at) in (0..).zip(&plan.placement) {
         let (local, app) = (by_node[at as usize].len() as u16, plan.app_of(rank));
         by_node[at as usize].push(rank);
-        let process = vec![
+        let mut process = vec![
             (c"pmix.rank", Rank(rank)),
             (c"pmix.grank", Rank(rank)),
             (c"pmix.appnum", U32(app as u32)),
@@ -19,6 +27,13 @@ pub fn describe(plan: &Plan, node: u32, directory: &str) -> Vec<Info> {
             (c"pmix.nrank", U16(local)),
             (c"pmix.nodeid", U32(at)),
         ];
+        if let Some(locality) = localities.get(usize::from(local)).filter(|_| at == node) {
+            process.extend([
+                (c"pmix.locstr", Text(locality.objects.clone())),
+                (c"pmix.cpuset", Text(locality.cpus.clone())),
+                (c"pmix.pkgrank", U16(locality.package_rank)),
+            ]);
+        }
         processes.push((c"pmix.pdata", List(process)));
     }
     let list = |ranks: &Vec<u32>| ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
@@ -27,12 +42,13 @@ pub fn describe(plan: &Plan, node: u32, directory: &str) -> Vec<Info> {
     let mut job = vec![
         (c"pmix.jobid", Text(plan.job.to_string())),
         (c"pmix.job.size", U32(size)),
-        (c"pmix.univ.size", U32(size)),
-        (c"pmix.max.size", U32(size)),
+        (c"pmix.univ.size", U32(plan.universe_size())),
+        (c"pmix.max.size", U32(plan.universe_size())),
+        (c"pmix.spawned", Flag(plan.world != 0)),
         (c"pmix.job.napps", U32(plan.apps.len() as u32)),
         (c"pmix.num.nodes", U32(names.len() as u32)),
-        (c"pmix.nmap", NodeMap(names.join(","))),
-        (c"pmix.pmap", ProcMap(by_node.iter().map(list).collect::<Vec<_>>().join(";"))),
+        (c"pmix.nmap", Text(format!("raw:{}", names.join(",")))),
+        (c"pmix.pmap", Text(format!("raw:{}", by_node.iter().map(list).collect::<Vec<_>>().join(";")))),
         (c"pmix.local.size", U32(here.len() as u32)),
         (c"pmix.node.size", U32(here.len() as u32)),
         (c"pmix.lpeers", Text(list(here))),

@@ -68,6 +68,9 @@ pub struct Ssirun {
     /// Allow more ranks than a batch allocation or max_slots has room for.
     #[arg(long, alias = "overcommit", help_heading = PLACEMENT)]
     pub(super) oversubscribe: bool,
+    /// MPI_UNIVERSE_SIZE [default: the slots of the host list or allocation, or else the cluster's CPUs].
+    #[arg(long, value_name = "N", value_parser = values::count, help_heading = PLACEMENT)]
+    pub(super) usize: Option<u32>,
     /// Print each rank's node and CPUs to stderr.
     #[arg(long, alias = "display-map", help_heading = PLACEMENT)]
     pub(super) report_bindings: bool,
@@ -94,6 +97,9 @@ pub struct Ssirun {
     /// Put the rank in front of each line of output.
     #[arg(short = 'l', long, visible_aliases = ["label", "tag-output"], help_heading = STREAMS)]
     pub(super) prepend_rank: bool,
+    /// Give each rank a terminal as its stdout, so that it writes every line at once.
+    #[arg(short, long, help_heading = STREAMS)]
+    pub(super) unbuffered: bool,
     /// Write stdout and stderr to files: %r or %t is the rank, %h or %N the node, %j the job.
     #[arg(short, long, value_name = "PATTERN", help_heading = STREAMS)]
     pub(super) output: Option<String>,

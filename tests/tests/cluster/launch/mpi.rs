@@ -41,6 +41,18 @@ fn barriers_are_strict_and_cost_messages_per_node() {
 }
 
 #[test]
+fn a_wrapper_may_use_descriptors_3_to_9() {
+    let cluster = cluster!(2);
+    let client = file(&cluster, "client", PMI_CLIENT);
+    let wrapper = format!("#!/bin/sh\nexec 3>&1 4>&1 5>&1 6>&1 7>&1 8>&1 9>&1\n{client} >&9\n");
+    let wrapper = file(&cluster, "wrapper", &wrapper);
+    assert_eq!(cluster.ok(1, &format!("ssirun -ppn 1 {wrapper} | sort | xargs")), "found found p0");
+    // Among so many ranks, the agent's end of some pipe or socket has the number of PMI_FD itself.
+    let open = "ssirun --localview -H 1:24 sh -c 'ls /proc/$$/fd; :' | sort -n | uniq -c | xargs";
+    assert_eq!(cluster.ok(1, open), "24 0 24 1 24 2 24 47");
+}
+
+#[test]
 fn mpi4py_on_open_mpi_forms_one_world() {
     let cluster = cluster!(3);
     let program = file(&cluster, "world.py", MPI4PY);
@@ -71,6 +83,62 @@ fn mpi4py_on_open_mpi_forms_one_world() {
         &["node3", "install libpmix2"],
     );
     assert_eq!(cluster.ok(1, "onall ls /dev/shm"), "");
+}
+
+#[test]
+fn the_pmix_server_uses_the_library_of_the_ranks() {
+    let cluster = cluster!(1);
+    let source = "#!/usr/bin/python3
+import os
+from mpi4py import MPI
+print(*{os.path.dirname(line.split()[-1]) for line in open(f'/proc/{os.getppid()}/maps') if 'libpmix.so' in line})
+";
+    let (program, dir) = (file(&cluster, "maps.py", source), cluster.dir.display());
+    let copy = format!("cp -P $(pkg-config --variable=libdir pmix)/libpmix.so.2* {dir}");
+    let job = format!("ssirun --localview env LD_PRELOAD={dir}/libpmix.so.2 {program}");
+    assert_eq!(cluster.ok(1, &format!("{copy}; {job}")), dir.to_string());
+}
+
+#[test]
+fn printed_lines_survive_an_abort_and_bytes_stay_exact() {
+    let cluster = cluster!(2);
+    // One line through the buffer of Python, and one through that of the C library.
+    let source = "#!/usr/bin/python3
+import ctypes, sys
+from mpi4py import MPI
+print('python')
+ctypes.CDLL(None).puts(b'c')
+MPI.COMM_WORLD.Barrier()
+MPI.COMM_WORLD.Abort(3) if MPI.COMM_WORLD.rank else MPI.COMM_WORLD.Barrier()
+";
+    let program = file(&cluster, "fail.py", source);
+    let lines = |command: &str| {
+        cluster.ok(1, &format!("unset PYTHONUNBUFFERED; ssirun -ppn 1 {command} | sort | xargs"))
+    };
+    for command in [program.clone(), format!("/usr/bin/python3 -B {program}"), format!("-u env {program}")] {
+        assert_eq!(lines(&command), "c c python python", "{command}");
+    }
+    // Behind a wrapper the rank has a pipe, and Open MPI sets the buffering.
+    assert_eq!(lines(&format!("env {program}")), "c c");
+    assert_eq!(cluster.ok(1, "ssirun sh -c 'test -t 1 || echo pipe'"), "pipe");
+    cluster.ok(1, "cd /dev/shm; head -c 1M /dev/urandom > data; ssirun -u -H node2 cat < data | cmp - data");
+}
+
+#[test]
+fn open_mpi_knows_which_ranks_share_a_socket() {
+    let cluster = cluster!(1);
+    // 6 is OMPI_COMM_TYPE_SOCKET, and 2 is OMPI_COMM_TYPE_CORE.
+    let source = "#!/usr/bin/python3
+from mpi4py import MPI
+world = MPI.COMM_WORLD
+seen = world.gather([world.Split_type(kind).allgather(world.rank) for kind in (6, 2)])
+if seen:
+    print(*seen)
+";
+    let program = file(&cluster, "split.py", source);
+    let job =
+        format!("HWLOC_SYNTHETIC='pack:2 core:2 pu:1' ssirun -n 3 --map-by socket --bind-to core {program}");
+    assert_eq!(cluster.ok(1, &job), "[[0, 2], [0]] [[1], [1]] [[0, 2], [2]]");
 }
 
 #[test]
