@@ -19,6 +19,7 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 const PROBLEMS_MAX: usize = 100;
 /// A store with less than a tenth left is nearly full, unless that is more than this.
 const AMPLE_BYTES: u64 = 20 << 30;
+const METADATA_LOW_BYTES: u64 = 256 << 20;
 
 /// Runs until it is dropped.
 pub async fn count_files(server: &MetadataServer) {
@@ -157,6 +158,12 @@ impl MetadataServer {
                 }
             }
             (StoreState::None, _) => {}
+        }
+        if let Some(spare) =
+            self.group.lock().spare_bytes.get(&node).filter(|spare| **spare < METADATA_LOW_BYTES)
+        {
+            let what = format!("the metadata on node {node} can grow by only {} MiB", spare >> 20);
+            add(CauseKind::LowSpace, what, "remove files, or make room on the disk of its mdt_dir".into());
         }
         if record.is_unverified {
             let what = format!(
