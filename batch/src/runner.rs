@@ -28,12 +28,14 @@ const KILLED: u8 = 128 + libc::SIGKILL as u8;
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
-/// stdout and stderr, each with its mode, the directory and the command.
+/// stdout and stderr, each with its mode, the directory and the command. The files are opened for appending,
+/// because a program that shares a file offset with its parent cannot migrate.
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
 unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE
-if [ "$2" = append ]; then exec >>"$1"; else exec >"$1"; fi
-if [ "$1" = "$3" ]; then exec 2>&1; elif [ "$4" = append ]; then exec 2>>"$3"; else exec 2>"$3"; fi
+[ "$2" = append ] || : >"$1"
+exec >>"$1"
+if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || : >"$3"; exec 2>>"$3"; fi
 [ -z "$5" ] || cd "$5" || exit
 shift 5
 exec "$@""#;
