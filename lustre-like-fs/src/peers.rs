@@ -150,21 +150,22 @@ impl Peers {
         &self,
         ClientId { node, incarnation }: ClientId,
         call: Callback,
-    ) -> Result<(), Error> {
+    ) -> Result<CallbackResponse, Error> {
         let ino = if let Callback::Revoke(revoke) = &call {
             revoke.locks.first().map_or(0, |lock| lock.ino)
         } else {
             0
         };
-        let head =
-            CallbackRequest { sender: self.sender, incarnation, call: Some(call) }.encode_to_vec().into();
+        let head = CallbackRequest { sender: self.sender, incarnation, call: Some(call), accepts_kept: true }
+            .encode_to_vec()
+            .into();
         let message = Message { head, bulk: Bytes::new() };
         let call =
             Call { node: Some(node), service: CALLBACKS, priority: Priority::Lock, message, slow: true };
         let nothing = Exposure::default();
         tokio::select! {
             biased;
-            reply = self.call(call, &nothing) => checked::<CallbackResponse>(reply?.0).map(drop),
+            reply = self.call(call, &nothing) => checked(reply?.0),
             never = self.notice_wait(ino, || format!("the file cache of node {node}")) => never,
         }
     }

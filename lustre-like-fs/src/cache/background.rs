@@ -123,7 +123,7 @@ impl Cache {
         }
         self.resumed.wait().await;
         self.drain_all(client).await;
-        self.revoke_all(client, false).await?;
+        self.revoke_all(client, false, false).await?;
         self.exchange(&MetadataCall::Leave(()), false, false, |_, reply| checked(reply.response).map(drop))
             .await?
     }

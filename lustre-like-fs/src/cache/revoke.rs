@@ -5,7 +5,9 @@ use super::state::Step;
 use super::{Cache, now};
 use crate::client::{Client, idempotent, must_retry};
 use crate::error::Error;
-use crate::rpc::{self, Callback, CallbackRequest, CallbackResponse, LockRef, NamesVersion, PROTOCOL};
+use crate::rpc::{
+    self, Callback, CallbackRequest, CallbackResponse, KeptLock, LockRef, NamesVersion, PROTOCOL,
+};
 use crate::wire::{MetaVerb, Place};
 use fabric::{Message, Peer, Reply, Service};
 use prost::Message as _;
@@ -16,12 +18,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long a revocation waits for the reply that it has overtaken, so that the lock is used once.
 const REPLY_WAIT: Duration = Duration::from_millis(20);
 /// An object server that hangs does not hold up a revocation for longer.
 const SIZE_WAIT: Duration = Duration::from_secs(1);
+/// A new leader serves no request until all caches have answered, so it is told of the locks whose I/O takes longer.
+const IO_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// Handles the callbacks to a client's cache.
@@ -30,9 +34,12 @@ pub struct Callbacks(pub Client, pub Arc<Cache>);
 impl Service for Callbacks {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         Reply::later(async move {
-            let errno = self.execute(from, request).await.map_or_else(|error| rpc::code(&error), |()| 0);
+            let (errno, kept) = self
+                .execute(from, request)
+                .await
+                .map_or_else(|error| (rpc::code(&error), Vec::new()), |kept| (0, kept));
             Message {
-                head: CallbackResponse { errno, protocol: PROTOCOL }.encode_to_vec().into(),
+                head: CallbackResponse { errno, protocol: PROTOCOL, kept }.encode_to_vec().into(),
                 ..Message::default()
             }
         })
@@ -40,7 +47,7 @@ impl Service for Callbacks {
 }
 
 impl Callbacks {
-    async fn execute(&self, from: Peer, message: Message) -> Result<(), Error> {
+    async fn execute(&self, from: Peer, message: Message) -> Result<Vec<KeptLock>, Error> {
         let Callbacks(client, cache) = self;
         let request = CallbackRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
         cache.peers.admit(from.node, request.sender)?;
@@ -50,18 +57,16 @@ impl Callbacks {
         }
         cache.resumed.wait().await;
         match request.call.ok_or(Errno::NOSYS)? {
-            Callback::Revoke(revoke) => cache.revoke(client, &revoke.locks).await,
-            Callback::RevokeCaching(()) => cache.revoke_all(client, true).await,
-            Callback::RevokeAll(()) => cache.revoke_all(client, false).await,
+            Callback::Revoke(revoke) => cache.revoke(client, &revoke.locks).await?,
+            Callback::RevokeCaching(()) => return cache.revoke_all(client, true, request.accepts_kept).await,
+            Callback::RevokeAll(()) => return cache.revoke_all(client, false, request.accepts_kept).await,
             Callback::Flush(()) => {
                 cache.drain_all(client).await;
-                cache.flush().await
+                cache.flush().await?
             }
-            Callback::Grown(ino) => {
-                cache.push_size(client, ino).await;
-                Ok(())
-            }
+            Callback::Grown(ino) => cache.push_size(client, ino).await,
         }
+        Ok(Vec::new())
     }
 }
 
@@ -82,11 +87,16 @@ impl Cache {
         self: &Arc<Self>,
         client: &Client,
         only_caching: bool,
-    ) -> Result<(), Error> {
+        may_keep: bool,
+    ) -> Result<Vec<KeptLock>, Error> {
         self.outlive_predecessor().await;
         let inos = self.state().begin_revoking_all(only_caching);
-        self.give_up(client, inos, false).await?;
-        self.flush().await
+        let kept = self.give_up_by(client, inos, false, may_keep.then(|| Instant::now() + IO_WAIT)).await?;
+        for ino in kept.iter().map(|kept| kept.lock.ino) {
+            let (cache, client) = (self.clone(), client.clone());
+            tokio::spawn(async move { cache.give_up(&client, vec![ino], true).await });
+        }
+        self.flush().await.map(|()| kept)
     }
 
     /// What the last daemon let the kernel cache is not known, so no lock is given up before that has expired.
@@ -114,6 +124,18 @@ impl Cache {
         inos: Vec<u64>,
         tell: bool,
     ) -> Result<(), Error> {
+        self.give_up_by(client, inos, tell, None).await.map(drop)
+    }
+
+    /// The same, except for the locks that are still in use at the `deadline`, which it returns.
+    async fn give_up_by(
+        self: &Arc<Self>,
+        client: &Client,
+        inos: Vec<u64>,
+        tell: bool,
+        deadline: Option<Instant>,
+    ) -> Result<Vec<KeptLock>, Error> {
+        let mut kept = Vec::new();
         inos.iter().for_each(|&ino| self.start_writes(client, ino));
         for ino in inos {
             tokio::task::coop::consume_budget().await;
@@ -124,7 +146,13 @@ impl Cache {
                 match step {
                     Step::Wait => {
                         self.start_writes(client, ino);
-                        changed.await;
+                        match deadline {
+                            None => changed.await,
+                            Some(deadline) if Instant::now() < deadline => {
+                                drop(timeout_at(deadline, changed).await)
+                            }
+                            Some(_) => break kept.extend(self.state().kept(ino)),
+                        }
                         continue;
                     }
                     Step::InvalidatePages { range, read_only } => {
@@ -152,7 +180,7 @@ impl Cache {
             }
             self.changed.notify_waiters();
         }
-        Ok(())
+        Ok(kept)
     }
 
     async fn invalidate_attributes(&self, ino: u64, until: Duration, listing: bool) {

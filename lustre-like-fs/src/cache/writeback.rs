@@ -113,16 +113,31 @@ impl Cache {
     }
 
     /// Returns how many bytes were taken.
-    pub async fn write(self: &Arc<Self>, client: &Client, lock: &Io, write: Write<'_>) -> Result<u64, Error> {
+    pub async fn write(
+        self: &Arc<Self>,
+        client: &Client,
+        lock: &Io,
+        mut write: Write<'_>,
+    ) -> Result<u64, Error> {
         let mut permit = self.writeback.permits.clone().try_acquire_owned().ok();
         loop {
+            let mut finished = pin!(self.writeback.finished.notified());
+            if permit.is_none() {
+                finished.as_mut().enable();
+                // Other files may hold all buffers for long, while they wait for a store.
+                write.through |= !self.has_buffers(lock.ino());
+            }
             match self.add(client, lock, &write, &mut permit) {
                 Added::Buffered => return Ok(write.data.len() as u64),
                 Added::Sending(task) => return task.await.map_err(|_| Error::Stopped)?,
                 Added::Overlaps => self.drain(client, lock.ino()).await,
                 Added::NeedsPermit => {
                     self.start_all_writes(client);
-                    permit = self.writeback.permits.clone().acquire_owned().await.ok();
+                    permit = tokio::select! {
+                        biased;
+                        permit = self.writeback.permits.clone().acquire_owned() => permit.ok(),
+                        () = finished => None,
+                    };
                 }
             }
         }
@@ -150,7 +165,7 @@ impl Cache {
         };
         let gathers = !write.through && range.end - range.start < FULL_BYTES / 2;
         let continued = file.filter(|_| gathers).and_then(|file| file.gathering.iter().position(continues));
-        if continued.is_none() && permit.is_none() {
+        if continued.is_none() && permit.is_none() && (file.is_some() || !write.through) {
             return Added::NeedsPermit;
         }
         let file = files.by_ino.entry(ino).or_default();

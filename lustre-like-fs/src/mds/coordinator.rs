@@ -122,15 +122,10 @@ impl<S: Store> Coordinator<S> {
 
     fn complete(&mut self, request: &CacheRequest, response: &mut CacheResponse) -> Result<(), Error> {
         response.inos = request.wants_inos.then(|| self.namespace.take_inos()).transpose()?;
-        self.add_servers(response);
-        Ok(())
-    }
-
-    /// Tells a client where its new objects may go.
-    pub fn add_servers(&self, response: &mut CacheResponse) {
         response.servers = self.namespace.servers().iter().map(|node| node.0).collect();
         response.racks = Some(&self.namespace.racks).filter(|racks| !racks.first.is_empty()).cloned();
         response.copies = self.namespace.index.settings.copies();
+        Ok(())
     }
 
     fn execute(

@@ -255,8 +255,9 @@ impl MetadataServer {
     /// A client keeps its locks until it has confirmed, however long that takes, or its node is DOWN.
     async fn call_back(self: Arc<Self>, client: ClientId, callback: Callback) {
         while self.with(|core| Ok(core.coordinator.has_client(client))).unwrap_or(false) {
-            if self.peers.callback(client, callback.clone()).await.is_ok() {
+            if let Ok(response) = self.peers.callback(client, callback.clone()).await {
                 let _ = self.with(|core| {
+                    core.coordinator.adopt(client, &response.kept);
                     core.coordinator.confirmed(client, &callback);
                     self.send_callbacks(core);
                     Ok(())
@@ -347,7 +348,7 @@ impl MetadataServer {
                 clients.retain(|client| !rpc::has_ended(&self.peers.view(), client.node, client.incarnation));
                 let flushes =
                     clients.into_iter().map(|client| self.peers.callback(client, Callback::Flush(())));
-                join_all(flushes).await.into_iter().collect::<Result<(), _>>()?;
+                join_all(flushes).await.into_iter().try_for_each(|flushed| flushed.map(drop))?;
             }
             MetadataCall::Lock(lock) => return self.lock(from, sender, lock).await,
             MetadataCall::HeldLocks(()) => {
@@ -428,7 +429,6 @@ impl MetadataServer {
                 MetadataCall::Leave(()) => coordinator.remove(client)?,
                 _ => coordinator.release_all(client, request.number),
             }
-            coordinator.add_servers(&mut response);
             self.add_credit(coordinator, &mut response);
             Ok(response)
         });

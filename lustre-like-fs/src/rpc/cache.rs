@@ -191,6 +191,9 @@ pub struct CallbackRequest {
     pub incarnation: u64,
     #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38")]
     pub call: Option<Callback>,
+    /// The sender understands [`CallbackResponse::kept`].
+    #[prost(bool, tag = "64")]
+    pub accepts_kept: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -224,6 +227,17 @@ pub struct CallbackResponse {
     pub errno: u32,
     #[prost(uint32, tag = "32")]
     pub protocol: u32,
+    /// The locks that the client could not give up with all others, because I/O under them is waiting for a store.
+    #[prost(message, repeated, tag = "33")]
+    pub kept: Vec<KeptLock>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct KeptLock {
+    #[prost(message, required, tag = "1")]
+    pub lock: LockRef,
+    #[prost(uint32, tag = "2")]
+    pub mode: u32,
 }
 
 impl Response for CallbackResponse {

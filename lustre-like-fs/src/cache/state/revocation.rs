@@ -4,7 +4,7 @@ use super::State;
 use crate::cache::log::Record;
 use crate::cache::records::Entry;
 use crate::mds::record;
-use crate::rpc::{Access, LockRef, RequestNumber};
+use crate::rpc::{Access, KeptLock, LockRef, RequestNumber};
 use dlm::Mode;
 use std::ops::Range;
 use std::time::Duration;
@@ -80,6 +80,12 @@ impl State {
             *ino
         };
         entries.map(begin).collect()
+    }
+
+    /// How the server may know the lock on `ino`, until a later release.
+    pub fn kept(&self, ino: u64) -> Option<KeptLock> {
+        let mode = self.records.entries.get(&ino)?.mode as u32;
+        Some(KeptLock { lock: LockRef { ino, number: self.last_number }, mode })
     }
 
     /// The idle locks to be given up so that the cache has at most `bytes`, least recently used first.

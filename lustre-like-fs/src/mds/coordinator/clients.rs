@@ -10,8 +10,8 @@ use crate::mds::namespace::Namespace;
 use crate::mds::record::{self, NodeRecord};
 use crate::mds::store::Store;
 use crate::rpc::{
-    self, CacheRequest, CacheResponse, Callback, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, LockRef,
-    RequestNumber, Resume,
+    self, CacheRequest, CacheResponse, Callback, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, KeptLock,
+    LockRef, RequestNumber, Resume,
 };
 use dlm::Mode;
 use std::collections::BTreeMap;
@@ -67,6 +67,13 @@ impl<S: Store> Coordinator<S> {
         self.sessions
             .entry(client)
             .and_modify(|session| (session.recovery, session.is_requested) = (next, false));
+    }
+
+    /// Takes over locks of an earlier leader. Then only requests for those files wait for them, and not all.
+    pub fn adopt(&mut self, client: ClientId, kept: &[KeptLock]) {
+        for KeptLock { lock, mode } in kept.iter().filter(|_| self.sessions.contains_key(&client)) {
+            self.table.grant(lock.ino, client, rpc::mode_of(*mode), lock.number);
+        }
     }
 
     pub fn has_client(&self, client: ClientId) -> bool {

@@ -145,6 +145,27 @@ fn a_node_is_not_removed_while_the_other_copy_cannot_be_read() {
     }
 }
 
+#[test]
+fn programs_that_wait_for_a_store_hold_up_no_others_also_when_the_leader_changes() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "ssi fs status --wait");
+    let away = super::leader(&cluster, 1);
+    let [one, other] = [away % 3 + 1, (away + 1) % 3 + 1];
+    cluster.ok(one, &format!("ssi fs setstripe -c 1 -i {away} --copies 1 /ssi/f"));
+    let mut writer = Python::on(&cluster, one, "f");
+    writer.eval("os.write(f, bytes(50000)), os.fsync(f)");
+    ssi_tests::faults::signal(&cluster.process(away, "ssid-data"), rustix::process::Signal::STOP);
+    writer.start("sum(os.write(f, bytes(1 << 19)) for _ in range(64)) >> 20, os.fsync(f)");
+    wait_until("a write is under way", PATIENCE, || counter(&cluster, one, "dirty_bytes") >= 1 << 19);
+    let networks = halt(&cluster, &[away]);
+    for node in [one, other] {
+        cluster
+            .ok(node, &format!("cd /ssi; timeout -s KILL 60 sh -c 'seq 500000 > new{node}; sync new{node}'"));
+    }
+    cluster.start_node(&networks[0]);
+    assert_eq!(writer.result(), "(32, None)");
+}
+
 /// Thaws the disk also if the test fails.
 struct Frozen<'a>(&'a Cluster);
 
