@@ -133,8 +133,15 @@ impl Client {
     pub(crate) async fn has_room_for(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
         let file = self.file(ino).await?;
         let has_room = |piece: &Piece| {
-            let granted = self.has_room.lock().get(&self.copies_of(&file, piece.stripe)).copied();
-            file.object(piece.stripe).is_some() && granted.is_some_and(|asked| asked.elapsed() < ROOM_VALID)
+            let (nodes, has_room) = (self.copies_of(&file, piece.stripe), self.has_room.lock());
+            // A new object gets the same further copies as others with its primary.
+            let granted = match file.object(piece.stripe) {
+                Some(_) => has_room.get(&nodes),
+                None => {
+                    has_room.iter().filter(|(known, _)| known[0] == nodes[0]).map(|(_, asked)| asked).max()
+                }
+            };
+            granted.is_some_and(|asked| asked.elapsed() < ROOM_VALID)
         };
         Ok(file.layout.pieces(range.start, range.end - range.start).iter().all(has_room))
     }
