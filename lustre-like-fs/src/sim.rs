@@ -162,28 +162,27 @@ fn what_fsync_confirmed_is_read_back_and_all_heals() {
     }
 }
 
-/// `first` is a seed that showed it when this was written. After a change of the code a later one may.
-fn assert_caught(canary: Canary, first: u64, symptom: &str) {
+fn assert_caught(canary: Canary, symptom: &str) {
     let is_caught = |seed| run(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
-    assert!((first..first + 300).any(is_caught), "{canary:?} goes unnoticed");
+    assert!((0..100).any(is_caught), "{canary:?} goes unnoticed");
 }
 
 #[test]
 fn an_fsync_that_hides_a_lost_write_is_caught() {
-    assert_caught(Canary::IgnoresLostWrites, 0, "was lost");
+    assert_caught(Canary::IgnoresLostWrites, "was lost");
 }
 
 #[test]
 fn a_rebuild_that_destroys_the_good_copy_is_caught() {
-    assert_caught(Canary::EmptiesTarget, 0, "damaged");
+    assert_caught(Canary::EmptiesTarget, "damaged");
 }
 
 #[test]
 fn an_old_disk_that_serves_is_caught() {
-    assert_caught(Canary::IgnoresRollback, 0, "wrong data");
+    assert_caught(Canary::IgnoresRollback, "wrong data");
 }
 
 #[test]
 fn acknowledging_before_the_second_copy_is_caught() {
-    assert_caught(Canary::AcknowledgesEarly, 0, "wrong data");
+    assert_caught(Canary::AcknowledgesEarly, "wrong data");
 }

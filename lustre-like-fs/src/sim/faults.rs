@@ -3,6 +3,7 @@
 //! Faults that destroy synced data strike only while every block has another good copy, so nothing may be lost for good. The
 //! exception is a rollback of a filesystem with one copy, which may give errors, and never old data.
 
+use super::Canary;
 use super::disk::{Condition, Image, PAGE};
 use super::workload::{File, Habit, Model, Phase, Program, UNITS};
 use super::world::{FAILURE_TIMEOUT, OBSERVER, STORES, World};
@@ -95,12 +96,17 @@ pub async fn run(seed: u64) -> u64 {
     });
     let mut kinds: Vec<Fault> =
         (0..2 + world.below(4)).map(|_| FAULTS[world.below(FAULTS.len() as u64) as usize]).collect();
+    kinds.extend((world.below(3) == 0).then_some(Fault::Rollback));
     kinds.extend((!is_strict && world.below(3) == 0).then_some(Fault::Rot));
     kinds.push(
         [Fault::PowerCut, Fault::OrderlyRestart, Fault::PowerCutOfAll]
             [world.below(if is_strict { 2 } else { 3 }) as usize],
     );
     kinds.retain(|kind| !is_strict || *kind != Fault::PowerCutOfAll);
+    // So that they are found in a few seeds.
+    for (canary, fault) in [(Canary::EmptiesTarget, Fault::Rot), (Canary::IgnoresRollback, Fault::Rollback)] {
+        kinds = if super::has(canary) { vec![fault] } else { kinds };
+    }
     tracing::info!(is_strict, copies, ?kinds);
     within("setting up", run.set_up()).await;
     let mut running = Vec::new();
@@ -196,8 +202,9 @@ impl Run {
             .await
             .unwrap();
         self.await_health(|_| false).await;
-        for (index, habit) in
-            [Habit::Overwrites, Habit::Overwrites, Habit::Grows, Habit::Grows].into_iter().enumerate()
+        for (index, habit) in [Habit::Overwrites, Habit::Overwrites, Habit::Grows, Habit::Grows, Habit::Rests]
+            .into_iter()
+            .enumerate()
         {
             let (name, pattern) = (
                 index.to_string(),
@@ -357,7 +364,14 @@ impl Run {
                     world.start_daemon(node);
                 }
             }
-            Fault::Rot => self.rot(node),
+            Fault::Rot => {
+                // Then the only good copy of that block may become stale.
+                let other = self.rot(node).filter(|_| !world.model.is_strict && world.below(2) == 0);
+                if let Some(other) = other.filter(|other| self.busy.lock().insert(*other)) {
+                    Box::pin(self.strike_node(Fault::PowerCut, other, time)).await;
+                    self.busy.lock().remove(&other);
+                }
+            }
             Fault::Drain => {
                 let _ = self.administer(Call::Drain(node.0)).await;
                 sleep(time).await;
@@ -393,14 +407,17 @@ impl Run {
         Some(image)
     }
 
-    /// Damages some synced blocks, each in one copy.
-    fn rot(&self, node: NodeId) {
+    /// Damages some synced blocks, each in one copy. Returns a node that has one of them intact.
+    fn rot(&self, node: NodeId) -> Option<NodeId> {
+        let mut intact = None;
         let (world, disk) = (&self.world, self.world.machine(node).disk.clone());
         let objects = self
             .objects()
             .into_iter()
             .filter(|(habit, _, current)| *habit == Habit::Grows && current.contains(&node));
-        for (_, object, _) in objects.filter(|_| self.is_redundant()) {
+        for (_, object, current) in
+            objects.filter(|(_, _, current)| current.len() >= 2 && !*self.has_destroyed.lock())
+        {
             let [Some(checksums), Some(data)] =
                 crate::ost::file_names(object).map(|name| disk.0.lock().files.get(&name).cloned())
             else {
@@ -437,6 +454,7 @@ impl Run {
                 (data, block * PAGE + world.below(PAGE))
             };
             tracing::info!(?object, block, kind, "rot on node {node}");
+            intact = current.into_iter().find(|other| *other != node);
             let inode = &mut *inode.lock();
             for contents in [&mut inode.cached, &mut inode.durable] {
                 match contents.pages.get_mut(&(offset / PAGE)) {
@@ -445,6 +463,7 @@ impl Run {
                 }
             }
         }
+        intact
     }
 
     async fn check_the_end(&self) {

@@ -28,6 +28,8 @@ pub enum Habit {
     Overwrites,
     /// It never changes what it has written, so a crash leaves none of those checksums in doubt.
     Grows,
+    /// It is overwritten now and then, and closed most of the time.
+    Rests,
 }
 
 /// The serial number of the write that a unit has; 0 for a hole.
@@ -136,7 +138,11 @@ impl Program {
         let is_running = || *world.model.phase.borrow() == Phase::Running;
         loop {
             self.client.call(MetadataCall::OpenForWriting(handle.clone())).await.unwrap();
-            for _ in 0..1 + world.below(40) {
+            let rests = self.file(|file| file.habit == Habit::Rests);
+            if rests && is_running() {
+                self.write(0..1 + world.below(NEAR)).await;
+            }
+            for _ in 0..if rests { 0 } else { 1 + world.below(40) } {
                 if is_running() {
                     self.step().await;
                     sleep(Duration::from_millis(world.below(1_500))).await;
@@ -149,7 +155,7 @@ impl Program {
             if !is_running() {
                 return self.file(|file| file.is_running = false);
             }
-            for _ in 0..world.below(4) {
+            for _ in 0..world.below(4) + if rests { 3 } else { 0 } {
                 sleep(Duration::from_millis(world.below(8_000))).await;
                 let _ = self.read(world.below(2), false).await;
             }

@@ -340,14 +340,14 @@ fn a_disk_that_metadata_and_objects_fill_together_can_be_emptied() {
     on_a_small_disk("a_disk_that_metadata_and_objects_fill_together_can_be_emptied", 1, c"size=64m");
 }
 
-/// Fills the disk of `node`, which is small, by real writes; then makes room.
+/// Fills the disk of `node`, which is small, by real writes, and then that of the others, where the file moves; then makes room.
 fn on_a_small_disk(name: &str, node: u32, size: &std::ffi::CStr) {
     if !is_inner() {
         return in_a_namespace(name);
     }
     let directory = tempfile::tempdir().unwrap();
     let (small, flags) = (directory.path().join(node.to_string()), rustix::mount::MountFlags::empty());
-    rustix::mount::mount("tmpfs", directory.path(), c"tmpfs", flags, None).unwrap();
+    rustix::mount::mount("tmpfs", directory.path(), c"tmpfs", flags, Some(c"size=128m")).unwrap();
     std::fs::create_dir(&small).unwrap();
     rustix::mount::mount("tmpfs", &small, c"tmpfs", flags, Some(size)).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
