@@ -98,6 +98,7 @@ impl Sweeper {
                 if !has_found {
                     return;
                 }
+                #[expect(clippy::disallowed_methods, reason = "on a blocking thread")]
                 std::thread::sleep(PASS_INTERVAL);
             }
         };

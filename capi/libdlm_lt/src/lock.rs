@@ -47,9 +47,12 @@ unsafe fn lock(space: &Space, arguments: &LockArguments) -> Result<(), c_int> {
         return Err(libc::EINVAL);
     }
     let (waits, is_conversion) = (given.has(WAIT), given.has(CONVERT));
-    // SAFETY: the caller's promise.
-    let name =
-        if is_conversion { Vec::new() } else { unsafe { name(arguments.name, arguments.name_length) }? };
+    let name = if is_conversion {
+        Vec::new()
+    } else {
+        // SAFETY: the caller's promise.
+        unsafe { name(arguments.name, arguments.name_length) }?
+    };
     // It stays so if the call is refused, so that the block never shows an earlier success.
     block.set_status(status::UNDER_WAY);
     if !waits && arguments.ast.is_none() {

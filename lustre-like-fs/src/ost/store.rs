@@ -203,7 +203,12 @@ impl Store {
     ) -> Result<(), Fault> {
         let _name = self.lock_name(name).await;
         let (open, volume) = (self.open.lock().remove(&name), self.volume.clone());
-        self.disk.run_as(Kind::Long, move || Ok((drop(open), work(&*volume, &file_names(name))?).1)).await
+        self.disk
+            .run_as(Kind::Long, move || {
+                drop(open);
+                Ok(work(&*volume, &file_names(name))?)
+            })
+            .await
     }
 
     /// Its `available` is what objects may still take: a metadata store on the same disk must never find it full.

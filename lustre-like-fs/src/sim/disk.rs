@@ -349,7 +349,10 @@ impl StoredFile for File {
     }
 
     fn set_mtime(&self, nanos: i64) -> Result<(), Errno> {
-        self.with(|_, inode| Ok(inode.cached.mtime = nanos))
+        self.with(|_, inode| {
+            inode.cached.mtime = nanos;
+            Ok(())
+        })
     }
 
     fn attribute(&self) -> Result<Vec<u8>, Errno> {
@@ -357,7 +360,10 @@ impl StoredFile for File {
     }
 
     fn set_attribute(&self, value: &[u8]) -> Result<(), Errno> {
-        self.with(|_, inode| Ok(inode.cached.attribute = value.into()))
+        self.with(|_, inode| {
+            inode.cached.attribute = value.into();
+            Ok(())
+        })
     }
 
     fn drop_cache(&self) {

@@ -174,17 +174,24 @@ impl RawInfo {
     }
 
     pub fn proc(&self) -> Option<&Proc> {
+        if self.value.kind != kind::PROC {
+            return None;
+        }
         // SAFETY: the field that `kind` names.
-        (self.value.kind == kind::PROC).then(|| unsafe { self.value.data.proc.as_ref() })?
+        unsafe { self.value.data.proc.as_ref() }
     }
 
     /// Empty unless the value is an array of attributes.
     pub fn list(&self) -> &[RawInfo] {
+        if self.value.kind != kind::DATA_ARRAY {
+            return &[];
+        }
         // SAFETY: the field that `kind` names, and items of the type that the array names.
         unsafe {
-            let array =
-                (self.value.kind == kind::DATA_ARRAY).then(|| self.value.data.array.as_ref()).flatten();
-            array
+            self.value
+                .data
+                .array
+                .as_ref()
                 .filter(|array| array.kind == kind::INFO)
                 .map_or(&[], |array| slice(array.array.cast(), array.size))
         }
@@ -193,10 +200,11 @@ impl RawInfo {
     /// A copy for publishing, if the value is a string, a byte object or a number.
     pub fn entry(&self) -> Option<Entry> {
         let data = self.bytes().or_else(|| {
+            if !(kind::BOOL..=kind::DOUBLE).contains(&self.value.kind) {
+                return None;
+            }
             // SAFETY: the library clears the union before it sets a field.
-            let bits = (kind::BOOL..=kind::DOUBLE)
-                .contains(&self.value.kind)
-                .then(|| unsafe { self.value.data.u64 })?;
+            let bits = unsafe { self.value.data.u64 };
             Some(Bytes::copy_from_slice(&bits.to_le_bytes()))
         })?;
         Some(Entry { key: self.key().into(), kind: self.value.kind.into(), data, publisher: None })
@@ -227,6 +235,7 @@ pub struct App {
     pub info_count: usize,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a value lives only until it is passed to the library")]
 pub enum Value {
     Flag(bool),
     Text(String),
@@ -337,10 +346,10 @@ pub unsafe fn slice<'a, T>(start: *const T, length: usize) -> &'a [T] {
 /// # Safety
 /// `start` is null or a C string.
 pub unsafe fn string(start: *const c_char) -> Bytes {
-    // SAFETY: the caller's promise.
     if start.is_null() {
         Bytes::new()
     } else {
+        // SAFETY: the caller's promise.
         Bytes::copy_from_slice(unsafe { CStr::from_ptr(start) }.to_bytes())
     }
 }

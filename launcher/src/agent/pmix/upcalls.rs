@@ -319,8 +319,8 @@ unsafe extern "C" fn unpublish(
     argument: Opaque,
 ) -> Status {
     // SAFETY: the library passes a list of strings or null.
-    let operation =
-        Operation::Unpublish(Unpublish { keys: unsafe { strings(keys) }.iter().map(text).collect() });
+    let keys = unsafe { strings(keys) };
+    let operation = Operation::Unpublish(Unpublish { keys: keys.iter().map(text).collect() });
     queue(Upcall::Request(proc.rank, operation, Completion(Callback::Status(callback), argument)))
 }
 

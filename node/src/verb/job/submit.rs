@@ -223,6 +223,7 @@ fn wait(place: &Place, id: Id) -> Outcome {
             }
             _ => {}
         }
+        #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
         std::thread::sleep(POLL_INTERVAL);
     }
 }
