@@ -169,7 +169,7 @@ fn assert_caught(canary: Canary, symptom: &str) {
 
 #[test]
 fn an_fsync_that_hides_a_lost_write_is_caught() {
-    assert_caught(Canary::IgnoresLostWrites, "was lost");
+    assert_caught(Canary::IgnoresLostWrites, "wrong data");
 }
 
 #[test]
