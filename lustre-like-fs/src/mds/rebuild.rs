@@ -203,10 +203,10 @@ impl MetadataServer {
         };
         let (copies, stores) =
             (self.namespace(|namespace| namespace.copies_of(object))?.ok_or(Errno::NOENT)?, self.stores()?);
-        let may_return = !stores.serves(node)
-            && stores.health.contains_key(&node)
+        // A store that counts as in service may have been unable to show its copy.
+        let may_help = stores.health.contains_key(&node)
             && !self.namespace(|namespace| Ok(namespace.node(node).draining))?;
-        if damage.iter().any(|damage| damage.is_conflict || may_return) {
+        if damage.iter().any(|damage| damage.is_conflict || may_help) {
             return Err(Errno::UCLEAN.into());
         }
         let is_spare = copies.current.iter().any(|other| *other != node && stores.serves(*other));
