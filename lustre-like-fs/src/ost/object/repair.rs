@@ -79,6 +79,12 @@ impl Object {
         }
         state.version += 1;
         self.note(&mut state, Mark { time, sequence: 0 });
+        // The holes of a file that was cut short become holes again. Its checksums tell them from what is lost.
+        let has_checksums =
+            self.checksums.stat()?.length >= crate::ost::header::position(state.length.div_ceil(BLOCK));
+        if has_checksums && self.data.stat()?.length < state.length {
+            self.set_lengths(state.length).await?;
+        }
         self.disk.write(&self.data, offset, bytes).await?;
         state.length = state.length.max(end);
         self.store_checksums(offset / BLOCK, &checksums).await
