@@ -5,7 +5,8 @@ use crate::error::Error;
 use crate::note;
 use crate::sys;
 use rustix::process::{Pid, Signal, kill_process};
-use std::fs::File;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -94,7 +95,12 @@ fn tell_death(state: &StateDir, role: &str) {
 
 fn start(binary: &Path, state: &StateDir, role: &str, harmless: Option<Duration>) -> Result<Pid, Error> {
     let path = state.log_file(role);
-    let log = match File::options().create(true).append(true).open(&path) {
+    let opened = File::options().create(true).append(true).open(&path);
+    if let (Ok(log), "ssid-data") = (&opened, role) {
+        // It names users' files.
+        let _ = log.set_permissions(Permissions::from_mode(0o600));
+    }
+    let log = match opened {
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
             File::options().write(true).open("/dev/null")
         }
