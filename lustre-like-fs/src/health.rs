@@ -79,7 +79,7 @@ impl Health {
         }
         if damaged > 0 {
             let what = format!("{damaged} file(s) are damaged, and no copy can repair them");
-            let remedy = "`ssi fs check` names them; restore them from a backup, or remove them";
+            let remedy = "`ssi fs check` names them. If a store was rolled back, put the newer one back; otherwise restore them from a backup, or remove them";
             self.add(CauseKind::Damaged, 0, what, remedy);
         }
         if degraded > 0 {
@@ -88,8 +88,7 @@ impl Health {
             self.add(CauseKind::Degraded, 0, format!("{degraded} file(s) lack a copy"), remedy);
         }
         if !has_metadata_copies {
-            let remedy =
-                "bring back its nodes, or remove them with `ssi rmnode`; a new member copies it by itself";
+            let remedy = "bring back its nodes, or remove them with `ssi rmnode`; a new member copies it by itself. For a node that is UP, `ssi fs stats` there says what is wrong";
             self.add(CauseKind::MetadataDegraded, 0, "the metadata lacks a copy".into(), remedy);
         }
     }

@@ -160,6 +160,10 @@ impl Registry {
         self.save().map(|()| true)
     }
 
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub fn identity(&self, kind: Kind) -> Option<Entry> {
         self.entries.iter().copied().find(|entry| entry.kind == kind)
     }
@@ -235,7 +239,7 @@ fn read_if_present(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-fn write_durably(path: &Path, text: &str) -> io::Result<()> {
+pub(crate) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
     let temporary = path.with_extension("new");
     let mut file = File::create(&temporary)?;
     file.write_all(text.as_bytes())?;

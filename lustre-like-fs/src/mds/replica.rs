@@ -8,6 +8,7 @@ pub mod reserve;
 mod salvage;
 mod storage;
 mod transfer;
+mod witness;
 
 pub use storage::recover_metadata;
 
@@ -34,8 +35,10 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 use transfer::{Exports, Fetcher};
+use witness::Witness;
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+const WITNESS_INTERVAL: Duration = Duration::from_secs(10);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// A store that takes longer to open does not hold up the node's other servers and its client.
 const OPEN_WAIT: Duration = Duration::from_secs(10);
@@ -74,6 +77,7 @@ pub struct Member {
     pub disk: Disk,
     pub directory: PathBuf,
     reserve: Arc<Reserve>,
+    witness: Witness,
     generation: u64,
     exports: Exports,
     /// Sending ends a fetch.
@@ -191,6 +195,8 @@ impl Replica {
             storage::open(&directory, stage, node, invited, has_failed)
         })?;
         let Some((disk, Some(generation))) = opened else { return Ok(None) };
+        let store = registry.id(Kind::Metadata).ok_or(Errno::NOENT)?;
+        let witness = Witness::open(&directory, registry.path(), store, generation)?;
         let (voters, (closing, open)) = (Arc::new(OnceLock::new()), watch::channel(()));
         let fetcher =
             Fetcher { generation, peers: self.peers.clone(), runtime, voters: voters.clone(), open };
@@ -200,7 +206,16 @@ impl Replica {
         let log = log.map_err(Error::log(&dir))?;
         let _ = voters.set(log.voters());
         let reserve = Arc::new(Reserve::new(directory.clone(), disk.clone()));
-        Ok(Some(Member { log, disk, directory, reserve, generation, exports: Exports::default(), closing }))
+        Ok(Some(Member {
+            log,
+            disk,
+            directory,
+            reserve,
+            witness,
+            generation,
+            exports: Exports::default(),
+            closing,
+        }))
     }
 
     /// The database is closed when this returns.
@@ -259,6 +274,7 @@ impl Replica {
             why = damaged => why,
             Err(error) = keep_space(member) => error.to_string(),
             why = sweep => why,
+            never = keep_witness(member) => match never {},
             why = ended.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()).unwrap_or_default(),
         }
     }
@@ -334,6 +350,23 @@ impl Replica {
             spare_bytes: member.reserve.spare_bytes(),
             ..GroupResponse::default()
         })
+    }
+}
+
+/// Advances the witness whenever the store has changed.
+async fn keep_witness(member: &Arc<Member>) -> Infallible {
+    let mut seen = None;
+    loop {
+        sleep(WITNESS_INTERVAL).await;
+        let member = member.clone();
+        let advance = move || {
+            let applied = Applied::of(&member.disk).ok().flatten();
+            if applied != seen {
+                member.witness.advance();
+            }
+            applied
+        };
+        seen = spawn_blocking(advance).await.unwrap_or(seen);
     }
 }
 

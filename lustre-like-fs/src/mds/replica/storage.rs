@@ -117,6 +117,6 @@ pub fn recover_metadata(directory: &Path, node: NodeId) -> Result<(), Error> {
     found(directory, &mut disk, node, generation + 1, rows)
 }
 
-fn refused(directory: &Path, why: &str) -> Error {
+pub fn refused(directory: &Path, why: &str) -> Error {
     failed(directory)(std::io::Error::other(why))
 }

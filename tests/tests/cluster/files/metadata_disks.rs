@@ -1,6 +1,6 @@
 //! The disks of the metadata stores fill, hang, or lose pages.
 
-use super::stores::{await_up, halt, on_host, use_loop_devices};
+use super::stores::{await_up, halt, on_host, reboot, use_loop_devices};
 use super::{PATIENCE, data_log, keep_one_copy, leader};
 use ssi_tests::{Cluster, cluster, wait_until};
 
@@ -118,4 +118,20 @@ fn a_leader_whose_disk_hangs_resigns_and_catches_up_afterwards() {
     drop(frozen);
     cluster.ok(other, "ssi fs status --wait");
     assert_ne!(leader(&cluster, other), first);
+}
+
+#[test]
+fn a_metadata_store_that_returns_with_older_contents_does_not_vote() {
+    let cluster = cluster!(3);
+    cluster.ok(2, &format!("ssi fs status --wait; {FILL}"));
+    reboot(&cluster, &[3], "cp -a node3/mdt earlier");
+    cluster.ok(2, "ssi fs status --wait");
+    reboot(&cluster, &[3], "mv node3/mdt later; mv earlier node3/mdt");
+    wait_until("it is refused", PATIENCE, || {
+        data_log(&cluster, 3).contains("has returned with older contents")
+    });
+    cluster.ok(3, "cd /ssi; md5sum -c sums");
+    on_host(&cluster, "test $(stat -c %a node3/ssid-data.log) = 600");
+    reboot(&cluster, &[3], "rm -r node3/mdt; mv later node3/mdt");
+    cluster.ok(3, "ssi fs status --wait");
 }
