@@ -131,6 +131,11 @@ impl Servers {
             .collect()
     }
 
+    /// Whether the disk of the object store hangs. A process that waits for it cannot end.
+    pub fn is_disk_hung(&self) -> bool {
+        self.objects.is_disk_hung()
+    }
+
     /// Returns once [`crate::Client::replace_stores`] has taken effect here. The next start creates the new stores.
     pub async fn replaced(&self) {
         self.replaced.notified().await;

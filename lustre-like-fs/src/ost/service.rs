@@ -56,6 +56,10 @@ impl State {
 }
 
 impl ObjectServer {
+    pub fn is_disk_hung(&self) -> bool {
+        self.trouble().is_some_and(|why| why.contains(super::watchdog::HUNG))
+    }
+
     /// Why the store has gone out of service since it was opened.
     pub fn trouble(&self) -> Option<String> {
         if let State::Out(why) | State::ReadOnly(why) = &*self.state.borrow() {

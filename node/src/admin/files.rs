@@ -143,6 +143,8 @@ pub struct Stats {
     pub dirty_bytes: u64,
     #[prost(uint64, tag = "15")]
     pub uptime_ms: u64,
+    #[prost(bool, tag = "16")]
+    pub is_disk_hung: bool,
 }
 
 #[derive(Debug, thiserror::Error)]

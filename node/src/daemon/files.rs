@@ -109,6 +109,7 @@ impl Files {
                     one_sided_bytes: traffic.one_sided_bytes,
                     disk_io: traffic.disk_io.into(),
                     errors: self.servers.problems(),
+                    is_disk_hung: self.servers.is_disk_hung(),
                 };
             }
         }

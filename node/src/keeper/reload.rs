@@ -1,6 +1,7 @@
 //! Replaces the daemons of a running node with the installed binary.
 
 use super::life::Life;
+use crate::admin::files::{self, Call};
 use crate::config::StateDir;
 use crate::error::Error;
 use admin::Place;
@@ -8,12 +9,13 @@ use admin::wire::Ask;
 use std::time::{Duration, Instant};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
+const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Kills each daemon in turn, and waits until the supervisor has started a successor that answers.
 ///
 /// # Errors
-/// The configuration is invalid, the node is not supervised, or a daemon does not come back.
+/// The configuration is invalid, the node is not supervised, its disk hangs, or a daemon does not come back.
 pub fn reload(state: &StateDir) -> Result<(), Error> {
     state.load()?;
     let dir = state.0.display();
@@ -21,6 +23,12 @@ pub fn reload(state: &StateDir) -> Result<(), Error> {
         return Err(Error::Said(format!("no node is running in {dir}; start it with `ssi node start`")));
     }
     let place = Place { run_dir: state.run_dir(), in_view: false };
+    let stats = files::call(&place.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
+    if stats.is_ok_and(|response| response.stats.is_disk_hung) {
+        return Err(Error::said(
+            "the disk of the object store hangs, so ssid-data could not end and the node would go DOWN; repair the disk, or drain the node and reboot it",
+        ));
+    }
     let has_data = || place.ask_data(Ask::Fabric(())).is_ok();
     let has_control = || place.ask(Ask::Nodes(())).is_ok();
     for (name, is_ready) in [("ssid", &has_control as &dyn Fn() -> bool), ("ssid-data", &has_data)] {
