@@ -277,12 +277,15 @@ impl Task {
                 | Operation::TmpFile { .. }
                 | Operation::SetLock { .. }
         );
+        // The kernel never interrupts a read-ahead, and keeps its pages locked. Another reader asks for them again.
+        let fills_pages = matches!(operation, Operation::Read { lock_owner: None, .. });
         let (name, ino) = (name_of(&operation), self.header.nodeid);
         let mut work = self.start(operation);
         let answer = tokio::select! {
             biased;
             answer = &mut work => Some(answer),
             () = self.caller_gone(), if !has_no_caller => None,
+            () = self.caller_exits(), if fills_pages => None,
             never = self.client().peers.notice_wait(ino, || format!("the end of a program's {}", name.unwrap_or_default())), if name.is_some() => never,
         };
         if matches!(answer, Some(Err(Error::Stopped))) {
@@ -330,7 +333,7 @@ impl Task {
         }
     }
 
-    /// The same for a close, which the kernel also sends when a process exits.
+    /// The same for a request that can outlive its caller: a read-ahead, or the close at its exit.
     async fn caller_exits(&self) {
         let (processes, pid, started) = (&*self.mount.processes, self.header.pid, Instant::now());
         loop {

@@ -14,9 +14,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// How often a read is repeated while the file changes under it.
 const ROUNDS_MAX: usize = 16;
+/// Reads that wait for a store may hold all buffers. After this long the data comes in the reply instead.
+const BUFFER_WAIT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// At most `size` bytes from `offset` on, in pieces; fewer where the file ends.
@@ -103,7 +107,7 @@ impl Client {
             let mut buffer = if length < ONE_SIDED_BYTES_MIN as u64 {
                 Buffer::heap(0)
             } else {
-                self.read_buffers.take().await
+                timeout(BUFFER_WAIT, self.read_buffers.take()).await.unwrap_or_else(|_| Buffer::heap(0))
             };
             let (exposure, mut reads) = (buffer.expose(), Vec::new());
             for (piece, skip) in pieces.iter().zip(&mismatches) {

@@ -166,6 +166,21 @@ fn programs_that_wait_for_a_store_hold_up_no_others_also_when_the_leader_changes
     assert_eq!(writer.result(), "(32, None)");
 }
 
+#[test]
+fn killed_readers_of_a_store_that_is_away_hold_up_nothing() {
+    let cluster = cluster!(3);
+    let files =
+        "for i in $(seq 60); do head -c 600K /dev/urandom > away/f$i; done; seq 100000 > here/f; ssi fs sync";
+    let places = "ssi fs setstripe -c 1 -i 3 --copies 1 away; ssi fs setstripe -c 1 -i 1 --copies 1 here";
+    cluster.ok(2, &format!("cd /ssi; ssi fs status --wait; mkdir away here; {places}; {files}"));
+    halt(&cluster, &[3]);
+    cluster
+        .ok(1, "cd /ssi; ls -l away; for i in $(seq 60); do timeout -s KILL 0.2 cat away/f$i || true; done");
+    cluster.ok(1, "cd /ssi; timeout -s KILL 60 cksum here/f > /dev/null; seq 100000 | cmp - here/f");
+    let write = "timeout -s KILL 1 dd if=/dev/zero of=/ssi/away/f1 bs=4k count=1 conv=notrunc,fsync";
+    assert_eq!(cluster.sh(1, write).code, 137);
+}
+
 /// Thaws the disk also if the test fails.
 struct Frozen<'a>(&'a Cluster);
 
@@ -196,6 +211,10 @@ fn a_disk_that_hangs_or_dies_goes_out_of_service_and_the_other_copies_serve() {
     on_host(&cluster, "fsfreeze -f m3");
     cluster.ok(2, &rewrite(2));
     assert!(store() == "failed" && data_log(&cluster, 3).contains("its disk has not completed a request"));
+    let reload =
+        format!("{} node reload --dir {}", ssi_tests::ssi_binary().display(), cluster.node_dir(3).display());
+    let refused = cluster.inside_sh(None, &reload);
+    assert!(refused.err.contains("the disk of the object store hangs"), "{}", refused.err);
     drop(frozen);
     wait_until("it returns by itself", PATIENCE, || store() == "up");
     cluster.ok(1, "ssi fs status --wait; ssi fs check");
