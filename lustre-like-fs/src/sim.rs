@@ -96,6 +96,18 @@ fn run(seed: u64, canary: Option<Canary>) -> Result<String, String> {
     trace.filter(|_| output.status.success()).ok_or(text)
 }
 
+fn start_log() {
+    let time: fn(&mut tracing_subscriber::fmt::format::Writer<'_>) -> std::fmt::Result =
+        |writer| write!(writer, "{:8.3}", (now().unwrap_or(EPOCH) - EPOCH).as_secs_f64());
+    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "debug".into());
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_timer(time)
+        .with_ansi(false)
+        .with_target(false)
+        .init();
+}
+
 fn run_here(seed: u64, canary: Option<Canary>) {
     // A panic in any task ends the run.
     std::panic::set_hook(Box::new(|panic| {
@@ -103,15 +115,8 @@ fn run_here(seed: u64, canary: Option<Canary>) {
         std::process::exit(1)
     }));
     if number("FS_SEED").is_some() {
-        let time: fn(&mut tracing_subscriber::fmt::format::Writer<'_>) -> std::fmt::Result =
-            |writer| write!(writer, "{:8.3}", (now().unwrap_or(EPOCH) - EPOCH).as_secs_f64());
-        let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "debug".into());
-        tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_timer(time)
-            .with_ansi(false)
-            .with_target(false)
-            .init();
+        // Its hash maps must not use up random keys of this thread, or the log would be that of another run.
+        std::thread::spawn(start_log).join().unwrap();
     }
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
