@@ -191,3 +191,11 @@ fn an_old_disk_that_serves_is_caught() {
 fn acknowledging_before_the_second_copy_is_caught() {
     assert_caught(Canary::AcknowledgesEarly, "wrong data");
 }
+
+/// 47 and 111: a disk dies with the only good copy of a block. 2737: a read meets a disk that has just failed a sync.
+#[test]
+fn seeds_that_have_found_faults_pass() {
+    for seed in [47, 111, 2_737] {
+        run(seed, None).unwrap_or_else(|output| panic!("seed {seed}: {output}"));
+    }
+}

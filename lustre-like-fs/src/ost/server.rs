@@ -138,6 +138,9 @@ impl ObjectServer {
         let (mut verifiers, mut is_only_copy) = (Vec::new(), true);
         if request.call.as_ref().is_some_and(ObjectCall::is_read_only) && !request.is_direct {
             let placement = copies.require_current(request.object).await?;
+            if self.registration.lock().has_lost_writes {
+                Box::pin(self.defer_to_others(request.object, &placement)).await?;
+            }
             (verifiers, is_only_copy) = (placement.verifiers(request.object), placement.current.len() == 1);
             request.object = placement.reference(request.object);
             if let Some(ObjectCall::Stat(list)) = &mut request.call {
@@ -173,6 +176,24 @@ impl ObjectServer {
         }
         response.verifiers.append(&mut verifiers);
         Ok((response, Bytes::new()))
+    }
+
+    /// A store that has lost writes and is out of service serves a read only if no other copy can.
+    async fn defer_to_others(
+        &self,
+        object: crate::rpc::ObjectRef,
+        placement: &crate::rpc::Placement,
+    ) -> Result<(), Fault> {
+        let Some(refusal) = self.state.borrow().refusal(false) else { return Ok(()) };
+        for node in placement.nodes().filter(|node| *node != self.peers.local() && self.peers.is_alive(*node))
+        {
+            let (request, nothing) = (ObjectRequest::new(object, ObjectCall::Statfs(())), Default::default());
+            let reply = self.peers.object(node, request, Bytes::new(), &nothing).await;
+            if reply.is_ok_and(|(response, _)| response.errno == 0) {
+                return Err(refusal);
+            }
+        }
+        Ok(())
     }
 
     /// The calls that are answered whatever the state of the store.
