@@ -91,14 +91,21 @@ impl Core {
         self.routes_version += 1;
     }
 
-    /// After a restart of this daemon: `ssi-init` still holds the shadow. A pid that is not the client's is ignored.
+    /// A client claims its task, after a restart of this daemon or after its own migration. A pid that is not the client's is ignored.
+    ///
+    /// `pid` is 0 if the client has not been told that the task runs. It will unblock its signals then, so that must wait until it is seized.
     pub(super) fn seize_again(&mut self, id: TaskId, pid: u32, node: NodeId) {
         let own = self.sessions.get(&id.into()).map(|session| session.client_pid);
-        let pid = if pid == 0 { own.unwrap_or(0) } else { pid };
+        let has_heard = pid != 0;
+        let pid = if has_heard { pid } else { own.unwrap_or(0) };
         if pid == 0 || own != Some(pid) {
             return;
         }
-        self.seize(id, pid, node);
+        if has_heard {
+            self.seize(id, pid, node);
+        } else {
+            self.seize_and_tell(id, pid, node);
+        }
         if let Some(parting) = self.widowed.remove(&id) {
             self.shadow_gone(id, parting);
         }
@@ -181,7 +188,7 @@ mod tests {
     use crate::control::home::GRACE;
     use crate::control::limits::BY_AND_BY;
     use crate::control::{ClientId, CoreConfig, Event, FENCE};
-    use crate::wire::client::{Hello, Request, Spawn, ToDaemon};
+    use crate::wire::client::{Hello, Request, Resume, Spawn, ToDaemon};
     use crate::wire::init::{FromInit, Report, TaskState};
     use crate::wire::peer::{self, Body, News, Notice};
     use crate::wire::{Credentials, Started, TaskSpec};
@@ -213,6 +220,13 @@ mod tests {
                 Event::Init(FromInit { task: Some(TASK), request_id, report: Some(report) }),
             ),
         )
+    }
+
+    /// How many messages to clients follow a report of `ssi-init`.
+    fn told_to_client(core: &mut Core, request_id: u64, report: Report) -> usize {
+        let report = FromInit { task: Some(TASK), request_id, report: Some(report) };
+        let effects = core.handle(Time(0), Event::Init(report)).into_iter();
+        effects.filter(|effect| matches!(effect, Effect::Client { .. })).count()
     }
 
     /// What `ssi-init` is to do.
@@ -281,14 +295,23 @@ mod tests {
         let [init::Request::Shadow(_), init::Request::Signal(_), init::Request::Spawn(_)] = asked[..] else {
             panic!("{asked:?}")
         };
-        let mut told = |request_id, report| {
-            let report = FromInit { task: Some(TASK), request_id, report: Some(report) };
-            let effects = core.handle(Time(0), Event::Init(report)).into_iter();
-            effects.filter(|effect| matches!(effect, Effect::Client { .. })).count()
-        };
+        let mut told = |request_id, report| told_to_client(&mut core, request_id, report);
         assert_eq!(told(0, Report::Started(Started::default())), 0);
         assert_eq!(told(SEIZED, Report::Errno(0)), 1);
         assert_eq!(told(SEIZED, Report::Errno(0)), 0);
+    }
+
+    #[test]
+    fn a_process_that_has_migrated_hears_of_its_task_when_it_is_seized() {
+        let mut core = core(Vec::new());
+        let (client, hello) = (ClientId(1), Hello { session: TASK.session, again: true });
+        let credentials = Credentials::default();
+        core.handle(Time(0), Event::ClientOpened { client, hello, credentials, pid: PID, confined: false });
+        let claim = Request::Resume(Resume { node: 1, shadow: true, ..Resume::default() });
+        let batch = vec![ToDaemon { index: 0, request: Some(claim) }];
+        core.handle(Time(0), Event::ClientSaid { client, batch });
+        assert_eq!(told_to_client(&mut core, 0, Report::Started(Started::default())), 0);
+        assert_eq!(told_to_client(&mut core, SEIZED, Report::Errno(0)), 1);
     }
 
     /// It may be a program that called rexec(3), and goes on.

@@ -18,6 +18,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(120);
+/// For tests that pause a daemon.
+const SLOW_DETECTION: [&str; 2] = ["--lease=10s", "--failure-timeout=30s"];
 
 /// A directory with `state.c` compiled; `None`, with the reason printed, where processes cannot move or be compiled.
 fn compile(flags: &[&str]) -> Option<tempfile::TempDir> {

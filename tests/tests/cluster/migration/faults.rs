@@ -1,7 +1,9 @@
 //! A fault before every phase of the protocol: the process runs on exactly one node, with its state intact.
 
-use super::{PATIENCE, Script, assert_ran_once, compile, start_state};
-use ssi_tests::{Cluster, cluster, kill, wait_until};
+use super::{PATIENCE, SLOW_DETECTION, Script, assert_ran_once, compile, start_state};
+use rustix::process::Signal;
+use ssi_tests::faults::signal;
+use ssi_tests::{Cluster, cluster, kill, let_pass, wait_until};
 use std::time::Duration;
 
 const BEFORE_COMMIT: [&str; 7] = ["offer", "stage", "precopy", "freeze", "layout", "copy", "restore"];
@@ -16,6 +18,14 @@ fn move_with_fault(
     phase: &str,
     fault: impl FnOnce(),
 ) -> bool {
+    let mut migrate = step_to(cluster, asked, pid, target, phase);
+    fault();
+    drop(migrate.child.stdin.take());
+    migrate.child.wait().unwrap().success()
+}
+
+/// A `migrate` that waits before `phase` until its input ends.
+fn step_to(cluster: &Cluster, asked: u32, pid: &str, target: u32, phase: &str) -> Script {
     let mut command = cluster.ssi_on(asked);
     command.args(["migrate", "--step", pid, &target.to_string()]);
     let mut migrate = Script::of(command);
@@ -23,9 +33,7 @@ fn move_with_fault(
     while ![phase, if phase == "precopy" { "freeze" } else { phase }].contains(&&*migrate.line()) {
         migrate.send("");
     }
-    fault();
-    drop(migrate.child.stdin.take());
-    migrate.child.wait().unwrap().success()
+    migrate
 }
 
 fn restart_daemon(cluster: &Cluster, node: u32) {
@@ -181,4 +189,26 @@ fn a_signal_to_the_frozen_original_reaches_the_copy() {
     move_with_fault(&cluster, 1, &pid, 2, "activate", || drop(cluster.ok(1, &format!("kill -KILL {pid}"))));
     assert_eq!(script.line(), "status 137");
     wait_until("no copy survives", PATIENCE, || cluster.sh(2, &format!("kill -0 {pid}")).code != 0);
+}
+
+#[test]
+fn a_signal_waits_in_a_new_shadow_until_that_is_traced() {
+    let Some(dir) = compile(&[]) else { return };
+    let cluster = cluster!(2, SLOW_DETECTION[0], SLOW_DETECTION[1]);
+    let (mut script, pid) = start_state(&cluster, &dir, "", "1");
+    let (init, original) = (cluster.process(1, "ssi-init"), cluster.process(1, "state"));
+    let mut migrate = step_to(&cluster, 1, &pid, 2, "finish");
+    // The mover makes the shadow while `ssi-init`, which is to trace that, does not run.
+    let mover = cluster.process(1, "ssi-mover");
+    signal(&original, Signal::USR1);
+    signal(&mover, Signal::STOP);
+    drop(migrate.child.stdin.take());
+    let_pass(Duration::from_millis(200));
+    signal(&init, Signal::STOP);
+    signal(&mover, Signal::CONT);
+    let_pass(Duration::from_millis(500));
+    signal(&init, Signal::CONT);
+    assert!(migrate.child.wait().unwrap().success());
+    script.send("signal");
+    assert_eq!(script.line(), "signal node2");
 }

@@ -1,13 +1,11 @@
 //! Memory and registers that a plain copy would get wrong.
 
-use super::{PATIENCE, Script, compile_source, start_state};
+use super::{PATIENCE, SLOW_DETECTION, Script, compile_source, start_state};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::{cluster, wait_until};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-const SLOW_DETECTION: [&str; 2] = ["--lease=3s", "--failure-timeout=15s"];
 
 #[test]
 fn a_read_that_is_under_way_during_precopy_is_not_lost() {
