@@ -21,6 +21,7 @@ pub mod seccomp;
 pub mod session;
 pub mod signal;
 pub mod socket;
+pub(crate) mod stat_hook;
 pub mod stream;
 pub mod task;
 pub mod vessel;

@@ -1,8 +1,8 @@
-//! Finds where a process makes the system calls that read CPU clocks, and generates the x86-64 code that redirects them to a hook.
+//! Finds where a process makes the system calls that read CPU clocks or file attributes, and generates the x86-64 code that redirects them to a hook.
 //!
 //! ```text
 //!  site:  mov eax, NUMBER   [other moves]   syscall   ...      patched:  jmp hook, in place of the first mov
-//!  hook:  mov eax, NUMBER   [other moves]   call sys::clock_hook   jmp ...
+//!  hook:  mov eax, NUMBER   [other moves]   call sys::clock_hook or stat_hook   jmp ...
 //! ```
 
 use super::arch::SYSCALL;
@@ -10,13 +10,16 @@ use super::image::CallSite;
 use super::memory::Area;
 use super::process::Process;
 use super::{Context, Error};
-use crate::sys::{clock_hook, inject};
+use crate::sys::{clock_hook, inject, stat_hook};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-pub const GETRUSAGE: u8 = 98;
-pub const TIMES: u8 = 100;
-pub const CLOCK_GETTIME: u8 = 228;
+pub const GETRUSAGE: u32 = 98;
+pub const TIMES: u32 = 100;
+pub const CLOCK_GETTIME: u32 = 228;
+const CLOCK_CALLS: [u32; 3] = [GETRUSAGE, TIMES, CLOCK_GETTIME];
+/// stat, fstat, lstat, newfstatat and statx.
+const STAT_CALLS: [u32; 5] = [4, 5, 6, 262, 332];
 
 const MOV_EAX: u8 = 0xb8;
 const CALL: u8 = 0xe8;
@@ -32,7 +35,7 @@ pub const TABLE_OFFSET: usize = CODE_OFFSET + clock_hook::TABLE_DISTANCE;
 const MARK: [u8; 8] = *b"ssi-cpu1";
 /// Limits for a process without a shared C library, all of whose code is searched.
 const SEARCHED_BYTES_MAX: u64 = 256 << 20;
-const SITES_MAX: usize = 32;
+const SITES_MAX: usize = 64;
 const CHUNK_BYTES: u64 = 128 << 10;
 
 /// The sites in the vDSO and the C library, patched or not.
@@ -68,7 +71,7 @@ fn search(code: &[u8], base: u64, read_hook: impl Fn(u64) -> Option<[u8; CODE_OF
         let (address, found) = (base + start as u64, &code[start..end]);
         let (first, moves) = found.split_first_chunk::<PATCH_BYTES>()?;
         match *first {
-            [MOV_EAX, GETRUSAGE | TIMES | CLOCK_GETTIME, 0, 0, 0] if are_moves(moves) => {
+            [MOV_EAX, number @ ..] if is_hooked(u32::from_le_bytes(number)) && are_moves(moves) => {
                 Some(CallSite { address, code: found.to_vec(), hook: 0 })
             }
             [JMP, distance @ ..] if are_moves(moves) => {
@@ -90,16 +93,23 @@ fn search(code: &[u8], base: u64, read_hook: impl Fn(u64) -> Option<[u8; CODE_OF
     sites
 }
 
-/// True if `code` consists of `mov` and `movsxd` instructions that work at any address.
+fn is_hooked(number: u32) -> bool {
+    CLOCK_CALLS.contains(&number) || STAT_CALLS.contains(&number)
+}
+
+/// True if `code` consists of `mov`, `movsxd` and `xor` instructions that work at any address.
 fn are_moves(mut code: &[u8]) -> bool {
     while !code.is_empty() {
         let rex = usize::from(code[0] & 0xf0 == 0x40);
-        let Some(&[0x63 | 0x89 | 0x8b, operands]) = code.get(rex..rex + 2) else { return false };
-        let operand_bytes = match (operands >> 6, operands & 7) {
-            (3, _) => 0,
+        let Some(&[opcode, operands]) = code.get(rex..rex + 2) else { return false };
+        let operand_bytes = match (opcode, operands >> 6, operands & 7) {
+            (0x31 | 0x63 | 0x89 | 0x8b, 3, _) => 0,
             // A base register and an 8-bit displacement, with or without an index byte.
-            (1, 4) => 2,
-            (1, _) => 1,
+            (0x63 | 0x89 | 0x8b, 1, 4) => 2,
+            (0x63 | 0x89 | 0x8b, 1, _) => 1,
+            // A 32-bit constant into a register other than eax; `operands` is its first byte.
+            (0xb9..=0xbf, ..) if rex == 0 => 3,
+            (0xb8..=0xbf, ..) if code[0] == 0x41 => 3,
             _ => return false,
         };
         let Some(rest) = code.get(rex + 2 + operand_bytes..) else { return false };
@@ -116,8 +126,18 @@ fn branch(opcode: u8, from: u64, to: u64) -> [u8; PATCH_BYTES] {
 
 impl CallSite {
     /// The number of the system call.
-    pub fn number(&self) -> Option<u8> {
-        self.code.get(1).copied()
+    pub fn number(&self) -> Option<u32> {
+        self.code.get(1..)?.first_chunk().copied().map(u32::from_le_bytes)
+    }
+
+    /// True if the call reads file attributes, and false if it reads a clock.
+    pub fn is_stat(&self) -> bool {
+        self.number().is_some_and(|number| STAT_CALLS.contains(&number))
+    }
+
+    /// The address of its hook's table, if it has a hook.
+    pub fn table(&self) -> Option<u64> {
+        (self.hook != 0).then(|| self.hook + TABLE_OFFSET as u64)
     }
 
     /// What replaces the site's first instruction.
@@ -143,7 +163,7 @@ impl CallSite {
         bytes.resize(MARK_OFFSET, 0);
         bytes.extend(MARK);
         bytes.resize(CODE_OFFSET, 0);
-        bytes.extend(clock_hook::code());
+        bytes.extend(if self.is_stat() { stat_hook::code() } else { clock_hook::code() });
         bytes.resize(TABLE_OFFSET, 0);
         bytes
     }
@@ -179,7 +199,18 @@ mod tests {
             [0x9001, 0x9006, 0x900d, 0x900f].map(|at| site.redirect(at)),
             [None, Some(0x2005), Some(0x200c), None]
         );
-        assert!(clock_hook::code().len() <= clock_hook::TABLE_DISTANCE);
+        assert!(clock_hook::code().len().max(stat_hook::code().len()) <= clock_hook::TABLE_DISTANCE);
+    }
+
+    #[test]
+    fn constants_may_be_loaded_between_the_number_and_the_call() {
+        // mov eax, 262; xor r10d, r10d; mov r10d, 256; mov edi, -100; syscall.
+        let code = [
+            0xb8, 6, 1, 0, 0, 0x45, 0x31, 0xd2, 0x41, 0xba, 0, 1, 0, 0, 0xbf, 0x9c, 0xff, 0xff, 0xff, 0x0f, 5,
+        ];
+        assert!(matches!(&search(&code, 0, |_| None)[..], [site] if site.is_stat() && site.address == 0));
+        // mov eax, 4; mov eax, 39; syscall.
+        assert_eq!(search(&[0xb8, 4, 0, 0, 0, 0xb8, 39, 0, 0, 0, 0x0f, 5], 0, |_| None), []);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Reads the state of a stopped process that only the process itself can ask the kernel for.
 
-use super::cpu_clocks::{self, Query};
+use super::cpu_clocks::Query;
+use super::hooks::{self, Native};
 use super::image::{CallSite, CpuTime, Image, Thread, Timer};
 use super::process::{Process, Status};
 use super::tracee::Tracee;
@@ -18,8 +19,13 @@ const GET_BARRIERS: u64 = 1 << 9;
 const SECURE_KEEP_CAPS: u64 = 1 << 4;
 const NICE: usize = 19;
 
-/// Completes `image`. The process is left as it was, also after an error.
-pub fn capture(tracee: &mut Tracee, image: &mut Image, sites: &[CallSite]) -> Result<(), Error> {
+/// Completes `image`. The process is left as it was, also after an error. `device` is the cluster filesystem's.
+pub fn capture(
+    tracee: &mut Tracee,
+    image: &mut Image,
+    sites: &[CallSite],
+    device: Option<u64>,
+) -> Result<(), Error> {
     let leader = tracee.leader();
     let mut tids: Vec<u32> = tracee.threads.keys().copied().collect();
     tids.sort_by_key(|tid| *tid != leader);
@@ -32,7 +38,7 @@ pub fn capture(tracee: &mut Tracee, image: &mut Image, sites: &[CallSite]) -> Re
         let mut times = Vec::new();
         image.threads.iter_mut().try_for_each(|thread| query_thread(tracee, thread, &mut times))?;
         query_process(tracee, image, &mut times)?;
-        image.cpu_clocks = Some(cpu_clocks::capture(tracee, sites, times)?);
+        image.hooks = Some(hooks::capture(tracee, sites, Native { times, device })?);
         read_signals_and_timers(tracee, image)
     });
     tracee.put_back()?;

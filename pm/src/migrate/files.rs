@@ -5,7 +5,7 @@ use super::process::{Process, shown};
 use super::{Context, Error, renamed};
 use crate::sys::inject;
 use crate::wire::Credentials;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, StatxFlags, makedev, statx};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -110,6 +110,7 @@ impl Files {
             size: metadata.size(),
             modified_ns: modified_ns(&metadata),
             digest: Vec::new(),
+            is_directory: metadata.is_dir(),
         };
         if self.compares_content && !id.shared && metadata.is_file() {
             let key = (id.device, id.inode, id.size, id.modified_ns);
@@ -135,7 +136,8 @@ impl Files {
         let handle = rustix::fs::open(as_path(&wanted.path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
         let handle = File::from(handle.context(what())?);
         let is_same = self.describe(&wanted.path, &handle).is_some_and(|found| match wanted.shared {
-            true => found.inode == wanted.inode && self.is_on_mount(&found),
+            // A symbolic link may have taken the place of a directory in the path.
+            true => found.inode == wanted.inode && Some(found.device) == self.device(),
             false if self.compares_content => !found.digest.is_empty() && found.digest == wanted.digest,
             false => found == *wanted,
         });
@@ -145,12 +147,10 @@ impl Files {
         reopen(&handle, flags).context(what())
     }
 
-    /// A symbolic link may have taken the place of a directory in the path.
-    fn is_on_mount(&self, file: &FileId) -> bool {
-        self.mount
-            .as_ref()
-            .and_then(|mount| mount.metadata().ok())
-            .is_some_and(|mount| mount.dev() == file.device)
+    /// The device number of the cluster filesystem on this node. Its daemon is not asked.
+    pub fn device(&self) -> Option<Dev> {
+        let found = statx(CWD, self.mount.as_ref()?, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
+        Some(makedev(found.stx_dev_major, found.stx_dev_minor))
     }
 }
 

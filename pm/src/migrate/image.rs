@@ -22,6 +22,8 @@ pub struct FileId {
     /// SHA-256 of a node-local file, if the target is another machine.
     #[prost(bytes = "vec", tag = "7")]
     pub digest: Vec<u8>,
+    #[prost(bool, tag = "20")]
+    pub is_directory: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -241,10 +243,10 @@ pub struct Image {
     #[prost(uint64, tag = "24")]
     pub features: u64,
     #[prost(message, optional, tag = "25")]
-    pub cpu_clocks: Option<CpuClocks>,
+    pub hooks: Option<Hooks>,
 }
 
-/// A place where the process makes a system call that reads a CPU clock.
+/// A place where the process makes a system call that gets a hook.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CallSite {
     #[prost(uint64, tag = "1")]
@@ -271,7 +273,7 @@ pub struct CpuTime {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct CpuClocks {
+pub struct Hooks {
     #[prost(message, repeated, tag = "1")]
     pub sites: Vec<CallSite>,
     /// The time used on all nodes so far.
@@ -280,6 +282,9 @@ pub struct CpuClocks {
     /// Differs from the generation that the hooks have.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
+    /// The device number that the process sees for the cluster filesystem.
+    #[prost(uint64, optional, tag = "4")]
+    pub device: Option<u64>,
 }
 
 /// What a process can depend on in the machine it runs on.

@@ -4,7 +4,8 @@
 
 use super::arch::{self, Registers};
 use super::capture::{ACTION_BYTES, TIMER_BYTES};
-use super::cpu_clocks::{self, Query};
+use super::cpu_clocks::Query;
+use super::hooks::{self, Native};
 use super::image::{Credentials, Image, Kind, Thread};
 use super::process::Process;
 use super::rebuild::MOVER;
@@ -32,6 +33,8 @@ pub struct Opened {
     pub descriptions: Vec<Option<OwnedFd>>,
     pub directory: OwnedFd,
     pub program: Option<OwnedFd>,
+    /// The number of the cluster filesystem that they are on.
+    pub device: Option<u64>,
 }
 
 /// Leaves the process stopped, ready to be released.
@@ -85,7 +88,8 @@ pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clo
     let query = Query::of_process(&mut calls);
     let results = tracee.run(leader, &calls)?;
     times.extend(query.answer(tracee, &results)?);
-    image.cpu_clocks.iter().try_for_each(|clocks| cpu_clocks::restore(tracee, clocks, &times))?;
+    let native = Native { times, device: opened.device };
+    image.hooks.iter().try_for_each(|hooks| hooks::restore(tracee, hooks, &native))?;
     image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
     tracee.put_back()
 }

@@ -11,7 +11,7 @@ use super::ranges::{self, Range};
 use super::survey::{self, Survey};
 use super::tracee::Tracee;
 use super::tracking::Tracker;
-use super::{Context, Error, SHADOW_FLAG, call_sites, capture, clock, cpu_clocks, refuse_if_any};
+use super::{Context, Error, SHADOW_FLAG, call_sites, capture, clock, device, hooks, refuse_if_any};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
 use crate::wire::kin::Family;
@@ -120,6 +120,10 @@ impl Source {
         let mut survey =
             survey::survey(self.process, &mut self.files, &mut self.classifier, missing, is_frozen)?;
         self.check_identity()?;
+        if !is_frozen {
+            self.sites = call_sites::find(self.process, &survey.areas)?;
+        }
+        survey.reasons.extend(device::obstacle(&survey.image, &survey.areas, &self.sites));
         let uids = survey.status.credentials().uids;
         if self.plan.hop() == Hop::First
             && uids.iter().any(|uid| Some(*uid) != self.plan.task.map(|task| task.uid))
@@ -143,7 +147,6 @@ impl Source {
         let (uid, gid) = (id(&credentials.uids), id(&credentials.gids));
         self.user = Credentials { uid, gid, groups: credentials.groups };
         self.directory = self.local_directory(&survey.image);
-        self.sites = call_sites::find(self.process, &survey.areas)?;
         let warnings = self.clock_warning(&survey.image).into_iter().collect();
         let (required, mapped) = survey.files();
         let offer = Offer {
@@ -313,12 +316,12 @@ impl Source {
             }
         }
         refuse_if_any(reasons)?;
-        capture::capture(tracee, &mut image, &self.sites)?;
+        capture::capture(tracee, &mut image, &self.sites, self.files.device())?;
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
         for mapping in image.mappings.iter_mut().filter(|_| !pages.guards.is_empty()) {
             mapping.guards = ranges::intersect(&[mapping.range()], &pages.guards);
         }
-        cpu_clocks::place_hooks(&mut image)?;
+        hooks::place(&mut image)?;
         let (unlisted, discard) = match &self.tracker {
             Some(tracker) => tracker.remainder(&pages),
             None => (pages.all, Vec::new()),

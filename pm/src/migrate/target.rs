@@ -207,7 +207,7 @@ impl Target {
             .program
             .as_ref()
             .and_then(|file| self.files.open(file, OFlags::RDONLY, &self.user).ok());
-        self.opened = Some(Opened { descriptions, directory, program });
+        self.opened = Some(Opened { descriptions, directory, program, device: self.files.device() });
         Ok(())
     }
 

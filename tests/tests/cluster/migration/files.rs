@@ -1,6 +1,6 @@
 //! A move changes no file's contents, and does not silently change the directory that a process writes to.
 
-use super::{PATIENCE, Script, can_move};
+use super::{PATIENCE, Script, can_move, compile_source, start_state};
 use ssi_tests::{cluster, wait_until};
 
 /// Writes a header, waits for input, and seeks back to complete the header.
@@ -87,4 +87,19 @@ fn another_working_directory_stops_the_leveller_and_is_a_warning_otherwise() {
     );
     let drained = cluster.sh(2, "ssi node drain 1 --migrate");
     assert!(drained.err.contains(&format!("warning: process {second}: {warning}")), "{drained:?}");
+}
+
+#[test]
+fn the_cluster_filesystem_keeps_its_device_number_or_the_move_is_refused() {
+    let Some(dir) = compile_source("device", &[]) else { return };
+    let cluster = cluster!(3);
+    let (mut script, pid) = start_state(&cluster, &dir, "", "");
+    for node in [2, 3, 1, 3].into_iter().cycle().take(ssi_tests::scaled(4, 100)) {
+        cluster.ok(1, &format!("migrate {pid} {node}"));
+        assert_eq!(script.node(), node);
+    }
+    let Some(dir) = compile_source("device", &["-static"]) else { return };
+    let (_script, pid) = start_state(&cluster, &dir, "", "");
+    let refused = cluster.sh(1, &format!("migrate {pid} 2"));
+    assert!(refused.code == 1 && refused.err.contains("the directory /ssi open"), "{refused:?}");
 }

@@ -1,0 +1,116 @@
+//! Hooks: code in a moved process that corrects the results of some system calls (`cpu_clocks`, `device`).
+//!
+//! Each hook is a mapping near its call site (`call_sites`), with its own copy of a table that every move rewrites.
+
+use super::arch::{ADDRESSES_END, PAGE, Registers};
+use super::call_sites::TABLE_OFFSET;
+use super::image::{CallSite, CpuTime, Hooks, Image, Mapping};
+use super::tracee::Tracee;
+use super::{Error, cpu_clocks, device};
+use rustix::fs::Dev;
+
+const HOOK_BYTES: u64 = ((TABLE_OFFSET + cpu_clocks::TABLE_BYTES_MAX) as u64).next_multiple_of(PAGE);
+/// How far a hook may be from its site, for a jump with a 32-bit distance.
+const REACH: u64 = (1 << 31) - 2 * HOOK_BYTES;
+/// The usual `vm.mmap_min_addr`.
+const ADDRESSES_START: u64 = 0x1_0000;
+/// The index of the heap's end in [`Image::layout`].
+const HEAP_END: usize = 5;
+
+/// What this node's kernel tells the process.
+#[derive(Debug)]
+pub struct Native {
+    pub times: Vec<CpuTime>,
+    /// Of the cluster filesystem.
+    pub device: Option<Dev>,
+}
+
+/// What the stopped process sees, through the hooks that it has. `sites` were found while it ran.
+pub fn capture(tracee: &Tracee, sites: &[CallSite], native: Native) -> Result<Hooks, Error> {
+    let is_unchanged = |site: &&CallSite| {
+        let code = site.current_code();
+        tracee.read(site.address, code.len()).is_ok_and(|found| found == code)
+    };
+    let sites: Vec<CallSite> = sites.iter().filter(is_unchanged).cloned().collect();
+    let generation = sites.iter().find_map(CallSite::table).map_or(Ok(0), |table| tracee.read_word(table))?;
+    Ok(Hooks {
+        times: cpu_clocks::capture(tracee, &sites, native.times)?,
+        device: device::capture(tracee, &sites)?.or(native.device),
+        generation: generation.wrapping_add(1),
+        sites,
+    })
+}
+
+/// Adds a mapping to `image` for each site that has no hook yet, and redirects the threads that are inside a site.
+pub fn place(image: &mut Image) -> Result<(), Error> {
+    let heap_end = image.layout.get(HEAP_END).map_or(0, |end| end.next_multiple_of(PAGE));
+    for site in image.hooks.iter_mut().flat_map(|hooks| &mut hooks.sites) {
+        if site.hook == 0 {
+            site.hook = free_place(&image.mappings, heap_end, site.address).ok_or_else(|| {
+                Error::refused(
+                    "it has no free address near its C library, for the code that continues its CPU clocks",
+                )
+            })?;
+            let mapping = Mapping {
+                start: site.hook,
+                end: site.hook + HOOK_BYTES,
+                protection: (libc::PROT_READ | libc::PROT_EXEC) as u32,
+                flags: libc::MAP_PRIVATE as u32,
+                ..Mapping::default()
+            };
+            image.mappings.insert(image.mappings.partition_point(|other| other.start < site.hook), mapping);
+        }
+        for thread in &mut image.threads {
+            let Ok(mut registers) = thread.registers[..].try_into().map(Registers) else { continue };
+            if let Some(instruction) = site.redirect(registers.instruction()) {
+                registers.set_instruction(instruction);
+                thread.registers = registers.0.into();
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The free place closest to `near` that touches a mapping, but not the growing end of a stack or of the heap.
+fn free_place(mappings: &[Mapping], heap_end: u64, near: u64) -> Option<u64> {
+    let starts = std::iter::once(ADDRESSES_START).chain(mappings.iter().map(|mapping| mapping.end));
+    let ends =
+        mappings.iter().map(|mapping| (mapping.start, mapping.flags as i32 & libc::MAP_GROWSDOWN != 0));
+    let gaps = starts.zip(ends.chain([(ADDRESSES_END, false)]));
+    gaps.filter(|(start, (end, _))| start + HOOK_BYTES <= *end)
+        .flat_map(|(start, (end, grows_down))| {
+            [(start != heap_end).then_some(start), (!grows_down).then_some(end - HOOK_BYTES)]
+        })
+        .flatten()
+        .min_by_key(|place| place.abs_diff(near))
+        .filter(|place| place.abs_diff(near) < REACH)
+}
+
+/// Writes the hooks and patches their sites.
+pub fn restore(tracee: &Tracee, hooks: &Hooks, native: &Native) -> Result<(), Error> {
+    let clocks = cpu_clocks::table(hooks.generation, tracee.leader(), &hooks.times, &native.times);
+    let devices = device::table(hooks.generation, hooks.device, native.device);
+    for site in &hooks.sites {
+        let table = if site.is_stat() { &devices } else { &clocks };
+        tracee.write(site.hook, &[&site.hook_code()[..], table].concat())?;
+        tracee.write(site.address, &site.patch())?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hook_is_within_reach_and_leaves_room_for_the_heap_and_the_stack() {
+        let mapping =
+            |start, end, flags: i32| Mapping { start, end, flags: flags as u32, ..Mapping::default() };
+        let (program, heap_end, stack) = (1 << 40, (1 << 40) + (1 << 20), 1 << 44);
+        let mappings =
+            [mapping(program, heap_end, 0), mapping(stack, stack + (1 << 20), libc::MAP_GROWSDOWN)];
+        assert_eq!(free_place(&mappings, heap_end, heap_end - 8), Some(program - HOOK_BYTES));
+        assert_eq!(free_place(&mappings, heap_end, stack), Some(stack + (1 << 20)));
+        assert_eq!(free_place(&mappings, heap_end, 1 << 42), None);
+    }
+}
