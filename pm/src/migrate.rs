@@ -30,6 +30,7 @@ pub(crate) mod ranges;
 mod rebuild;
 mod renamed;
 mod restore;
+mod shared_input;
 mod source;
 mod survey;
 mod target;

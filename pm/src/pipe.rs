@@ -41,6 +41,12 @@ pub(crate) fn ends_behind(end: BorrowedFd<'_>, length: usize) -> bool {
     is_left && rustix::io::ioctl_fionread(end) == Ok(length as u64)
 }
 
+/// True if a write to `end` would fail, because the other end is closed.
+pub(crate) fn has_no_reader(end: BorrowedFd<'_>) -> bool {
+    let mut fds = [PollFd::new(&end, PollFlags::empty())];
+    poll(&mut fds, Some(&Timespec::default())).is_ok() && fds[0].revents().contains(PollFlags::ERR)
+}
+
 /// True if a write to `end` would wait.
 fn is_full(end: BorrowedFd<'_>) -> bool {
     poll(&mut [PollFd::new(&end, PollFlags::OUT)], Some(&Timespec::default())) == Ok(0)

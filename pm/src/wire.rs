@@ -212,6 +212,9 @@ pub struct Started {
     /// The threads that it brought along, besides its leader. Their ids belong to other nodes.
     #[prost(uint32, repeated, tag = "121")]
     pub threads: Vec<u32>,
+    /// See [`TaskSpec::shares_input`].
+    #[prost(bool, tag = "122")]
+    pub shares_input: bool,
 }
 
 /// A process that could not be started, or was lost.

@@ -175,8 +175,8 @@ impl<'a> Run<'a> {
             self.open.remove(if self.pty { &STDOUT } else { &TERMINAL });
         }
         self.inputs.feed(&ready, &mut self.tasks, self.index);
-        if let Some(errno) = self.inputs.take_failure() {
-            self.outputs.say(&format!("cannot read the input of {}: {errno}", self.node_name));
+        if let Some(why) = self.inputs.take_failure() {
+            self.outputs.say(&format!("cannot read the input of {}: {why}", self.node_name));
             self.has_lost = true;
         }
         self.send_parcel();

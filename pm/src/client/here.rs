@@ -76,6 +76,7 @@ impl TaskSpec {
             may_widen: false,
             agent: None,
             may_return: false,
+            shares_input: false,
             clocks: None,
             accounted_as: Vec::new(),
             from_directory: false,

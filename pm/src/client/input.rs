@@ -56,13 +56,15 @@ pub struct Input {
     read: u64,
     /// It is a pipe that we take nothing from before the task has read something.
     sips: bool,
-    /// How much of it the task was given, and is still in the pipe.
-    ahead: usize,
+    /// Others hold that pipe too: nothing is ever taken from it before the task has read it.
+    is_shared: bool,
+    /// What the task was given of it, and is still in the pipe.
+    ahead: Vec<u8>,
     /// It is not read before this time.
     gathers: Option<Instant>,
     buffer: Vec<u8>,
     /// It could not be read to its end.
-    failure: Option<Errno>,
+    failure: Option<String>,
 }
 
 impl Input {
@@ -86,7 +88,8 @@ impl Input {
             state,
             read: 0,
             sips: false,
-            ahead: 0,
+            is_shared: false,
+            ahead: Vec::new(),
             gathers: None,
             buffer,
             failure: None,
@@ -101,6 +104,7 @@ impl Input {
     /// The task has begun, and will say when it has read something, or not.
     pub fn begin(&mut self, started: &Started) {
         self.sips &= started.sips;
+        self.is_shared = started.shares_input;
         if self.stream == STDIN && !has(started.on_null, STDIN) {
             self.want();
         }
@@ -141,7 +145,7 @@ impl Input {
     /// To be watched while the task takes something of it, and we may read it without being stopped for that.
     pub fn watch(&self, tasks: &Tasks, index: u32) -> Option<Watch<'static>> {
         let is_open = self.state == State::Open
-            && self.ahead == 0
+            && self.ahead.is_empty()
             && self.gathers.is_none()
             && !self.is_in_background();
         (is_open && tasks.input_room(index, self.stream) > 0).then(|| Watch::new(self.fd, PollFlags::IN))
@@ -165,9 +169,9 @@ impl Input {
     /// Gives the task `index` what there is, if the descriptor is in `ready`, and the end when that is due. Returns what it was given.
     pub fn feed(&mut self, ready: &[i32], tasks: &mut Tasks, index: u32) -> Bytes {
         let room = tasks.input_room(index, self.stream);
-        if room == Window::NARROW.bytes {
-            self.read += self.ahead as u64;
-            pipe::skip(self.fd, std::mem::take(&mut self.ahead));
+        if [Window::NARROW.bytes, Window::WIDE.bytes].contains(&room) {
+            self.read += self.ahead.len() as u64;
+            self.consume(self.ahead.len());
         }
         self.gathers.take_if(|until| *until <= Instant::now());
         let is_ready = self.state == State::Open && ready.contains(&self.fd.as_raw_fd());
@@ -183,7 +187,7 @@ impl Input {
 
     /// What is there, at most `room` bytes.
     fn read(&mut self, room: usize) -> Bytes {
-        if self.sips && self.read < pipe::SIP_BYTES as u64 {
+        if self.sips && (self.is_shared || self.read < pipe::SIP_BYTES as u64) {
             return self.look(room).into();
         }
         let window = if room > Window::NARROW.bytes { Window::WIDE } else { Window::NARROW };
@@ -197,7 +201,7 @@ impl Input {
             // Whatever it is, nothing more comes.
             ended => {
                 // EIO of a terminal: it is gone.
-                self.failure = ended.err().filter(|_| !self.is_terminal);
+                self.failure = ended.err().filter(|_| !self.is_terminal).map(|errno| errno.to_string());
                 let due = Instant::now() + if self.pty { HANG_UP_FIRST } else { Duration::ZERO };
                 self.state = State::Gone(due);
                 0
@@ -213,7 +217,7 @@ impl Input {
     }
 
     /// Why it could not be read to its end, once.
-    pub(super) fn take_failure(&mut self) -> Option<Errno> {
+    pub(super) fn take_failure(&mut self) -> Option<String> {
         self.failure.take()
     }
 
@@ -228,11 +232,24 @@ impl Input {
                 return Vec::new();
             }
         };
-        self.ahead = seen.len();
-        if pipe::ends_behind(self.fd, self.ahead) {
+        self.ahead.clone_from(&seen);
+        if pipe::ends_behind(self.fd, seen.len()) {
             self.state = State::Gone(Instant::now());
         }
         seen
+    }
+
+    /// Takes from the pipe the first `length` bytes of what was looked at, which the task has read.
+    fn consume(&mut self, length: usize) {
+        let seen = std::mem::take(&mut self.ahead);
+        if self.is_shared && length > 0 && pipe::look(self.fd, length).as_deref() != Ok(&seen[..length]) {
+            self.failure = Some("another process has read the same bytes of its pipe".into());
+            if self.state == State::Open {
+                self.state = State::Gone(Instant::now());
+            }
+            return;
+        }
+        pipe::skip(self.fd, length);
     }
 
     /// The task has read `taken` bytes and will read no more. What was read ahead of it in a file is there again for whoever reads that next: the shell
@@ -241,8 +258,7 @@ impl Input {
     /// Returns how many bytes could not be put back.
     pub fn give_back(&mut self, taken: u64) -> usize {
         self.state = State::Ended;
-        let looked_at = std::mem::take(&mut self.ahead) as u64;
-        pipe::skip(self.fd, looked_at.min(taken.saturating_sub(self.read)) as usize);
+        self.consume((self.ahead.len() as u64).min(taken.saturating_sub(self.read)) as usize);
         let ahead = i64::try_from(self.read.saturating_sub(taken)).unwrap_or(0);
         // Nothing but a file can be read again.
         let is_back = ahead == 0 || rustix::fs::seek(self.fd, SeekFrom::Current(-ahead)).is_ok();

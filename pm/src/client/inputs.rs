@@ -8,7 +8,6 @@ use super::{RawMode, Tasks, Watch};
 use crate::wire::modes::TerminalModes;
 use crate::wire::stream::has;
 use crate::wire::{Change, STDIN, STDOUT, Started, WindowSize};
-use rustix::io::Errno;
 use rustix::termios::{LocalModes, Termios, tcgetattr};
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
@@ -102,7 +101,7 @@ impl Inputs {
     }
 
     /// Why one of them could not be read to its end, once.
-    pub fn take_failure(&mut self) -> Option<Errno> {
+    pub fn take_failure(&mut self) -> Option<String> {
         self.list.iter_mut().find_map(Input::take_failure)
     }
 

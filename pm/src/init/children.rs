@@ -1,6 +1,5 @@
 //! The supervisor and its children: starting them, hearing how they do, reaping orphans.
 
-use super::endpoint::Endpoint;
 use super::frame::Place;
 use super::launch::{Launch, Refused};
 use super::server::{Server, Source};
@@ -68,12 +67,22 @@ impl Server {
         let unwatched =
             |error: std::io::Error| refused(error.raw_os_error().unwrap_or(libc::EIO), "watch it".into());
         let (mut endpoints, error_pipe) = launch.attach(&mut self.poller).map_err(unwatched)?;
-        let sips = spec.sips && endpoints.iter_mut().any(Endpoint::sip);
+        let sips = spec.sips && endpoints.iter_mut().any(|endpoint| endpoint.sip(spec.shares_input));
         let leads_at_home = spec.family.is_none_or(|family| family.group == pid);
         let alone = !leads_at_home && place.as_ref().is_some_and(|place| place.group() == pid);
         let (on_null, agent) = (spec.on_null, spec.agent);
-        let started =
-            Started { pid, start_time, node, on_terminal, sips, alone, on_null, agent, ..Started::default() };
+        let started = Started {
+            pid,
+            start_time,
+            node,
+            on_terminal,
+            sips,
+            alone,
+            on_null,
+            agent,
+            shares_input: sips && spec.shares_input,
+            ..Started::default()
+        };
         let launching = Launching { error_pipe, registration: self.poller.register(), spec };
         for endpoint in &endpoints {
             self.sources.insert(endpoint.registration().key(), Source::Endpoint(id));

@@ -48,6 +48,8 @@ pub struct Endpoint {
     rest: Option<OwnedFd>,
     /// The client wants to know when the first pieces were read.
     sips: bool,
+    /// The same for all pieces: see [`TaskSpec::shares_input`](crate::wire::TaskSpec::shares_input).
+    is_shared_input: bool,
     /// How much it knows of.
     drained: u64,
     /// How much was read since the task had input last. An answer is waited for; a long speech is not.
@@ -90,6 +92,7 @@ impl Endpoint {
             hung_up: false,
             rest: None,
             sips: false,
+            is_shared_input: false,
             drained: 0,
             unasked: 0,
             gathers: false,
@@ -100,10 +103,12 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// If input goes into a pipe here, its client hears when the first pieces were read, not when they were written.
-    pub fn sip(&mut self) -> bool {
+    /// If input goes into a pipe here, its client hears when the first pieces were read, not when they were written. If it `is_shared`, that
+    /// holds for all pieces.
+    pub fn sip(&mut self, is_shared: bool) -> bool {
         let takes_input = self.kind == Kind::Pipe && self.input.is_some();
         self.sips = self.fd.as_ref().is_some_and(|fd| takes_input && pipe::narrow(fd));
+        self.is_shared_input = self.sips && is_shared;
         self.sips
     }
 
@@ -113,12 +118,20 @@ impl Endpoint {
         if !self.sips || input.written() == self.drained {
             return;
         }
-        self.drained = input.written();
         let is_read = rustix::io::ioctl_fionread(fd) == Ok(0);
+        if self.is_shared_input && !is_read {
+            // The task has closed the pipe or enlarged it. The rest is for the other readers at home.
+            if pipe::has_no_reader(fd.as_fd()) {
+                input.discard();
+            }
+            pipe::narrow(fd);
+            return;
+        }
+        self.drained = input.written();
         if is_read {
             input.tell_soon();
         }
-        if !is_read || self.drained >= pipe::SIP_BYTES as u64 {
+        if !is_read || self.drained >= pipe::SIP_BYTES as u64 && !self.is_shared_input {
             self.sips = false;
             pipe::widen(fd);
         }
@@ -128,6 +141,12 @@ impl Endpoint {
     pub fn accepted(&self) -> Option<Mark> {
         let mark = self.input.as_ref()?.mark();
         Some(if self.sips { Mark { offset: self.drained, ..mark } } else { mark })
+    }
+
+    /// How far its input was accepted, when that is worth a message.
+    pub fn take_news(&mut self) -> Option<Mark> {
+        let mark = self.input.as_mut()?.take_news()?;
+        if self.is_shared_input { self.accepted() } else { Some(mark) }
     }
 
     /// The key of its events.
@@ -155,7 +174,7 @@ impl Endpoint {
         }
         let read =
             !self.silent && !self.gathers && self.output.as_ref().is_some_and(|output| output.room() > 0);
-        let sips = |input: &Input| self.sips && input.written() > self.drained;
+        let sips = |input: &Input| self.sips && input.written() > self.drained && !input.is_broken();
         let write = self.input.as_ref().is_some_and(|input| !input.next_bytes().is_empty() || sips(input));
         poller.watch(
             &mut self.registration,

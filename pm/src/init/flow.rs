@@ -3,7 +3,7 @@
 use super::endpoint::Endpoint;
 use super::poller::{Key, Ready};
 use super::server::{Server, Speaker};
-use super::stream::{Input, Output};
+use super::stream::Output;
 use crate::wire::TaskId;
 use crate::wire::init::{FromInit, Report};
 use std::collections::BTreeSet;
@@ -61,7 +61,7 @@ impl Server {
             endpoint.write(&self.procfs);
         }
         let hung_up = endpoint.take_hang_up();
-        let news = endpoint.input.as_mut().and_then(Input::take_news);
+        let news = endpoint.take_news();
         let _ = endpoint.watch(&self.poller);
         if hung_up {
             self.hang_up_on(id);

@@ -6,7 +6,6 @@ use super::kill::{self, Crowd};
 use super::launch::window_size;
 use super::poller::Key;
 use super::server::{Server, Speaker};
-use super::stream::Input;
 use crate::wire::call::Called;
 use crate::wire::init::{
     FromInit, Hello, JOURNAL_VERSION, Report, Request, Shadow, ToInit, VERSION, Welcome,
@@ -193,7 +192,7 @@ impl Server {
         endpoint.write(&self.procfs);
         let hung_up = endpoint.take_hang_up();
         let _ = endpoint.watch(&self.poller);
-        let news = endpoint.input.as_mut().and_then(Input::take_news);
+        let news = endpoint.take_news();
         if let Some(mark) = news {
             self.tell(id, Report::Accepted(mark));
         }

@@ -244,6 +244,11 @@ impl Input {
         self.broken = true;
     }
 
+    /// True after [`Input::discard`].
+    pub fn is_broken(&self) -> bool {
+        self.broken
+    }
+
     /// True once, when everything before the end was written: close it now.
     pub fn take_end(&mut self) -> bool {
         let now = self.ends && self.kept.is_empty() && !self.closed;

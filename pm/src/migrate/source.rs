@@ -8,6 +8,7 @@ use super::memory::{self, Area};
 use super::process::Process;
 use super::protocol::{Hop, Offer, Order, Plan, Reply, Step};
 use super::ranges::{self, Range};
+use super::shared_input::{self, Sharing};
 use super::survey::{self, Survey};
 use super::tracee::Tracee;
 use super::tracking::Tracker;
@@ -43,6 +44,8 @@ pub struct Source {
     /// The user and the writable node-local working directory that the target was told of.
     user: Credentials,
     directory: Option<LocalDirectory>,
+    /// Of its standard input, while it is at home.
+    input: Sharing,
     areas: Vec<Area>,
     sites: Vec<CallSite>,
     tracker: Option<Tracker>,
@@ -69,6 +72,7 @@ impl Source {
             offered: None,
             user: Credentials::default(),
             directory: None,
+            input: Sharing::None,
             areas: Vec::new(),
             sites: Vec::new(),
             tracker: None,
@@ -143,6 +147,12 @@ impl Source {
             survey.reasons.extend(error.reasons());
             Vec::new()
         });
+        if self.spec.is_none() {
+            self.input = shared_input::find(self.process);
+        }
+        if let Sharing::Refused(reason) = &self.input {
+            survey.reasons.push(reason.clone());
+        }
         let id = |ids: &[u32]| ids.get(1).copied().unwrap_or(u32::MAX);
         let (uid, gid) = (id(&credentials.uids), id(&credentials.gids));
         self.user = Credentials { uid, gid, groups: credentials.groups };
@@ -240,6 +250,7 @@ impl Source {
             detached: family.session > 1 && !family.terminal,
             on_terminal: (family.terminal && stdio != Stdio::Pty).then_some(on_terminal),
             sips: stats[0].is_some_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo),
+            shares_input: self.input == Sharing::InTurn,
             on_null: !relayed & 0b111,
             may_widen: stdio != Stdio::Pty,
             may_return: true,

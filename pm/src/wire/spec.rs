@@ -191,6 +191,9 @@ pub struct TaskSpec {
     /// Clocks that continue in the task.
     #[prost(message, optional, tag = "121")]
     pub clocks: Option<Clocks>,
+    /// With `sips`: other processes at home hold that pipe, so every piece stays in it until the task has read it, not only the first.
+    #[prost(bool, tag = "122")]
+    pub shares_input: bool,
 }
 
 /// CLOCK_MONOTONIC and CLOCK_BOOTTIME of a process.

@@ -103,3 +103,53 @@ fn the_cluster_filesystem_keeps_its_device_number_or_the_move_is_refused() {
     let refused = cluster.sh(1, &format!("migrate {pid} 2"));
     assert!(refused.code == 1 && refused.err.contains("the directory /ssi open"), "{refused:?}");
 }
+
+#[test]
+fn a_moved_reader_leaves_the_rest_of_a_pipe_to_the_next_or_is_refused() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let reader = crate::launch::file(
+        &cluster,
+        "reader",
+        "#!/usr/bin/python3
+import fcntl, os, signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+for size in sys.argv[1:]:
+    os.write(2, b'%d\\n' % os.getpid())
+    signal.sigwait([signal.SIGUSR1])
+    left = int(size)
+    while left:
+        left -= os.write(1, os.read(0, min(left, 3000)))
+    fcntl.fcntl(0, fcntl.F_SETPIPE_SZ, 1 << 16)
+os.close(0)
+",
+    );
+    let sum = cluster.ok(1, "seq 1000000 | cksum");
+    // The second size makes the streams' windows grow.
+    for (route, sizes) in [(&[2, 3, 2][..], "5000 4500000 7"), (&[2, 1], "300000 10")] {
+        let pipeline = format!("cd /; exec 2>&1; seq 1000000 | {{ {reader} {sizes}; cat; }} | cksum");
+        let script = Script::start(&cluster, 1, &pipeline);
+        for node in route {
+            cluster.ok(1, &format!("migrate {0} {node} && kill -USR1 {0}", script.line()));
+        }
+        assert_eq!(script.line(), sum, "{route:?}");
+    }
+
+    // The shell reads bytes that are already on their way to the process.
+    let rival =
+        format!("{{ {reader} 4 <&0 4<&- & read go <&4; read line; kill -USR1 $!; wait $!; echo $?; }}");
+    let mut script =
+        Script::start(&cluster, 1, &format!("cd /; exec 2>&1 4<&0; seq 100000 | {rival} | tail -n 1"));
+    let pid = script.line();
+    cluster.ok(1, &format!("migrate {pid} 2"));
+    cluster.ok(2, &format!("/usr/bin/python3 -c 'import os, select; select.select([os.open(\"/run/ssi/localproc/{pid}/fd/0\", os.O_NONBLOCK)], [], [])'"));
+    script.send("go");
+    assert!(script.line().contains("another process has read the same bytes"));
+    assert_eq!(script.line(), "1");
+
+    let script = Script::start(&cluster, 1, &format!("cd /; sleep 1000 <&0 & {reader} 1 2>&1; true"));
+    let refused = cluster.sh(1, &format!("migrate {} 2", script.line()));
+    assert!(refused.code == 1 && refused.err.contains("can read too"), "{refused:?}");
+}

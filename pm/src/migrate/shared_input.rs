@@ -1,0 +1,69 @@
+//! Finds out who else can read the pipe or socket that a process has as standard input.
+//!
+//! The shadow relays it, and reads ahead of the process unless it is told that the rest of the input belongs to others.
+
+use super::process::{Process, Status};
+use crate::pipe;
+use crate::procfs::stat::PARENT;
+use rustix::fs::{FileType, OFlags, fstat};
+use std::os::fd::{AsFd, OwnedFd};
+
+/// The command that asks for a move inherits the input of its shell, and leaves it alone.
+const MIGRATE: &str = "migrate";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    /// Reading ahead takes nothing from another process.
+    None,
+    /// Others may read on when the process has ended: its ancestors, or any process that opens a named pipe.
+    InTurn,
+    /// A relay would lose or duplicate input, for this reason.
+    Refused(String),
+}
+
+pub fn find(process: Process) -> Sharing {
+    let Some((input, path)) = standard_input(process).zip(process.link("fd/0").ok()) else {
+        return Sharing::None;
+    };
+    let is_pipe = match fstat(&input).map(|stat| FileType::from_raw_mode(stat.st_mode)) {
+        Ok(FileType::Fifo) => true,
+        Ok(FileType::Socket) => false,
+        _ => return Sharing::None,
+    };
+    let is_named = path.starts_with(b"/");
+    if is_pipe && !is_named && pipe::ends_behind(input.as_fd(), 0) {
+        return Sharing::None;
+    }
+    let parent = |child: &Process| Some(Process(child.stat([PARENT]).ok()?[0] as u32));
+    let ancestors: Vec<Process> = std::iter::successors(parent(&process), parent).collect();
+    let others =
+        Process::all().into_iter().filter(|pid| ![1, Process::own().0, process.0].contains(pid)).map(Process);
+    let readers: Vec<Process> = others.filter(|other| can_read(*other, &path)).collect();
+    let is_rival = |other: &&Process| {
+        !(is_pipe && ancestors.contains(other))
+            && other.text("comm").is_ok_and(|name| name.trim_end() != MIGRATE)
+    };
+    match readers.iter().find(is_rival) {
+        Some(Process(pid)) => Sharing::Refused(format!(
+            "its standard input is a {} that process {pid} can read too; give one of them another input, such as /dev/null",
+            if is_pipe { "pipe" } else { "socket" }
+        )),
+        None if is_pipe && (is_named || !readers.is_empty()) => Sharing::InTurn,
+        None => Sharing::None,
+    }
+}
+
+fn standard_input(process: Process) -> Option<OwnedFd> {
+    let pidfd = crate::sys::native::pidfd_open(process.0).ok()?;
+    rustix::process::pidfd_getfd(pidfd, 0, rustix::process::PidfdGetfdFlags::empty()).ok()
+}
+
+fn can_read(process: Process, path: &[u8]) -> bool {
+    let is_reader = |number: u32| {
+        let flags = || process.text(&format!("fdinfo/{number}")).map(|info| Status(info).number("flags", 8));
+        process.link(&format!("fd/{number}")).is_ok_and(|other| other == path)
+            && flags()
+                .is_ok_and(|flags| OFlags::from_bits_retain(flags as u32) & OFlags::RWMODE != OFlags::WRONLY)
+    };
+    process.list("fd").unwrap_or_default().into_iter().any(is_reader)
+}
