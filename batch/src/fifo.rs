@@ -54,8 +54,8 @@ fn spread(job: &Job, mut free: Vec<(u32, Room)>) -> Option<Vec<Slot>> {
     let memory_of = |index: usize| job.chunk_memory.get(index).copied().unwrap_or(0);
     let mut chunks: Vec<_> = job.chunks.iter().enumerate().collect();
     chunks.sort_by_key(|(index, chunk)| (chunk.node.is_none(), Reverse((chunk.cores, memory_of(*index)))));
-    // With the first chunk that each node got: the node file follows the order of the request.
-    let mut slots: BTreeMap<u32, (usize, Slot)> = BTreeMap::new();
+    // With the node's ranks by chunk: the node file follows the order of the request.
+    let mut slots: BTreeMap<u32, (BTreeMap<usize, u32>, Slot)> = BTreeMap::new();
     for (index, chunk) in chunks {
         let (mut left, memory) = (chunk.count, memory_of(index));
         for (node, room) in free.iter_mut().filter(|(node, _)| chunk.node.is_none_or(|named| named == *node))
@@ -64,8 +64,9 @@ fn spread(job: &Job, mut free: Vec<(u32, Room)>) -> Option<Vec<Slot>> {
             let by_memory =
                 room.memory.checked_div(memory).and_then(|count| count.try_into().ok()).unwrap_or(left);
             if let count @ 1.. = room.cores.checked_div(chunk.cores)?.min(by_memory).min(most).min(left) {
-                let (_, slot) =
-                    slots.entry(*node).or_insert((index, Slot { node: *node, ..Slot::default() }));
+                let (ranks, slot) =
+                    slots.entry(*node).or_insert((BTreeMap::new(), Slot { node: *node, ..Slot::default() }));
+                ranks.insert(index, count * chunk.ranks);
                 slot.cores += count * chunk.cores;
                 slot.ranks += count * chunk.ranks;
                 slot.memory += u64::from(count) * memory;
@@ -79,8 +80,13 @@ fn spread(job: &Job, mut free: Vec<(u32, Room)>) -> Option<Vec<Slot>> {
         }
     }
     let mut slots: Vec<_> = slots.into_values().collect();
-    slots.sort_by_key(|(index, _)| *index);
-    Some(slots.into_iter().map(|(_, slot)| slot).collect())
+    slots.sort_by_key(|(ranks, _)| ranks.keys().next().copied());
+    let with_threads = |(ranks, slot): (BTreeMap<usize, u32>, Slot)| {
+        let of_chunk =
+            |(index, count)| Some(std::iter::repeat_n(*job.chunk_threads.get(index)?, count as usize));
+        Slot { threads: ranks.into_iter().filter_map(of_chunk).flatten().collect(), ..slot }
+    };
+    Some(slots.into_iter().map(with_threads).collect())
 }
 
 #[derive(Default)]
@@ -153,6 +159,15 @@ mod tests {
         assert_eq!(fit(&[(1, 1, None), (1, 4, None)], true).unwrap(), [(2, 1), (1, 4)]);
         assert_eq!(fit(&[(1, 2, None), (1, 1, Some(1))], true).unwrap(), [(2, 2), (1, 1)]);
         assert_eq!((fit(&[(3, 1, None)], true), fit(&[(2, 3, None)], false)), (None, None));
+    }
+
+    #[test]
+    fn nodes_and_threads_are_in_the_order_of_the_chunks() {
+        let free = [1, 2].map(|node| (node, Room { cores: 3, ..Room::default() }));
+        let job = Job { chunk_threads: vec![7, 8, 9], ..job(&[(1, 1, None), (1, 3, None), (1, 2, None)]) };
+        let slots = allocate(&job, &free.into()).unwrap();
+        let found: Vec<_> = slots.into_iter().map(|slot| (slot.node, slot.threads)).collect();
+        assert_eq!(found, [(2, vec![7, 9]), (1, vec![8])]);
     }
 
     #[test]

@@ -246,6 +246,9 @@ pub struct Slot {
     /// Its memory in bytes; 0 if it asked for none.
     #[prost(uint64, tag = "4")]
     pub memory: u64,
+    /// The OpenMP threads of each of those ranks; empty unless the job has [`Job::chunk_threads`].
+    #[prost(uint32, repeated, tag = "5")]
+    pub threads: Vec<u32>,
 }
 
 /// What listings and schedulers see of a job. Times are seconds since 1970.
@@ -329,6 +332,9 @@ pub struct Job {
     /// See [`Reason`]. Only in listings.
     #[prost(enumeration = "Reason", optional, tag = "26")]
     pub reason: Option<i32>,
+    /// `ompthreads` of the chunk with the same index; empty unless they differ.
+    #[prost(uint32, repeated, tag = "27")]
+    pub chunk_threads: Vec<u32>,
 }
 
 impl Job {
@@ -455,6 +461,7 @@ impl Submission {
             || job.user_hold
             || job.begin.is_some()
             || !job.chunk_memory.is_empty()
+            || !job.chunk_threads.is_empty()
             || job.exclusive
             || job.pack
             || !payload.shell.is_empty()

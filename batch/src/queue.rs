@@ -404,7 +404,20 @@ impl Queue {
             return Err(Refusal::Full);
         }
         *own += size;
-        let Job { name, uid, gid, chunks, scatter, walltime, begin, chunk_memory, exclusive, pack, .. } = job;
+        let Job {
+            name,
+            uid,
+            gid,
+            chunks,
+            scatter,
+            walltime,
+            begin,
+            chunk_memory,
+            chunk_threads,
+            exclusive,
+            pack,
+            ..
+        } = job;
         let common = Job {
             name,
             uid,
@@ -414,6 +427,7 @@ impl Queue {
             walltime,
             begin,
             chunk_memory,
+            chunk_threads,
             exclusive,
             pack,
             submitted: time,

@@ -88,6 +88,8 @@ pub struct Script<'a> {
     /// Those of the directives, which hold unless the command line has its own.
     dependencies: Vec<Dependency>,
     memory: Memory,
+    /// `ompthreads` of each chunk.
+    threads: Vec<Option<u32>>,
     /// What `-l place` says.
     scatter: Option<bool>,
     is_torque_array: bool,
@@ -120,6 +122,7 @@ impl<'a> Script<'a> {
             },
             dependencies: Vec::new(),
             memory: Memory::default(),
+            threads: Vec::new(),
             scatter: None,
             is_torque_array: false,
             subjob_limit: None,
@@ -183,6 +186,7 @@ impl<'a> Script<'a> {
         let start =
             self.directory.as_ref().map(|path| directory.join(path).components().collect::<PathBuf>());
         let [stdout, stderr] = [0, 1].map(|index| self.output(index, directory));
+        let threads = self.chunk_threads();
         let payload = Payload {
             env: self.environment(start.as_deref().unwrap_or(directory), env),
             script: self.text,
@@ -196,6 +200,9 @@ impl<'a> Script<'a> {
         let mut job = self.job;
         job.scatter = self.scatter.unwrap_or(job.scatter);
         job.chunk_memory = self.memory.by_chunk(&job.chunks, job.cores());
+        if threads.iter().any(|each| *each != threads[0]) {
+            job.chunk_threads = threads;
+        }
         job.array.iter_mut().for_each(|array| array.limit = self.subjob_limit.or(array.limit));
         if job.dependencies.is_empty() {
             job.dependencies = self.dependencies;
@@ -226,6 +233,9 @@ impl<'a> Script<'a> {
             pair(b"PBS_O_WORKDIR", workdir.as_os_str().as_bytes()),
             pair(b"PBS_O_HOST", rustix::system::uname().nodename().to_bytes()),
         ];
+        pairs.extend(
+            self.chunk_threads().first().map(|first| format!("OMP_NUM_THREADS={first}").into_bytes()),
+        );
         // The variables of a batch job that we are in would describe the wrong allocation.
         for (name, value) in env.iter().filter(|(name, _)| {
             !["PBS_", "SLURM_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))

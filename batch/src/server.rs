@@ -136,7 +136,7 @@ impl Server {
         if submission.encoded_len() > SUBMISSION_BYTES_MAX
             || job.name.len() > NAME_BYTES_MAX
             || job.chunks.len() > CHUNKS_MAX
-            || job.chunk_memory.len() > job.chunks.len()
+            || job.chunk_memory.len().max(job.chunk_threads.len()) > job.chunks.len()
             || job.dependencies.len() > DEPENDENCIES_MAX
             || job.array.as_ref().is_some_and(|array| !array.is_valid())
             || !(1..=launcher::RANKS_MAX).contains(&job.ranks())

@@ -5,6 +5,7 @@ mod gpus;
 mod pbs;
 mod slurm;
 mod step;
+mod threads;
 
 pub(crate) use attachment::{Attachment, Notice};
 
@@ -16,6 +17,8 @@ use std::time::Duration;
 
 /// Beside the node file of the cluster's own queue: a host file with the job's cores on each node.
 pub const CORES_FILE: &str = "cores";
+/// Beside it too, if the job's chunks differ in `ompthreads`: its lines, each followed by that number.
+pub const THREADS_FILE: &str = "threads";
 /// Set by the cluster's own queue: the seconds between SIGTERM and SIGKILL.
 pub const KILL_DELAY_VARIABLE: &str = "SSI_KILL_DELAY";
 

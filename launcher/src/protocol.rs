@@ -147,6 +147,9 @@ pub struct PlanNode {
     /// `NAME=VALUE` pairs that replace the programs' own on this node.
     #[prost(string, repeated, tag = "3")]
     pub env: Vec<String>,
+    /// `OMP_NUM_THREADS` of the local ranks, repeated as needed; empty: the programs' own.
+    #[prost(uint32, repeated, tag = "4")]
+    pub threads: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -63,6 +63,19 @@ fn size(text: &str) -> Result<u64, Problem> {
 }
 
 impl Script<'_> {
+    /// `OMP_NUM_THREADS` of each chunk; empty if no chunk names `ompthreads`, or the variable is given for the whole job.
+    pub(super) fn chunk_threads(&self) -> Vec<u32> {
+        let is_given = self.variables.iter().any(|entry| entry.split('=').next() == Some("OMP_NUM_THREADS"));
+        if is_given || self.threads.iter().all(Option::is_none) {
+            return Vec::new();
+        }
+        self.threads
+            .iter()
+            .zip(&self.job.chunks)
+            .map(|(threads, chunk)| threads.unwrap_or(chunk.cores))
+            .collect()
+    }
+
     pub(super) fn resource(&mut self, resource: &str) -> Result<(), Problem> {
         let (name, value) = resource.split_once('=').ok_or_else(|| expected(resource, "RESOURCE=VALUE"))?;
         match name.to_ascii_lowercase().as_str() {
@@ -71,7 +84,7 @@ impl Script<'_> {
                 return Err(expected(value, "at most 64 parts"));
             }
             kind @ ("nodes" | "select") => {
-                (self.job.chunks, self.memory.chunks) = value
+                (self.job.chunks, (self.memory.chunks, self.threads)) = value
                     .split('+')
                     .map(|chunk| self.chunk(chunk, kind == "nodes"))
                     .collect::<Result<_, _>>()?;
@@ -79,7 +92,7 @@ impl Script<'_> {
             }
             "procs" => {
                 self.job.chunks = vec![Chunk { count: count(value)?, cores: 1, ranks: 1, node: None }];
-                (self.job.scatter, self.memory.chunks) = (false, Vec::new());
+                (self.job.scatter, self.memory.chunks, self.threads) = (false, Vec::new(), Vec::new());
             }
             "ppn" | "ncpus" => {
                 let cores = count(value)?;
@@ -121,9 +134,10 @@ impl Script<'_> {
         Ok(())
     }
 
-    /// `2:ppn=4` or `node1:ppn=4` of `nodes`; `2:ncpus=4:mpiprocs=2` of `select`. With the memory of each set.
-    fn chunk(&mut self, text: &str, may_name_host: bool) -> Result<(Chunk, u64), Problem> {
-        let (mut chunk, mut memory) = (Chunk { count: 1, cores: 1, ranks: 1, node: None }, 0);
+    /// `2:ppn=4` or `node1:ppn=4` of `nodes`; `2:ncpus=4:mpiprocs=2` of `select`. With the memory and the `ompthreads` of each set.
+    fn chunk(&mut self, text: &str, may_name_host: bool) -> Result<(Chunk, (u64, Option<u32>)), Problem> {
+        let (mut chunk, mut memory, mut threads) =
+            (Chunk { count: 1, cores: 1, ranks: 1, node: None }, 0, None);
         for (index, part) in text.to_ascii_lowercase().split(':').enumerate() {
             let mut node = |name: &str| self.resolver.list("host", name).map(|hosts| Some(hosts[0].node.0));
             match part.split_once('=') {
@@ -136,9 +150,10 @@ impl Script<'_> {
                 Some(("ncpus", cores)) => chunk.cores = count(cores)?,
                 Some(("mpiprocs", ranks)) => chunk.ranks = count(ranks)?,
                 Some(("mem", bytes)) => memory = size(bytes)?,
+                Some(("ompthreads", each)) => threads = Some(count(each)?),
                 _ => self.other_resource(part)?,
             }
         }
-        Ok((chunk, memory))
+        Ok((chunk, (memory, threads)))
     }
 }

@@ -108,12 +108,13 @@ impl Executor {
 
     fn host_files(&self, job: &Job) -> HostFiles {
         let view = self.router.view();
-        let mut files = HostFiles { nodes: String::new(), cores: String::new() };
+        let mut files = HostFiles::default();
         for slot in &job.slots {
             let Some(node) = view.node(NodeId(slot.node)) else { continue };
             files.nodes += &format!("{}\n", node.name).repeat(slot.ranks as usize);
             let cores = if job.exclusive { node.cpus.max(slot.cores) } else { slot.cores };
             files.cores += &format!("{}:{cores}\n", node.name);
+            files.threads.extend(slot.threads.iter().map(|threads| format!("{} {threads}\n", node.name)));
         }
         files
     }

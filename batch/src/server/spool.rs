@@ -1,6 +1,6 @@
 //! A started job's files on a node: `spool/NUMBER/` beside the admin socket.
 //!
-//! The directory belongs to the daemon. `nodes`, `cores`, `script` and `reason` belong to the submitter, and so does the job's
+//! The directory belongs to the daemon. `nodes`, `cores`, `threads`, `script` and `reason` belong to the submitter, and so does the job's
 //! TMPDIR, to which `tmpdir` links. The runner gets `job`, `status` and
 //! `log` as its standard streams, and with `status` a lock that lasts as long as it lives.
 #![allow(unsafe_code)]
@@ -8,7 +8,7 @@
 use crate::job::{Job, Number, Submission};
 use crate::runner;
 use crate::wire::{Assignment, Finish};
-use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE};
+use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE, THREADS_FILE};
 use prost::Message;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Gid, Uid};
@@ -38,9 +38,12 @@ pub fn allow_existing(error: io::Error) -> io::Result<()> {
 }
 
 /// The contents of a job's host files.
+#[derive(Default)]
 pub struct HostFiles {
     pub nodes: String,
     pub cores: String,
+    /// Empty if all ranks have the same number.
+    pub threads: String,
 }
 
 pub struct Entry {
@@ -83,6 +86,9 @@ impl Entry {
             .take(2)
             .try_for_each(|directory| fs::set_permissions(directory, Permissions::from_mode(0o711)))?;
         self.write("nodes", hosts.nodes.as_bytes(), Some(job.uid))?;
+        if !hosts.threads.is_empty() {
+            self.write(THREADS_FILE, hosts.threads.as_bytes(), Some(job.uid))?;
+        }
         self.write(CORES_FILE, hosts.cores.as_bytes(), Some(job.uid)).map(drop)
     }
 

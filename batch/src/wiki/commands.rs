@@ -135,7 +135,7 @@ fn start(job: &Job, tasks: &str, view: &View) -> Result<Start, Error> {
         }
         match start.slots.iter_mut().rfind(|slot| slot.node == node.id) {
             Some(slot) => slot.cores += 1,
-            None => start.slots.push(Slot { node: node.id, cores: 1, ranks: 0, memory: 0 }),
+            None => start.slots.push(Slot { node: node.id, cores: 1, ..Slot::default() }),
         }
     }
     // The ranks and the memory are shared out in proportion to the cores.

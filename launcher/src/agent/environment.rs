@@ -1,7 +1,7 @@
 //! The variables that tell a rank its place in the job and how to reach PMI.
 
 use super::spawn::{PMI_FD, c_string};
-use crate::protocol::{Mpi, Plan};
+use crate::protocol::{Mpi, Plan, PlanNode};
 use std::ffi::CString;
 use std::path::Path;
 
@@ -31,14 +31,17 @@ const STALE: [&str; 19] = [
 /// What tells a rank that it was spawned.
 const OF_SPAWNED: [&str; 2] = ["PMI_SPAWNED=", "OMPI_PARENT_PORT="];
 
+const THREADS: &str = "OMP_NUM_THREADS=";
+
 pub fn has_pmi1(plan: &Plan) -> bool {
     matches!(plan.mpi(), Mpi::Auto | Mpi::Pmi1)
 }
 
 /// The environment that the local ranks of one program share. `added` does not override the user's settings.
 pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
-    let of_node = &plan.nodes[node as usize].env;
+    let PlanNode { env: of_node, threads, .. } = &plan.nodes[node as usize];
     let replaced = of_node.iter().filter_map(|pair| pair.split_inclusive('=').next());
+    let replaced = replaced.chain((!threads.is_empty()).then_some(THREADS));
     let dropped: Vec<&str> =
         STALE.into_iter().chain(replaced).chain(OF_SPAWNED.into_iter().filter(|_| plan.world == 0)).collect();
     let is_dropped = |pair: &[u8]| dropped.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
@@ -68,14 +71,21 @@ pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[St
     env
 }
 
-pub fn of_rank(rank: u32, local: usize, has_pmix: bool) -> Vec<CString> {
+pub fn of_rank(plan: &Plan, rank: u32, local: usize, has_pmix: bool) -> Vec<CString> {
+    let threads = &plan.nodes[plan.placement[rank as usize] as usize].threads;
+    let threads = local.checked_rem(threads.len()).map(|index| format!("{THREADS}{}", threads[index]));
     let pairs = [
         format!("PMI_RANK={rank}"),
         format!("MPI_LOCALRANKID={local}"),
         format!("OMPI_COMM_WORLD_RANK={rank}"),
         format!("OMPI_COMM_WORLD_LOCAL_RANK={local}"),
     ];
-    pairs.into_iter().chain(has_pmix.then(|| format!("PMIX_RANK={rank}"))).map(c_string).collect()
+    pairs
+        .into_iter()
+        .chain(threads)
+        .chain(has_pmix.then(|| format!("PMIX_RANK={rank}")))
+        .map(c_string)
+        .collect()
 }
 
 /// What Open MPI's own launcher would tell it.

@@ -99,7 +99,7 @@ impl Starter {
             stderr.as_ref().unwrap_or(&stdout).as_fd(),
         ];
         let pmi = pmi.as_ref().map(AsFd::as_fd);
-        let env = environment::of_rank(rank, local, self.has_pmix);
+        let env = environment::of_rank(plan, rank, local, self.has_pmix);
         program.spawn(&env, streams, pmi, self.affinity.mask(local), self.inherited)
     }
 

@@ -4,7 +4,7 @@
 //! view, through `pbsdsh`. Slurm has no command to adopt a process: the ranks are bound to the allocated CPUs and shown the
 //! allocated GPUs, and an idle job step tells us of signals and of the allocation's end.
 
-use super::{Allocation, System, gpus, output_of, slurm, step, variable};
+use super::{Allocation, System, gpus, output_of, slurm, step, threads, variable};
 use crate::protocol::Plan;
 use base::NodeId;
 use std::collections::HashMap;
@@ -101,7 +101,10 @@ impl<'a> Attachment<'a> {
         plan.attach.clone_from(&self.attach);
         plan.report_host_pid = self.torque.is_some();
         let has_gpus = self.resources.values().any(|resources| !resources.gpus.is_empty());
+        let mut threads =
+            if self.allocation.system == System::Ssi { threads::by_node(&plan.apps) } else { HashMap::new() };
         for (entry, node) in plan.nodes.iter_mut().zip(nodes) {
+            entry.threads = threads.remove(self.name(*node)).unwrap_or_default();
             let Some(resources) = self.resources.get(self.name(*node)) else { continue };
             entry.cpus.clone_from(&resources.cpus);
             if has_gpus {

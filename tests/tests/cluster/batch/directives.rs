@@ -118,16 +118,25 @@ fn a_job_gets_its_shell_directories_threads_and_memory() {
     let script = "#PBS -S /bin/bash -d /ssi -j oe -q work -A project -m abe -v \"LIST='a,b'\"\n\
                   #PBS -l select=2:ncpus=2+1:ncpus=3:ompthreads=5\n\
                   echo ${BASH##*/} $PWD $LIST $OMP_NUM_THREADS\n\
+                  for x in '' '-x OMP_NUM_THREADS=9'; do ssirun $x -l printenv OMP_NUM_THREADS | sort | cut -c5- | xargs; done\n\
                   ssirun sh -c 'touch $TMPDIR/file && stat -c %a $TMPDIR' | xargs\n\
                   for n in 7 8; do ssirun -n $n true 2>/dev/null; echo $?; done; echo $TMPDIR";
     wait_for(&cluster, &submit(&cluster, "-o out", script), "completed");
     let out = read(&cluster, "out");
     let (shown, tmpdir) = out.trim_end().rsplit_once('\n').unwrap();
-    assert_eq!(shown, "bash /ssi a,b 5\n700 700 700\n0\n1");
+    assert_eq!(shown, "bash /ssi a,b 2\n2 2 5\n9 9 9\n700 700 700\n0\n1");
     wait_until("TMPDIR is removed", TIMEOUT, || !std::path::Path::new(tmpdir).exists());
 
     cluster.ok(1, &format!("ssi job config --tmpdir {}", cluster.dir.display()));
-    wait_for(&cluster, &submit(&cluster, "-o out -l ncpus=3", "echo $OMP_NUM_THREADS $TMPDIR"), "completed");
+    wait_for(
+        &cluster,
+        &submit(
+            &cluster,
+            "-o out -l select=ncpus=3",
+            "#PBS -l select=ompthreads=7\necho $OMP_NUM_THREADS $TMPDIR",
+        ),
+        "completed",
+    );
     assert!(read(&cluster, "out").starts_with(&format!("3 {}/pbs.2.", cluster.dir.display())));
     let lost = wait_for(&cluster, &submit(&cluster, "-o out -d /missing", "echo ran"), "completed");
     assert_eq!((&lost["exit_code"], read(&cluster, "out")), (&2.into(), String::new()));
