@@ -65,12 +65,13 @@ pub fn main() -> u8 {
             "what it leaves running cannot be found, because ssid has a limit of real-time CPU use: {error}"
         );
     }
-    let env = environment(job, payload, &assignment.tmpdir);
+    let mut env = environment(job, payload, &assignment.tmpdir);
     let (stdout, stderr) = (output(job, &payload.stdout, 'o'), output(job, &payload.stderr, 'e'));
     let [stdout, stderr] =
         [stdout.clone().or(stderr.clone()), stderr.or(stdout)].map(Option::unwrap_or_default);
     let mut arguments = [stdout, stderr.clone()].concat();
     arguments.push(OsStr::from_bytes(&payload.directory).into());
+    arguments.extend(carry_past_shell(&mut env));
     arguments.extend(interpreter(payload, &env));
     arguments.push(path_in_view(job, "script").into());
     let mut launch = shell_launch(job, WRAPPER, arguments, env);
@@ -98,6 +99,30 @@ pub fn main() -> u8 {
         launch.run("admin.sock".as_ref(), None);
     }
     0
+}
+
+/// dash drops variables whose names are no identifiers, such as the functions that bash exports. Renames those in `env`, and
+/// returns the env(1) command that restores them, if there are any. It has no values in its arguments, which all users can read.
+fn carry_past_shell(env: &mut BTreeMap<OsString, OsString>) -> Vec<OsString> {
+    let is_identifier = |name: &[u8]| {
+        name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+            && !name.first().is_some_and(u8::is_ascii_digit)
+    };
+    let others: BTreeMap<_, _>;
+    (*env, others) = std::mem::take(env).into_iter().partition(|(name, _)| is_identifier(name.as_bytes()));
+    if others.is_empty() {
+        return Vec::new();
+    }
+    let (mut unset, mut set) = (Vec::new(), Vec::new());
+    for (index, (name, value)) in others.into_iter().enumerate() {
+        let carrier = format!("SSI_VARIABLE_{index}");
+        let escape = |byte: &u8| b"\\'".contains(byte).then_some(b'\\').into_iter().chain([*byte]);
+        unset.extend(format!("-u {carrier} ").bytes());
+        set.extend(b" '".iter().copied().chain(name.as_bytes().iter().flat_map(escape)));
+        set.extend(format!("='${{{carrier}}}").bytes());
+        env.insert(carrier.into(), value);
+    }
+    vec!["/usr/bin/env".into(), "-S".into(), OsStr::from_bytes(&[&unset[..], b"--", &set].concat()).into()]
 }
 
 /// A shell script in the view of the job's first node.

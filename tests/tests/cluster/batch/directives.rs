@@ -162,3 +162,15 @@ fn concurrent_launches_of_a_job_take_different_slots() {
         "1 1 2 2 3 3"
     );
 }
+
+#[test]
+fn exported_functions_and_variables_with_any_name_reach_the_script() {
+    let cluster = cluster!(1);
+    let script = "#!/bin/bash\nmodule load gcc; printenv -- my.var \"-it's\\\\ \\$HOME\" 1st; env | grep -c SSI_VARIABLE";
+    let script = crate::launch::file(&cluster, "job", script);
+    let variables = r#"my.var='a  "b" ${PATH}' "-it's\\ \$HOME=c" 1st="#;
+    let submit = format!("ssi pbs qsub -V -W block=true -j oe -o {}/out {script}", cluster.dir.display());
+    cluster
+        .sh(1, &format!("module() {{ echo \"module $*\"; }}; export -f module; env -- {variables} {submit}"));
+    assert_eq!(read(&cluster, "out"), "module load gcc\na  \"b\" ${PATH}\nc\n\n0\n");
+}
