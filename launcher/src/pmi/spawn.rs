@@ -1,15 +1,28 @@
 //! PMI-1's spawn request, the one message of many lines: for each program `mcmd=spawn`, a `key=value` on each line, and `endcmd`.
+//!
+//! MPICH does not escape a newline in an argument. So a line that starts with no key of the protocol continues the value before it.
 
 use crate::protocol::{Pair, Spawn, SpawnApp};
 use bytes::Bytes;
 use std::collections::HashMap;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Keys whose values are single words.
+const WORD_KEYS: [&str; 7] =
+    ["mcmd", "nprocs", "totspawns", "spawnssofar", "argcnt", "preput_num", "info_num"];
+/// Prefixes of the numbered keys, with the key of their count and their first number.
+const LISTS: [(&str, &str, u32); 5] = [
+    ("arg", "argcnt", 1),
+    ("preput_key_", "preput_num", 0),
+    ("preput_val_", "preput_num", 0),
+    ("info_key_", "info_num", 0),
+    ("info_val_", "info_num", 0),
+];
 
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// The fields of the block that is being read.
-    block: Option<HashMap<String, Bytes>>,
+    /// The block that is being read.
+    block: Option<Block>,
     request: Spawn,
     bytes: usize,
 }
@@ -26,15 +39,11 @@ impl Parser {
         if self.bytes > REQUEST_BYTES_MAX {
             return Err(format!("a spawn request longer than {REQUEST_BYTES_MAX} bytes"));
         }
-        let fields = self.block.get_or_insert_default();
-        if let Some(at) = line.iter().position(|byte| *byte == b'=') {
-            fields
-                .insert(String::from_utf8_lossy(&line[..at]).into(), Bytes::copy_from_slice(&line[at + 1..]));
-        }
-        if line.trim_ascii() != b"endcmd" {
+        let block = self.block.get_or_insert_default();
+        if !block.add_line(line)? {
             return Ok(None);
         }
-        let block = Block(self.block.take().unwrap_or_default());
+        let block = self.block.take().unwrap_or_default();
         let arguments = (1..=block.number("argcnt")?).map(|index| block.field(&format!("arg{index}")));
         self.request.apps.push(SpawnApp {
             ranks: block.number("nprocs")?,
@@ -43,16 +52,68 @@ impl Parser {
             hints: block.pairs("info")?,
         });
         self.request.pairs.extend(block.pairs("preput")?);
+        block.check_lists()?;
         let is_last = block.number("spawnssofar")? >= block.number("totspawns")?;
         Ok(is_last.then(|| std::mem::take(self).request))
     }
 }
 
-struct Block(HashMap<String, Bytes>);
+/// The number in a key such as `arg2`.
+fn index_in(key: &str, prefix: &str) -> Option<u32> {
+    key.strip_prefix(prefix)?.parse().ok()
+}
+
+fn ambiguous(key: &str) -> String {
+    format!("a spawn argument with a line that starts with {key}=, which PMI-1 cannot carry")
+}
+
+#[derive(Debug, Default)]
+struct Block {
+    fields: HashMap<String, Vec<u8>>,
+    last_key: String,
+}
 
 impl Block {
+    /// Returns true if the line ends the block.
+    fn add_line(&mut self, line: &[u8]) -> Result<bool, String> {
+        let is_key = |key: &&str| {
+            *key == "execname"
+                || WORD_KEYS.contains(key)
+                || LISTS.iter().any(|list| index_in(key, list.0).is_some())
+        };
+        let key = line.iter().position(|byte| *byte == b'=').and_then(|at| str::from_utf8(&line[..at]).ok());
+        if let Some(key) = key.filter(is_key) {
+            self.last_key = key.into();
+            let earlier = self.fields.insert(key.into(), line[key.len() + 1..].into());
+            return earlier.map_or(Ok(false), |_| Err(ambiguous(key)));
+        }
+        // The counts of the other lists follow the arguments.
+        if line.trim_ascii() == b"endcmd" && index_in(&self.last_key, "arg").is_none() {
+            return Ok(true);
+        }
+        if let Some(value) =
+            self.fields.get_mut(&self.last_key).filter(|_| !WORD_KEYS.contains(&&*self.last_key))
+        {
+            value.extend([b"\n", line].concat());
+        }
+        Ok(false)
+    }
+
+    /// An entry beyond the count of its list was a line of another value.
+    fn check_lists(&self) -> Result<(), String> {
+        for (prefix, count, first) in LISTS {
+            let indices = first..self.number(count)?.saturating_add(first);
+            let is_beyond =
+                |key: &&String| index_in(key, prefix).is_some_and(|index| !indices.contains(&index));
+            if let Some(key) = self.fields.keys().find(is_beyond) {
+                return Err(ambiguous(key));
+            }
+        }
+        Ok(())
+    }
+
     fn field(&self, name: &str) -> Result<Bytes, String> {
-        self.0.get(name).cloned().ok_or_else(|| format!("mcmd=spawn without {name}="))
+        self.fields.get(name).cloned().map(Bytes::from).ok_or_else(|| format!("mcmd=spawn without {name}="))
     }
 
     fn text(&self, name: &str) -> Result<String, String> {
@@ -81,15 +142,34 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    /// What the parser makes of the lines that MPICH sends for these arguments.
+    fn parse(arguments: &[String]) -> Result<Vec<Bytes>, String> {
+        let words: String =
+            (1..).zip(arguments).map(|(index, word)| format!("arg{index}={word}\n")).collect();
+        let text = format!(
+            "mcmd=spawn\nexecname=a\n{words}argcnt={}\npreput_num=0\ninfo_num=0\nendcmd",
+            arguments.len()
+        );
+        let mut parser = Parser::default();
+        let request = text.split('\n').find_map(|line| parser.push(line.as_bytes()).transpose());
+        Ok(request.unwrap()?.apps[0].argv[1..].to_vec())
+    }
+
+    #[test]
+    fn an_argument_that_looks_like_more_fields_is_refused() {
+        for line in ["arg2=x", "arg3=x", "argcnt=1", "info_key_0=host", "execname=b"] {
+            assert!(
+                parse(&[format!("a\n{line}"), "b".into()]).unwrap_err().contains("cannot carry"),
+                "{line}"
+            );
+        }
+    }
+
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
         #[test]
-        fn arguments_arrive_unchanged(arguments in prop::collection::vec("endcmd|mcmd=spawn|[a= é]{0,6}", 0..5)) {
-            let mut parser = Parser::default();
-            let head = ["mcmd=spawn".into(), "execname=a".into(), format!("argcnt={}", arguments.len())];
-            for line in head.into_iter().chain((1..).zip(&arguments).map(|(index, word)| format!("arg{index}={word}"))) {
-                prop_assert_eq!(parser.push(line.as_bytes()), Ok(None));
-            }
-            prop_assert_eq!(&parser.push(b"endcmd").unwrap().unwrap().apps[0].argv[1..], &arguments[..]);
+        fn arguments_arrive_unchanged(arguments in prop::collection::vec("mcmd=spawn|(endcmd|[a= é\n]){0,6}", 0..5)) {
+            prop_assert_eq!(parse(&arguments).unwrap(), arguments);
         }
 
         #[test]

@@ -9,7 +9,7 @@ const PMI_PARENT: &str = r#"#!/bin/bash
 ask() { echo "cmd=$*" >&$PMI_FD; read -r reply <&$PMI_FD; }
 spawn() {
     printf '%s\n' mcmd=spawn nprocs=$1 "execname=${4:-$0}" totspawns=1 spawnssofar=1 argcnt=1 "arg1=$2" preput_num=1 \
-        preput_key_0=port preput_val_0=p info_num=$((${#3} > 0)) info_key_0=${3%%=*} info_val_0=${3#*=} endcmd >&$PMI_FD
+        preput_key_0=port preput_val_0=p info_num=$((${#3} > 0)) ${3:+"info_key_0=${3%%=*}" "info_val_0=${3#*=}"} endcmd >&$PMI_FD
     read -r _ reply _ <&$PMI_FD; [ $reply = rc=0 ]
 }
 report() { ask barrier_in; ask get_my_kvsname; ask get kvsname=${reply##*=} key=port; echo $(hostname)/${reply##*=}/$PMI_SIZE; }
@@ -37,6 +37,7 @@ fn spawned_ranks_take_free_slots_within_the_allocation() {
         ("ssirun -l -H node1:2,node3", "spawn 2 report", "[1] node1/p/2 [2] node3/p/2"),
         ("ssirun", "spawn 1 report host=node3", "node3/p/1"),
         ("ssirun -H node1", "spawn 1 pwd wdir=/usr", "/usr"),
+        ("ssirun -H node1", "spawn 1 \"echo a\n\nb=c; echo \\$b\"", "a c"),
         ("ssirun -H 1:1,2,3", r#"spawn 1 "spawn 1 report host=localhost""#, "node2/p/1"),
         ("ssirun -H 1:2,2:3", "ask get_universe_size; echo ${reply##*=}", "5"),
         ("ssirun -usize 9", "ask get_universe_size; echo ${reply##*=}", "9"),
