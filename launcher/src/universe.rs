@@ -20,8 +20,15 @@ pub struct Universe {
 pub(crate) type Counts = BTreeMap<NodeId, u32>;
 
 /// The nodes of `ranks` more ranks, which are added to `running`. They take the free slots of `hosts` in order, and then
-/// go where the fewest ranks share a slot. `None` if that would exceed `limits`.
-pub(crate) fn fill(hosts: &[Host], limits: &Counts, running: &mut Counts, ranks: u32) -> Option<Vec<NodeId>> {
+/// go where the fewest ranks share a slot. `None` if that would exceed `limits`. `others` are the slots that other launches
+/// use; they do not count against the limits.
+pub(crate) fn fill(
+    hosts: &[Host],
+    limits: &Counts,
+    others: &Counts,
+    running: &mut Counts,
+    ranks: u32,
+) -> Option<Vec<NodeId>> {
     let (mut order, mut slots) = (Vec::new(), Counts::new());
     for host in hosts {
         let sum = slots.entry(host.node).or_insert_with(|| {
@@ -33,7 +40,9 @@ pub(crate) fn fill(hosts: &[Host], limits: &Counts, running: &mut Counts, ranks:
     let mut place = |_| {
         let count = |node: &NodeId| running.get(node).copied().unwrap_or(0);
         let open = order.iter().filter(|node| limits.get(node).is_none_or(|limit| count(node) < *limit));
-        let node = *open.min_by_key(|node| count(node) / slots[node])?;
+        let node = *open.min_by_key(|node| {
+            count(node).saturating_add(others.get(node).copied().unwrap_or(0)) / slots[node]
+        })?;
         *running.entry(node).or_default() += 1;
         Some(node)
     };
@@ -50,7 +59,7 @@ mod tests {
         let hosts = [host(1, Some(2)), host(2, None), host(3, None), host(2, None)];
         let place = |limits: &[u32], ranks| {
             let limits = (1..).map(NodeId).zip(limits.iter().copied()).collect();
-            let nodes = fill(&hosts, &limits, &mut [(NodeId(1), 1)].into(), ranks)?;
+            let nodes = fill(&hosts, &limits, &Counts::new(), &mut [(NodeId(1), 1)].into(), ranks)?;
             Some(nodes.iter().map(|node| node.0).collect::<Vec<_>>())
         };
         assert_eq!(place(&[], 7), Some(vec![1, 2, 2, 3, 1, 1, 2]));

@@ -126,7 +126,7 @@ impl Controller<'_> {
     fn spawn(&mut self, caller: Caller, request: &Spawn) -> Result<u32, spawn::Error> {
         let parent = self.worlds.get(caller.member.world).and_then(|world| world.app_of(caller.member.rank));
         let parent = (parent.ok_or(crate::Error::NoProgram)?, self.agents.links[caller.agent as usize].node);
-        let mut placer = Placer::new(self.launch, self.socket, parent, self.running_ranks())?;
+        let mut placer = Placer::new(self.launch, self.plan.job, self.socket, parent, self.running_ranks())?;
         let apps = request.apps.iter().map(|app| placer.app(app)).collect::<Result<Vec<_>, _>>()?;
         let _reservation = placer.into_reservation();
         let mut plan = Plan {

@@ -52,6 +52,8 @@ pub struct Placer<'a> {
     /// The program and the node of the rank that asks.
     parent: (&'a PlanApp, NodeId),
     running: Counts,
+    /// The cores of the batch job's other launches, by node.
+    others: BTreeMap<u32, u64>,
     view: View,
     registry: registry::Client,
 }
@@ -61,14 +63,20 @@ fn os(bytes: &[u8]) -> OsString {
 }
 
 impl<'a> Placer<'a> {
+    /// `job` is the id of `launch`.
     pub fn new(
         launch: &'a Launch,
+        job: u64,
         socket: &Path,
         parent: (&'a PlanApp, NodeId),
         running: Counts,
     ) -> Result<Self, Error> {
         let view = admin::Client::connect(socket)?.ask(Ask::Nodes(()))?.view.ok_or(Error::NoView)?;
-        Ok(Placer { launch, parent, running, view, registry: registry::Client::connect(socket)? })
+        let mut registry = registry::Client::connect(socket)?;
+        let turn =
+            launch.allocation.as_ref().map(|allocation| registry.take_turn(socket, allocation, Some(job)));
+        let others = turn.transpose()?.unwrap_or_default();
+        Ok(Placer { launch, parent, running, others, view, registry })
     }
 
     pub fn into_reservation(self) -> registry::Client {
@@ -171,7 +179,10 @@ impl<'a> Placer<'a> {
                 *limit = (cores / cores_per_rank).min(*limit);
             }
         }
-        universe::fill(&hosts, &limits, &mut self.running, wanted.ranks)
+        let in_slots =
+            |(node, cores): (&u32, &u64)| (NodeId(*node), cores.div_ceil(cores_per_rank.into()) as u32);
+        let others = self.others.iter().map(in_slots).collect();
+        universe::fill(&hosts, &limits, &others, &mut self.running, wanted.ranks)
             .ok_or(Error::TooFewSlots(wanted.ranks))
     }
 }

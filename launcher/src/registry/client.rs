@@ -6,7 +6,7 @@ use crate::allocation::Allocation;
 use crate::rpc::{Connection, Error};
 use base::NodeId;
 use loadlevel::Demand;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -31,19 +31,32 @@ impl Client {
         width: u32,
     ) -> Result<Client, Error> {
         let mut client = Client::connect(socket)?;
-        let Some(allocation) = allocation.filter(|allocation| !allocation.job.is_empty()) else {
-            return Ok(client);
-        };
-        let nodes: BTreeSet<u32> = allocation.hosts.iter().map(|host| host.node.0).collect();
-        match client.call(Operation::TakeTurn(Turn {
-            batch_job: allocation.job.clone(),
-            nodes: Vec::from_iter(nodes),
-        })) {
-            Ok(reply) => allocation.prefer_free(&reply.cores, width),
-            // A daemon of an older release hangs up.
-            Err(_) => client = Client::connect(socket)?,
+        if let Some(allocation) = allocation {
+            let used = client.take_turn(socket, allocation, None)?;
+            allocation.prefer_free(&used, width);
         }
         Ok(client)
+    }
+
+    /// The cores that the batch job's launches other than `launch` occupy, by node. Its next launch waits until this
+    /// connection registers one or ends.
+    pub(crate) fn take_turn(
+        &mut self,
+        socket: &Path,
+        allocation: &Allocation,
+        launch: Option<u64>,
+    ) -> Result<BTreeMap<u32, u64>, Error> {
+        if allocation.job.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let nodes: BTreeSet<u32> = allocation.hosts.iter().map(|host| host.node.0).collect();
+        let turn = Turn { batch_job: allocation.job.clone(), nodes: Vec::from_iter(nodes), launch };
+        if let Ok(reply) = self.call(Operation::TakeTurn(turn)) {
+            return Ok(reply.cores);
+        }
+        // A daemon of an older release hangs up.
+        *self = Client::connect(socket)?;
+        Ok(BTreeMap::new())
     }
 
     fn call(&mut self, operation: Operation) -> Result<Reply, Error> {

@@ -175,7 +175,7 @@ impl Registry {
         }
     }
 
-    async fn take_turn(&self, key: usize, uid: u32, Turn { batch_job, nodes }: Turn) -> Cores {
+    async fn take_turn(&self, key: usize, uid: u32, Turn { batch_job, nodes, launch: own }: Turn) -> Cores {
         let lock = {
             let (mut turns, name) = (self.turns.lock(), (uid, batch_job.clone()));
             turns.retain(|_, lock| lock.strong_count() > 0);
@@ -187,8 +187,10 @@ impl Registry {
         self.entries.lock()[key].turn = turn;
         let query = Query { uid: Some(uid), id: Some(batch_job), control: None };
         let launches = self.query_on(query, |node| node == self.node || nodes.contains(&node.0)).await.jobs;
-        let shares =
-            launches.iter().filter(|launch| !launch.is_batch_script).flat_map(|launch| &launch.shares);
+        let shares = launches
+            .iter()
+            .filter(|launch| !launch.is_batch_script && Some(launch.id) != own)
+            .flat_map(|launch| &launch.shares);
         let mut cores = Cores::new();
         add(&mut cores, shares.map(|share| (share.node, share.cores.into())));
         cores

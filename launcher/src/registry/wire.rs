@@ -122,6 +122,9 @@ pub struct Turn {
     /// The nodes of its allocation.
     #[prost(uint32, repeated, tag = "2")]
     pub nodes: Vec<u32>,
+    /// The launch that asks, if it runs already. Its own cores are left out.
+    #[prost(uint64, optional, tag = "3")]
+    pub launch: Option<u64>,
 }
 
 /// To the coordinator: all that the sender's jobs occupy, and perhaps more ranks to place.

@@ -50,6 +50,11 @@ fn spawned_ranks_take_free_slots_within_the_allocation() {
     ] {
         assert_eq!(cluster.ok(1, &format!("{} | sort | xargs", run(launcher, script))), expected, "{script}");
     }
+    // The other launch starts when the parent has its slot.
+    let batch_of_three =
+        format!("PBS_JOBID=8 PBS_NODEFILE={}", file(&cluster, "three", "node1\nnode2\nnode3\n"));
+    let script = "ssirun -n 1 sleep 1213 & until pgrep -xf \"sleep 1213\" >/dev/null; do sleep 0.05; done; spawn 1 report; kill $!; wait";
+    assert_eq!(cluster.ok(1, &run(&format!("{batch_of_three} ssirun"), script)), "node3/p/1");
     for (arguments, reason) in [
         ("3 :", "not enough free slots"),
         ("1 : host=node1", "node1 is not in the allocation"),
