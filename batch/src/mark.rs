@@ -1,35 +1,75 @@
-//! The mark by which a job's processes are found on any node.
+//! The mark by which a job's processes are found on any node: a supplementary group of their own.
 //!
-//! It is the value of the hard limit RLIMIT_RTTIME, over 100,000 years and so no limit in effect. Like every resource limit
-//! it survives fork, exec, setsid, a remote start and a migration, and it needs neither root nor control groups. It holds
-//! the job's number and a part of the queue's id, so that a cluster inside another cluster's job is not confused.
+//! It survives fork, exec, setsid, a remote start and a migration, and it takes privilege to drop or to gain one. A node in a user
+//! namespace that cannot give processes such a group keeps the same number in the hard limit RLIMIT_RTTIME instead, at a
+//! value that is no limit in effect.
 
 use rustix::process::{Resource, Rlimit, setrlimit};
+use std::sync::LazyLock;
 
-const NUMBER_BITS: u32 = 40;
-const GROUP_BITS: u32 = 22;
-const TAG: u64 = 1 << (NUMBER_BITS + GROUP_BITS);
-const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
+/// Group ids above the default ranges of SSSD and FreeIPA, and below 2^31.
+const FIRST: u64 = 0x7800_0000;
+const COUNT: u64 = 1 << 26;
+/// Added to a mark in the limit: over 100,000 years.
+const LIMIT_TAG: u64 = 1 << 62;
 
-/// The mark of job `number` in the queue with the Raft group `group`.
-pub fn of(group: u64, number: u64) -> u64 {
-    TAG | ((group << NUMBER_BITS) & (TAG - 1)) | (number & NUMBER_MASK)
+/// Where this node keeps marks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Carrier {
+    Group,
+    Limit,
 }
 
-/// The job's number, if the mark is of this queue.
-pub fn job(group: u64, mark: u64) -> Option<u64> {
-    Some(mark & NUMBER_MASK).filter(|number| of(group, *number) == mark)
+/// The mark of job `number` in the queue with the id `queue`.
+pub fn of(queue: u64, number: u64) -> u64 {
+    FIRST + queue.wrapping_add(number) % COUNT
 }
 
-/// Marks this process and all that it will start.
-pub fn set(mark: u64) -> rustix::io::Result<()> {
-    setrlimit(Resource::Rttime, Rlimit { current: Some(mark), maximum: Some(mark) })
+pub fn is_mark(gid: u64) -> bool {
+    (FIRST..FIRST + COUNT).contains(&gid)
 }
 
-/// The mark in the text of /proc/PID/limits.
-pub fn in_limits(text: &str) -> Option<u64> {
-    let values = text.lines().find_map(|line| line.strip_prefix("Max realtime timeout"))?;
-    values.split_whitespace().nth(1)?.parse().ok().filter(|mark| mark & !(TAG - 1) == TAG)
+/// The numbers up to `last` of the jobs with this mark.
+pub fn jobs(queue: u64, mark: u64, last: u64) -> impl Iterator<Item = u64> {
+    let first = mark.wrapping_sub(of(queue, 1)) % COUNT + 1;
+    (first..=last).step_by(COUNT as usize).filter(move |_| is_mark(mark))
+}
+
+/// Marks this process and all that it will start, for [`Carrier::Limit`].
+pub fn set_limit(mark: u64) -> rustix::io::Result<()> {
+    setrlimit(Resource::Rttime, Rlimit { current: Some(LIMIT_TAG | mark), maximum: Some(LIMIT_TAG | mark) })
+}
+
+impl Carrier {
+    pub fn here() -> Carrier {
+        static HERE: LazyLock<Carrier> = LazyLock::new(|| {
+            // A kernel without user namespaces has neither file.
+            let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).ok();
+            let has_all_ids =
+                read("gid_map").is_none_or(|map| map.split_whitespace().eq(["0", "0", "4294967295"]));
+            let may_set = rustix::process::geteuid().is_root()
+                && read("setgroups").is_none_or(|rule| rule.trim() == "allow");
+            if has_all_ids && may_set { Carrier::Group } else { Carrier::Limit }
+        });
+        *HERE
+    }
+
+    /// The file of /proc/PID that shows the marks.
+    pub fn file(self) -> &'static str {
+        if self == Carrier::Group { "status" } else { "limits" }
+    }
+
+    /// The marks in the text of that file.
+    pub fn marks_in(self, text: &str) -> Vec<u64> {
+        let (label, skipped, tag) = match self {
+            Carrier::Group => ("Groups:", 0, 0),
+            Carrier::Limit => ("Max realtime timeout", 1, LIMIT_TAG),
+        };
+        let words =
+            text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default().split_whitespace();
+        let values = words.skip(skipped).filter_map(|word| word.parse::<u64>().ok()?.checked_sub(tag));
+        values.filter(|value| is_mark(*value)).collect()
+    }
 }
 
 #[cfg(test)]
@@ -37,10 +77,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_marks_of_the_same_queue_name_a_job() {
-        let limits = |hard: &str| in_limits(&format!("Limit\nMax realtime timeout      5   {hard}   us\n"));
-        let mark = limits(&of(u64::MAX, 7).to_string()).unwrap();
-        assert_eq!((job(u64::MAX, mark), job(1, mark)), (Some(7), None));
-        assert_eq!((limits("unlimited"), limits("200000")), (None, None));
+    fn a_mark_names_only_jobs_that_the_queue_has_had() {
+        for queue in [0, COUNT - 3, u64::MAX] {
+            let numbers = |mark, last| jobs(queue, mark, last).collect::<Vec<_>>();
+            assert_eq!(numbers(of(queue, 7), COUNT + 7), [7, COUNT + 7]);
+            assert_eq!((numbers(of(queue, 7), 6), numbers(100, u64::from(u32::MAX))), (vec![], vec![]));
+        }
+    }
+
+    #[test]
+    fn marks_are_read_from_groups_or_from_the_hard_limit() {
+        let mark = of(1, 7);
+        assert_eq!(Carrier::Group.marks_in(&format!("Gid:\t{mark}\nGroups:\t4 {mark} \n")), [mark]);
+        let limits = |hard: &str| {
+            Carrier::Limit.marks_in(&format!("Limit\nMax realtime timeout      5   {hard}   us\n"))
+        };
+        assert_eq!(limits(&(LIMIT_TAG | mark).to_string()), [mark]);
+        assert_eq!((limits("unlimited"), limits(&mark.to_string())), (vec![], vec![]));
     }
 }

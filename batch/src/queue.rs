@@ -110,6 +110,10 @@ impl Queue {
         self.job(job.subjob?.array)
     }
 
+    pub fn last_number(&self) -> u64 {
+        self.stored.last_number
+    }
+
     pub fn has_ended(&self, number: u64) -> bool {
         number <= self.stored.last_number && self.job(number).is_none_or(|job| job.state().is_final())
     }

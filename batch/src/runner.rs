@@ -60,7 +60,7 @@ pub fn main() -> u8 {
     };
     let Submission { job, payload } = &assignment.submission;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(payload.umask));
-    if let Some(Err(error)) = assignment.mark.map(crate::mark::set) {
+    if let Some(Err(error)) = assignment.limit_mark().map(crate::mark::set_limit) {
         eprintln!(
             "what it leaves running cannot be found, because ssid has a limit of real-time CPU use: {error}"
         );

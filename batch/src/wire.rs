@@ -156,6 +156,16 @@ pub struct Assignment {
     /// Bytes on each node; 0: no limit.
     #[prost(uint64, tag = "4")]
     pub memory_limit: u64,
+    /// The mark is among the runner's groups.
+    #[prost(bool, tag = "5")]
+    pub has_mark_group: bool,
+}
+
+impl Assignment {
+    /// The mark, if the runner must put it into its limit.
+    pub fn limit_mark(&self) -> Option<u64> {
+        self.mark.filter(|_| !self.has_mark_group)
+    }
 }
 
 /// What the queue's jobs occupy on one node.

@@ -6,6 +6,7 @@ use super::router::Router;
 use super::spool::{self, Entry, HostFiles};
 use super::sweeper::Sweeper;
 use crate::job::{Job, Number, State};
+use crate::mark::Carrier;
 use crate::wire::{Assignment, Finish, Marks, Operation, Request};
 use base::NodeId;
 use futures_util::future::join_all;
@@ -171,6 +172,7 @@ impl Executor {
                 job.number,
                 getrandom::u32().expect("the kernel has randomness")
             ),
+            has_mark_group: Carrier::here() == Carrier::Group,
             memory_limit: self.memory_limit(job),
         };
         let hosts = self.host_files(job);

@@ -257,8 +257,10 @@ impl Replica {
                 Some(Operation::Settings(())) => reply.settings = Some(queue.settings().clone()),
                 Some(Operation::Usage(())) => reply.usage = queue.usage(),
                 Some(Operation::Ended(Marks { marks })) => {
-                    let has_ended =
-                        |mark: &u64| mark::job(group, *mark).is_some_and(|number| queue.has_ended(number));
+                    let has_ended = |mark: &u64| {
+                        let mut numbers = mark::jobs(group, *mark, queue.last_number()).peekable();
+                        numbers.peek().is_some() && numbers.all(|number| queue.has_ended(number))
+                    };
                     reply.marks = marks.into_iter().filter(has_ended).collect();
                 }
                 _ => {}

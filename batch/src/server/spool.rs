@@ -6,8 +6,8 @@
 #![allow(unsafe_code)]
 
 use crate::job::{Job, Number, Submission};
-use crate::runner;
 use crate::wire::{Assignment, Finish};
+use crate::{mark, runner};
 use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE, THREADS_FILE};
 use prost::Message;
 use rustix::fs::{FlockOperation, flock};
@@ -134,7 +134,10 @@ impl Entry {
             .stdout(status)
             .stderr(self.write("log", b"", None)?);
         let (uid, gid) = (Uid::from_raw(job.uid), Gid::from_raw(job.gid));
-        let groups: Vec<Gid> = payload.groups.iter().copied().map(Gid::from_raw).collect();
+        // A job that another job has submitted does not end with that one.
+        let groups = payload.groups.iter().copied().filter(|gid| !mark::is_mark((*gid).into()));
+        let own = assignment.mark.filter(|_| assignment.has_mark_group).and_then(|mark| mark.try_into().ok());
+        let groups: Vec<Gid> = groups.chain(own).map(Gid::from_raw).collect();
         let become_submitter = move || {
             rustix::process::setsid()?;
             // Neither the daemon's priority, nor its blocked signals, nor its descriptors are for the job.

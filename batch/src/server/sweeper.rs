@@ -1,7 +1,7 @@
-//! Kills what ended jobs have left in this node's view. It finds their processes by their [`mark`].
+//! Kills what ended jobs have left in this node's view. It finds their processes by their [`crate::mark`].
 
 use super::router::Router;
-use crate::mark;
+use crate::mark::Carrier;
 use crate::wire::{Marks, Operation, Request};
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::process::{Signal, pidfd_send_signal};
@@ -25,9 +25,13 @@ pub struct Sweeper {
     wake: Notify,
 }
 
-/// Calls `visit` with the directory and the mark of each live process that has one.
+/// Calls `visit` with the directory and each mark of each live process.
 fn scan(procfs: &OwnedFd, mut visit: impl FnMut(&OwnedFd, u64)) {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+    let carrier = Carrier::here();
+    // A cluster that runs inside a job of another one has that job's mark.
+    let inherited = carrier
+        .marks_in(&std::fs::read_to_string(format!("/proc/self/{}", carrier.file())).unwrap_or_default());
     let marked = |entry: rustix::fs::DirEntry| {
         let pid: u32 = entry.file_name().to_str().ok()?.parse().ok()?;
         let directory = openat(procfs, pid.to_string(), flags, Mode::empty()).ok()?;
@@ -36,14 +40,18 @@ fn scan(procfs: &OwnedFd, mut visit: impl FnMut(&OwnedFd, u64)) {
             File::from(openat(&directory, name, flags, Mode::empty()).ok()?).read_to_end(&mut bytes).ok()?;
             Some(String::from_utf8_lossy(&bytes).into_owned())
         };
-        let mark = mark::in_limits(&read("limits")?)?;
+        let mut marks = carrier.marks_in(&read(carrier.file())?);
+        marks.retain(|mark| !inherited.contains(mark));
+        marks.first()?;
         // A process whose main thread has exited looks like a zombie too.
         let status = read("status")?;
         let has_ended = status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n");
-        (!has_ended).then_some((directory, mark))
+        (!has_ended).then_some((directory, marks))
     };
     let entries = openat(procfs, ".", flags, Mode::empty()).and_then(Dir::new).into_iter().flatten();
-    entries.map_while(Result::ok).filter_map(marked).for_each(|(directory, mark)| visit(&directory, mark));
+    for (directory, marks) in entries.map_while(Result::ok).filter_map(marked) {
+        marks.into_iter().for_each(|mark| visit(&directory, mark));
+    }
 }
 
 impl Sweeper {

@@ -1,7 +1,7 @@
 //! How a job of the queue ends.
 
 use super::{assert_contains, read, submit, wait_for};
-use crate::launch::TIMEOUT;
+use crate::launch::{OTHER_USER, TIMEOUT};
 use ssi_tests::running::wait_count;
 use ssi_tests::{cluster, wait_until};
 
@@ -58,4 +58,28 @@ fn scripts_and_ranks_have_the_kill_delay_to_save_their_results() {
         submit(&cluster, "-l walltime=1", "trap '' TERM; sleep 8; echo survived > $PBS_O_WORKDIR/late");
     assert_eq!(wait_for(&cluster, &stubborn, "completed")["exit_code"], 124);
     assert_eq!(read(&cluster, "late"), "");
+}
+
+#[test]
+fn a_user_can_neither_leave_a_job_nor_draw_others_into_it() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: only root has other users");
+    }
+    let cluster = cluster!(2, "--cpus", "2");
+    let options = "-S /bin/bash -d /ssi -j oe -o /dev/null";
+    let script = format!(
+        "ulimit -R >limit; ulimit -R 1000000; echo sleep 1244 | ssi job submit {options} -\n\
+         onnode 2 setsid -f sleep 1243 </dev/null >/dev/null 2>&1; until [ -e end ]; do sleep 0.05; done"
+    );
+    let id = cluster.ok(
+        1,
+        &format!("chmod 1777 /ssi; cd /; {OTHER_USER} ssi job submit {options} - <<'END'\n{script}\nEND"),
+    );
+    wait_count(&cluster, "sleep 1243", 1);
+    cluster.ok(2, "ulimit -R $(cat /ssi/limit); setsid -f sleep 1244 </dev/null >/dev/null 2>&1");
+    wait_count(&cluster, "sleep 1244", 2);
+    cluster.ok(1, "touch /ssi/end");
+    wait_for(&cluster, &id, "completed");
+    wait_count(&cluster, "sleep 1243", 0);
+    wait_count(&cluster, "sleep 1244", 2);
 }
