@@ -34,6 +34,9 @@ pub struct Array {
     /// Those of them that did not complete with exit code 0.
     #[prost(uint32, tag = "5")]
     pub unsuccessful: u32,
+    /// The subjobs append to one file, and none has emptied it yet. Until one has, they start one at a time.
+    #[prost(bool, tag = "6")]
+    pub has_stale_output: bool,
 }
 
 impl Array {

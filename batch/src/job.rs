@@ -157,6 +157,8 @@ pub enum Reason {
     CoreLimit = 9,
     /// Its array runs as many subjobs as allowed.
     ArrayLimit = 10,
+    /// The first subjob of its array has yet to empty their common output file.
+    Output = 11,
 }
 
 impl Reason {
@@ -335,6 +337,9 @@ pub struct Job {
     /// `ompthreads` of the chunk with the same index; empty unless they differ.
     #[prost(uint32, repeated, tag = "27")]
     pub chunk_threads: Vec<u32>,
+    /// It is the subjob that is to empty its array's common output file, and has not reported that yet.
+    #[prost(bool, tag = "28")]
+    pub truncates: bool,
 }
 
 impl Job {
@@ -387,6 +392,7 @@ impl Job {
             Reason::JobLimit => "at the user's limit of running jobs".into(),
             Reason::CoreLimit => "it would exceed the user's limit of cores".into(),
             Reason::ArrayLimit => "at the array's limit of running subjobs".into(),
+            Reason::Output => "waiting for the first subjob to open the output file".into(),
         })
     }
 

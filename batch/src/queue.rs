@@ -11,6 +11,7 @@ mod tests;
 pub use load::Load;
 
 use crate::job::{Condition, Dependency, Id, Job, Number, Payload, Reason, State, Subjob, Submission};
+use crate::runner::is_common_file;
 use crate::settings::Settings;
 use crate::wire::{NodeUsage, Operation, Reply, Request, Start};
 use bytes::Bytes;
@@ -151,6 +152,7 @@ impl Queue {
             (exceeds(jobs, limits.jobs), Reason::JobLimit),
             (exceeds(cores, limits.cores), Reason::CoreLimit),
             (exceeds(subjobs, whole.array.as_ref().and_then(|array| array.limit)), Reason::ArrayLimit),
+            (subjobs > 1 && whole.array.as_ref().is_some_and(|array| array.has_stale_output), Reason::Output),
         ];
         obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
@@ -195,10 +197,23 @@ impl Queue {
             (_, _) if is_array && !state.is_final() => return Err(Refusal::WrongState(id, "an array")),
             (Some(Operation::Start(start)), State::Queued) if !start.slots.is_empty() => {
                 self.check_start(job, &start, time)?;
+                let array = self.array_of(job).and_then(|whole| whole.array.as_ref());
+                let truncates = array.is_some_and(|array| array.has_stale_output);
                 let job = self.job_mut(number);
+                job.truncates = truncates;
                 (job.slots, job.incarnation, job.external, job.started) =
                     (start.slots, start.incarnation, start.external, Some(time));
                 self.set_state(number, State::Running, time);
+            }
+            (Some(Operation::Truncated(())), _) if state.is_active() => {
+                let job = self.job_mut(number);
+                job.truncates = false;
+                if let Some(subjob) = job.subjob {
+                    self.job_mut(subjob.array)
+                        .array
+                        .iter_mut()
+                        .for_each(|array| array.has_stale_output = false);
+                }
             }
             (Some(Operation::SetSuspended(suspended)), State::Running | State::Suspended) => {
                 self.set_state(number, if suspended { State::Suspended } else { State::Running }, time);
@@ -442,6 +457,8 @@ impl Queue {
         let mut array = job.array;
         if let Some(array) = &mut array {
             (array.running, array.ended, array.unsuccessful) = (0, 0, 0);
+            array.has_stale_output =
+                [&payload.stdout, &payload.stderr].into_iter().any(|path| is_common_file(path));
             for (own, index) in (number + 1..).zip(array.indices()) {
                 let job =
                     Job { number: own, subjob: Some(Subjob { array: number, index }), ..common.clone() };

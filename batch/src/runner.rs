@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 pub const NAME: &str = "ssi-job-runner";
 /// In the spool, once the job is being cancelled: why.
 pub(crate) const REASON_FILE: &str = "reason";
+/// In the spool of a job that [`Job::truncates`]: not empty once it has.
+pub(crate) const TRUNCATED_FILE: &str = "truncated";
 /// In an output path: the subjob's index.
 pub(crate) const INDEX_PATTERN: &str = "^array_index^";
 const TIMED_OUT: u8 = 124;
@@ -28,7 +30,7 @@ const KILLED: u8 = 128 + libc::SIGKILL as u8;
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
-/// stdout and stderr, each with its mode, the directory and the command. The files are opened for appending,
+/// stdout and stderr, each with its mode, the directory, a file to write to once they are open, and the command. The files are opened for appending,
 /// because a program that shares a file offset with its parent cannot migrate.
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
@@ -36,8 +38,9 @@ unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE
 [ "$2" = append ] || : >"$1"
 exec >>"$1"
 if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || : >"$3"; exec 2>>"$3"; fi
+[ -z "$6" ] || echo >"$6"
 [ -z "$5" ] || cd "$5" || exit
-shift 5
+shift 6
 exec "$@""#;
 
 pub(crate) fn spool_path(number: Number) -> String {
@@ -71,6 +74,7 @@ pub fn main() -> u8 {
         [stdout.clone().or(stderr.clone()), stderr.or(stdout)].map(Option::unwrap_or_default);
     let mut arguments = [stdout, stderr.clone()].concat();
     arguments.push(OsStr::from_bytes(&payload.directory).into());
+    arguments.push(if job.truncates { path_in_view(job, TRUNCATED_FILE).into() } else { OsString::new() });
     arguments.extend(carry_past_shell(&mut env));
     arguments.extend(interpreter(payload, &env));
     arguments.push(path_in_view(job, "script").into());
@@ -160,14 +164,14 @@ fn interpreter(payload: &Payload, env: &BTreeMap<OsString, OsString>) -> Vec<OsS
     }
 }
 
-/// An output file's path and mode. Subjobs that share a file append to it.
+/// An output file's path and mode. Subjobs that share a file append to it, once the first has emptied it.
 fn output(job: &Job, given: &[u8], letter: char) -> Option<[OsString; 2]> {
     let (name, id) = (job.name.replace('/', "_"), job.full_id());
     let index = id.index().map(|index| index.to_string());
     let expand = |path: String, (variable, value): (&str, &str)| {
         path.replace(&format!("${{{variable}}}"), value).replace(&format!("${variable}"), value)
     };
-    let (mut path, mut is_own): (OsString, bool) = (OsStr::from_bytes(given).into(), index.is_none());
+    let mut path: OsString = OsStr::from_bytes(given).into();
     if let Ok(text) = str::from_utf8(given) {
         let mut own = expand(text.into(), ("PBS_JOBID", &id.to_string()));
         if let Some(index) = index.as_deref() {
@@ -176,15 +180,26 @@ fn output(job: &Job, given: &[u8], letter: char) -> Option<[OsString; 2]> {
                 .fold(own, expand)
                 .replace(INDEX_PATTERN, index);
         }
-        is_own |= own != text;
         path = expand(own, ("PBS_JOBNAME", &name)).into();
     }
+    let appends = index.is_some() && is_common_file(given) && !job.truncates;
     if *given.last()? == b'/' {
         path.push(format!("{name}.{letter}{}", id.number.0));
         path.extend(index.map(|index| OsString::from(format!(".{index}"))));
-        is_own = true;
     }
-    Some([path, if is_own { "truncate" } else { "append" }.into()])
+    Some([path, if appends { "append" } else { "truncate" }.into()])
+}
+
+/// True if all subjobs of an array would write to the same file at this output path.
+pub(crate) fn is_common_file(path: &[u8]) -> bool {
+    let has_variable =
+        |text: &str, name| text.contains(&format!("${name}")) || text.contains(&format!("${{{name}}}"));
+    let is_own = str::from_utf8(path).is_ok_and(|text| {
+        text.contains(INDEX_PATTERN)
+            || ["PBS_JOBID", "PBS_ARRAY_INDEX", "PBS_ARRAYID"].iter().any(|name| has_variable(text, name))
+    });
+    let is_device = path.starts_with(b"/dev/") && !path.starts_with(b"/dev/shm/");
+    !(is_own || is_device || path.is_empty() || path.ends_with(b"/"))
 }
 
 fn environment(job: &Job, payload: &Payload, tmpdir: &str) -> BTreeMap<OsString, OsString> {

@@ -4,7 +4,7 @@ mod options;
 mod resources;
 
 use crate::job::{Chunk, Dependency, Job, Payload, SUBMISSION_BYTES_MAX, Submission};
-use crate::runner::INDEX_PATTERN;
+use crate::runner::{INDEX_PATTERN, is_common_file};
 use launcher::hosts::{self, Resolver};
 use prost::Message;
 use resources::Memory;
@@ -216,11 +216,10 @@ impl<'a> Script<'a> {
 
     fn output(&self, index: usize, directory: &Path) -> Vec<u8> {
         let given = &self.outputs[index];
-        let is_own = [INDEX_PATTERN, "PBS_JOBID", "PBS_ARRAY"].iter().any(|pattern| given.contains(pattern));
         match directory.join(given) {
             _ if self.joined == Some(index) => Vec::new(),
             path if path.is_dir() || given.ends_with('/') => path.join("").into_os_string().into_vec(),
-            path if self.is_torque_array && !is_own && !path.starts_with("/dev") => {
+            path if self.is_torque_array && is_common_file(path.as_os_str().as_bytes()) => {
                 [path.as_os_str().as_bytes(), b"-", INDEX_PATTERN.as_bytes()].concat()
             }
             path => path.into_os_string().into_vec(),

@@ -11,7 +11,7 @@ pub const VERSION: u32 = 1;
 pub struct Request {
     #[prost(
         oneof = "Operation",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 30, 31, 32, 33, 34, 35"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35"
     )]
     pub operation: Option<Operation>,
     /// The job that it concerns; for a listing, the first; for `Join` and `Found`, the id of the Raft group.
@@ -88,6 +88,9 @@ pub enum Operation {
     /// All voters understand this version.
     #[prost(uint32, tag = "17")]
     Upgrade(u32),
+    /// See [`Job::truncates`].
+    #[prost(message, tag = "18")]
+    Truncated(()),
     #[prost(message, tag = "30")]
     Settings(()),
     /// What all users' jobs occupy.
@@ -128,6 +131,7 @@ impl Operation {
             | Operation::SetHeld(_)
             | Operation::Configure(_)
             | Operation::Upgrade(_)
+            | Operation::Truncated(())
             | Operation::Settings(())
             | Operation::Usage(())
             | Operation::Ended(_) => true,

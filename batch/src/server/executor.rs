@@ -122,17 +122,26 @@ impl Executor {
 
     /// Takes one step with a job whose script belongs here. Returns how it ended, once it has.
     async fn supervise(self: &Arc<Self>, job: &Job, entry: Entry) -> Option<Finish> {
-        let id = job.full_id();
+        let (id, is_running) = (job.full_id(), entry.is_running());
         match job.state() {
             State::Running if !entry.exists() => {
-                let error = self.launch(job, entry).await.err()?;
+                let launched = self.launch(job, entry).await;
+                if job.truncates {
+                    self.wake();
+                }
+                let error = launched.err()?;
                 return Some(Finish {
                     exit_code: None,
                     message: format!("node {} cannot start it: {error}", self.config.node),
                 });
             }
             State::Suspended if !entry.exists() => {}
-            _ if !entry.is_running() => {
+            // Before its end, or the next subjob would empty the file again.
+            _ if job.truncates && entry.has_truncated() => {
+                self.router.to_leader(Request::new(job.number, Operation::Truncated(()))).await;
+                self.wake();
+            }
+            _ if !is_running => {
                 self.kill_leftovers(job, entry.mark()).await;
                 return Some(entry.outcome());
             }
@@ -147,6 +156,10 @@ impl Executor {
             _ if entry.is_suspended() => {
                 let launches = self.control(job, id, Some(Control::Signal(libc::SIGCONT))).await;
                 entry.set_suspended(launches.is_empty() || launches.iter().any(|launch| launch.stopped));
+            }
+            _ if job.truncates => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                self.wake();
             }
             _ => {}
         }

@@ -120,6 +120,9 @@ impl Entry {
     pub fn spawn_runner(&self, assignment: &Assignment, kill_delay: u32) -> io::Result<Child> {
         let Submission { job, payload } = &assignment.submission;
         self.write("script", &payload.script, Some(job.uid))?;
+        if job.truncates {
+            self.write(runner::TRUNCATED_FILE, b"", Some(job.uid))?;
+        }
         self.write("job", &assignment.encode_to_vec(), None)?;
         let status = self.write("status", b"", None)?;
         flock(&status, FlockOperation::LockExclusive)?;
@@ -184,6 +187,10 @@ impl Entry {
     /// The mark of the job's processes.
     pub fn mark(&self) -> Option<u64> {
         Assignment::decode(&fs::read(self.path.join("job")).ok()?[..]).ok()?.mark
+    }
+
+    pub fn has_truncated(&self) -> bool {
+        self.path.join(runner::TRUNCATED_FILE).metadata().is_ok_and(|file| file.len() > 0)
     }
 
     pub fn is_suspended(&self) -> bool {

@@ -24,6 +24,7 @@ fn an_array_runs_once_for_each_index() {
         assert_eq!(read(&cluster, &format!("a.o1.{index}")), format!("1[{index}].ssi 1[].ssi\n"));
         assert_eq!(show(&cluster, &format!("1[{index}]"))["exit_code"], code);
     }
+    std::fs::write(cluster.dir.join("out"), "stale\n").unwrap();
     for option in ["-t", "-J"] {
         wait_for(
             &cluster,
@@ -32,6 +33,10 @@ fn an_array_runs_once_for_each_index() {
         );
     }
     assert_eq!(["out-0", "out-7", "out"].map(|name| read(&cluster, name)), ["0\n", "7\n", "0\n7\n"]);
+    // These end only when all run at once.
+    let together = "echo $PBS_ARRAYID; until [ $(wc -l <$PBS_O_WORKDIR/out) = 5 ]; do sleep 0.05; done";
+    wait_for(&cluster, &submit(&cluster, "-J 1-5 -o out", together), "completed");
+    assert_eq!(cluster.ok(1, &format!("sort {}/out | xargs", cluster.dir.display())), "1 2 3 4 5");
 
     let id = submit(&cluster, "-J 1-10000%2", "sleep 1230");
     let subjob = |index: u32| id.replace("[]", &format!("[{index}]"));
