@@ -1,10 +1,11 @@
 //! A command's end of the queue.
 
+use crate::array::Array;
 use crate::job::{Id, Job, Number, Submission};
 use crate::settings::{Setting, Settings};
 use crate::wire::{NodeUsage, NotUpgraded, Operation, Reply, Request};
 use launcher::rpc::{Connection, Error};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// What a listing includes besides the unfinished jobs and arrays.
@@ -88,6 +89,24 @@ impl Client {
             }
             (job, _) => Ok(job),
         }
+    }
+
+    /// The jobs that a user means by `text`: an [`Id`], or subjobs such as `7[3-9:2]`. They come last first,
+    /// so that cancelling one starts none of the others.
+    pub fn select(&mut self, text: &str) -> Result<Vec<Job>, Error> {
+        if let Ok(id) = text.parse() {
+            return Ok(Vec::from_iter(self.find(id)?));
+        }
+        let parse = || {
+            let (number, indices) =
+                text.strip_suffix(".ssi").unwrap_or(text).strip_suffix(']')?.split_once('[')?;
+            Some((number.parse().ok()?, Array::parse(indices)?.indices().collect::<BTreeSet<u32>>()))
+        };
+        let Some((number, indices)) = parse() else { return Ok(Vec::new()) };
+        let mut jobs = self.job(number)?.map_or(Ok(Vec::new()), |array| self.subjobs(&array))?;
+        jobs.retain(|job| job.subjob.is_some_and(|subjob| indices.contains(&subjob.index)));
+        jobs.reverse();
+        Ok(jobs)
     }
 
     /// One job.

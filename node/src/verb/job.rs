@@ -82,7 +82,7 @@ pub struct Targets {
 /// Jobs of the queue.
 #[derive(Debug, Args)]
 pub struct Ids {
-    /// Jobs, arrays or subjobs: 7, 8[], 8[3].
+    /// Jobs, arrays or subjobs: 7, 8[], 8[3], 8[3-5].
     #[arg(required = true, value_name = "JOB")]
     pub(crate) jobs: Vec<String>,
 }
@@ -91,9 +91,13 @@ pub(crate) fn connect(place: &Place) -> Result<batch::Client, Error> {
     batch::Client::connect(&place.admin_socket()).map_err(Error::said)
 }
 
-/// The caller's job in the queue with this id.
-pub(crate) fn find(queue: &mut batch::Client, id: &str) -> Result<Option<batch::Job>, rpc::Error> {
-    id.parse().map_or(Ok(None), |id| queue.find(id))
+/// The caller's jobs in the queue that an action on `id` concerns. Subjobs of a range that have ended are left out, unless all have.
+pub(crate) fn targets(queue: &mut batch::Client, id: &str) -> Result<Vec<batch::Job>, rpc::Error> {
+    let mut jobs = queue.select(id)?;
+    if jobs.iter().any(|job| !job.state().is_final()) {
+        jobs.retain(|job| !job.state().is_final());
+    }
+    Ok(jobs)
 }
 
 fn no_such_job(id: &str) -> Error {
@@ -110,8 +114,10 @@ impl Ids {
     fn set_held(&self, dir: Option<&Path>, held: bool) -> Outcome {
         let mut queue = connect(&Place::find(dir)?)?;
         Ok(for_each(&self.jobs, |id| {
-            let job = find(&mut queue, id).map_err(Error::said)?.ok_or_else(|| no_such_job(id))?;
-            queue.set_held(job.id(), held).map_err(Error::said)
+            let jobs = targets(&mut queue, id).map_err(Error::said)?;
+            let results: Vec<_> =
+                jobs.iter().map(|job| queue.set_held(job.id(), held).map_err(Error::said)).collect();
+            if jobs.is_empty() { Err(no_such_job(id)) } else { results.into_iter().collect() }
         }))
     }
 }
@@ -156,9 +162,12 @@ impl Sources {
                 return Ok(launches.into_iter().map(|job| Row::of_launch(job, &self.table)).collect());
             }
         }
-        let Some(mut job) = find(&mut self.queue, id)? else {
-            return Ok(Vec::new());
-        };
+        let jobs = if control.is_some() { targets(&mut self.queue, id) } else { self.queue.select(id) }?;
+        let rows: Vec<_> = jobs.into_iter().map(|job| self.act_on_batch_job(job, control)).collect();
+        rows.into_iter().rev().collect()
+    }
+
+    fn act_on_batch_job(&mut self, mut job: batch::Job, control: Option<Control>) -> Result<Row, rpc::Error> {
         match control {
             Some(Control::Kill(())) => {
                 self.queue.cancel(job.id(), "cancelled by ssi job kill")?;
@@ -167,7 +176,7 @@ impl Sources {
             Some(Control::Signal(_)) => self.signal_batch_job(&job, control)?,
             None => {}
         }
-        Ok(vec![Row::of_batch_job(job, &self.table)])
+        Ok(Row::of_batch_job(job, &self.table))
     }
 
     /// The signal goes to the job's ranks; to its script only while it has none.

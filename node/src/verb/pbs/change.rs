@@ -1,7 +1,7 @@
 //! `qdel`, `qhold` and `qrls`.
 
 use crate::verb::Outcome;
-use crate::verb::job::{Ids, connect, find};
+use crate::verb::job::{Ids, connect, targets};
 use crate::{Error, note};
 use admin::Place;
 use clap::Args;
@@ -47,17 +47,21 @@ fn for_each(
     action: impl Fn(&mut batch::Client, batch::Number) -> Result<(), launcher::rpc::Error>,
 ) -> Outcome {
     let (mut queue, mut code) = (connect(&Place::find(dir)?)?, 0);
+    let mut fail = |failed, message: String| {
+        note!("{command}: {message}");
+        code = failed;
+    };
     for id in &ids.jobs {
-        let failure = match find(&mut queue, id).map_err(Error::said)? {
-            None => Some((UNKNOWN_JOB, format!("Unknown Job Id {id}"))),
-            Some(job) if job.state().is_final() => {
-                (!accepts_ended).then(|| (FINISHED_JOB, format!("Job has finished {}", job.full_id())))
+        let jobs = targets(&mut queue, id).map_err(Error::said)?;
+        if jobs.is_empty() {
+            fail(UNKNOWN_JOB, format!("Unknown Job Id {id}"));
+        }
+        for job in jobs {
+            if !job.state().is_final() {
+                action(&mut queue, job.id()).unwrap_or_else(|error| fail(1, error.to_string()));
+            } else if !accepts_ended {
+                fail(FINISHED_JOB, format!("Job has finished {}", job.full_id()));
             }
-            Some(job) => action(&mut queue, job.id()).err().map(|error| (1, error.to_string())),
-        };
-        if let Some((failed, message)) = failure {
-            note!("{command}: {message}");
-            code = failed;
         }
     }
     Ok(code)

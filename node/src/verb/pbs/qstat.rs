@@ -2,7 +2,7 @@
 
 use super::attributes::{self, QUEUE, SERVER, cut, duration, elapsed, state_letter};
 use super::change::{FINISHED_JOB, UNKNOWN_JOB};
-use crate::verb::job::{connect, find, printable, user};
+use crate::verb::job::{connect, printable, targets, user};
 use crate::verb::{Outcome, view};
 use crate::{Error, note, say};
 use admin::Place;
@@ -67,7 +67,10 @@ pub struct Qstat {
     /// Show how many jobs are in each state.
     #[arg(short = 'Q', short_alias = 'q', conflicts_with_all = ["full", "format", "json"])]
     queue: bool,
-    /// Jobs, arrays or subjobs: 7, 8[], 8[3] [default: all].
+    /// The same for the server.
+    #[arg(short = 'B', conflicts_with_all = ["full", "format", "json", "queue"])]
+    server: bool,
+    /// Jobs, arrays or subjobs: 7, 8[], 8[3], 8[3-5] [default: all].
     #[arg(value_name = "JOB")]
     jobs: Vec<String>,
 }
@@ -87,6 +90,8 @@ impl Qstat {
             || !self.users.is_empty();
         if self.queue {
             print_queue(&jobs)?;
+        } else if self.server {
+            print_server(&jobs)?;
         } else if self.json || self.format.is_some() {
             attributes::print_objects(
                 "Jobs",
@@ -109,24 +114,24 @@ impl Qstat {
     /// The jobs, and the exit code.
     fn fetch(&self, queue: &mut batch::Client) -> Result<(Vec<Job>, u8), launcher::rpc::Error> {
         let ended = self.ended || self.history;
-        if self.jobs.iter().all(|operand| operand == QUEUE) {
+        if self.jobs.iter().all(|operand| operand == if self.server { SERVER } else { QUEUE }) {
             return Ok((queue.list(Filter { ended, subjobs: self.subjobs })?, 0));
         }
         let (mut jobs, mut code) = (Vec::new(), 0);
         for id in &self.jobs {
-            match find(queue, id)? {
-                None => {
-                    note!("qstat: Unknown Job Id {id}");
-                    code = UNKNOWN_JOB;
-                }
-                Some(job) if job.state().is_final() && !ended => {
+            let found = if ended { queue.select(id) } else { targets(queue, id) }?;
+            if found.is_empty() {
+                note!("qstat: Unknown Job Id {id}");
+                code = UNKNOWN_JOB;
+            }
+            for job in found.into_iter().rev() {
+                if job.state().is_final() && !ended {
                     note!(
                         "qstat: {} Job has finished, use -x or -H to obtain historical job information",
                         job.full_id()
                     );
                     code = FINISHED_JOB;
-                }
-                Some(job) => {
+                } else {
                     let subjobs = if self.subjobs { queue.subjobs(&job)? } else { Vec::new() };
                     jobs.extend([job].into_iter().chain(subjobs));
                 }
@@ -211,10 +216,20 @@ impl Qstat {
     }
 }
 
-fn print_queue(jobs: &[Job]) -> Result<(), Error> {
+/// The columns from Que to Ext.
+fn counts(jobs: &[Job]) -> String {
     let count = |letters: &str| jobs.iter().filter(|job| letters.contains(state_letter(job))).count();
-    let counts = ["Q", "RBS", "H", "W", "T", "E"].map(|letters| format!("{:5}", count(letters))).join(" ");
+    ["Q", "RBS", "H", "W", "T", "E"].map(|letters| format!("{:5}", count(letters))).join(" ")
+}
+
+fn print_server(jobs: &[Job]) -> Result<(), Error> {
+    say!("Server             Max   Tot   Que   Run   Hld   Wat   Trn   Ext Status")?;
+    say!("---------------- ----- ----- ----- ----- ----- ----- ----- ----- -----------")?;
+    say!("{SERVER:16}     0 {:5} {} Active", jobs.len(), counts(jobs))
+}
+
+fn print_queue(jobs: &[Job]) -> Result<(), Error> {
     say!("Queue              Max   Tot Ena Str   Que   Run   Hld   Wat   Trn   Ext Type")?;
     say!("---------------- ----- ----- --- --- ----- ----- ----- ----- ----- ----- ----")?;
-    say!("{QUEUE:16}     0 {:5} yes yes {counts} Exec", jobs.len())
+    say!("{QUEUE:16}     0 {:5} yes yes {} Exec", jobs.len(), counts(jobs))
 }

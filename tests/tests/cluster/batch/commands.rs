@@ -52,6 +52,11 @@ fn pbs_commands_print_what_openpbs_prints() {
         &["node1           job-busy             1     1      0 ", "0/2     0/0     0/0 1.ssi"],
     );
 
+    assert_contains(
+        &ok("qstat -B"),
+        &["Server  ", "\nssi                  0     2     0     1     1     0     0     0 Active"],
+    );
+
     ok("qhold -h u 2[2]; qrls 2[]");
     wait_for(&cluster, "2", "completed");
     fails(&cluster, &format!("{prelude} qdel 9 1"), 153, &["qdel: Unknown Job Id 9"]);
@@ -66,6 +71,11 @@ fn pbs_commands_print_what_openpbs_prints() {
         1,
         &["qsub: STDIN, line 1", "ngpus=1"],
     );
+    let array = ok("echo true | qsub -h -J 1-6");
+    let [third, some, all] = ["[3]", "[2-4]", "[1-9]"].map(|indices| array.replace("[]", indices));
+    let left = ok(&format!("qdel {third} {some} && qstat {all} | cut -s -d[ -f2 | cut -c1 | xargs"));
+    assert_eq!(left, "1 5 6");
+    fails(&cluster, &format!("{prelude} qdel {some}"), 35, &["has finished"]);
     assert_contains(&ok("ssi job submit -h"), &["Usage:"]);
 
     file(&cluster, "qsub", "#!/bin/sh\necho real \"$@\"");
