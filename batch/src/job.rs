@@ -444,6 +444,9 @@ pub struct Payload {
     /// `-d`: the absolute path of the directory to start in, if not the home directory.
     #[prost(bytes = "vec", tag = "8")]
     pub directory: Vec<u8>,
+    /// `-W group_list`: the one of the submitter's groups that the job is to have as its own.
+    #[prost(uint32, optional, tag = "9")]
+    pub group: Option<u32>,
 }
 
 /// A whole job. `ssid` fills in the credentials.
@@ -470,6 +473,7 @@ impl Submission {
             || !job.chunk_threads.is_empty()
             || job.exclusive
             || job.pack
+            || payload.group.is_some()
             || !payload.shell.is_empty()
             || !payload.directory.is_empty()
     }

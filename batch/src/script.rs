@@ -80,6 +80,8 @@ pub struct Script<'a> {
     pub warnings: Vec<String>,
     /// `-W block=true`: the submitter wants to wait for the job's end.
     pub blocks: bool,
+    /// `-W group_list`: a group's name or number, which the caller resolves for [`Payload::group`].
+    pub group: Option<String>,
     resolver: Resolver<'a>,
     file: String,
     place: String,
@@ -111,6 +113,7 @@ impl<'a> Script<'a> {
         let mut script = Script {
             warnings: Vec::new(),
             blocks: false,
+            group: None,
             resolver,
             file: file.into(),
             place: file.into(),
@@ -194,6 +197,7 @@ impl<'a> Script<'a> {
             stderr,
             umask: self.umask.unwrap_or(umask),
             groups: Vec::new(),
+            group: None,
             shell: self.shell.into(),
             directory: start.unwrap_or_default().into_os_string().into_vec(),
         };
@@ -305,6 +309,8 @@ mod tests {
             "-W depend=afterok:",
             "-W depend=afterok:$FIRST",
             "-W stagein=a@b:c",
+            "-W group_list=a@far",
+            "-W group_list=a,b",
             "-J 3-1",
             "-a noon",
             "-p 10",

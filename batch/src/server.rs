@@ -9,10 +9,10 @@ mod sweeper;
 
 pub use spool::remove_spool;
 
-use crate::fifo;
 use crate::job::{CHUNKS_MAX, DEPENDENCIES_MAX, NAME_BYTES_MAX};
 use crate::job::{SUBMISSION_BYTES_MAX, Submission};
 use crate::wire::{Operation, Reply, Request, VERSION};
+use crate::{fifo, mark};
 use base::{FrameReader, NodeId, encode_frame};
 use executor::Executor;
 use fabric::{Endpoint, Peer, Service};
@@ -58,6 +58,8 @@ enum Refusal {
     NotPermitted,
     #[error("this process has given up rights (ssi cap) that a batch job would have")]
     Confined,
+    #[error("-W group_list: you are not a member of group {0} (`id` lists yours)")]
+    NotInGroup(u32),
     #[error("the request exceeds the queue's limits")]
     Malformed,
     #[error(
@@ -113,6 +115,13 @@ impl Server {
                 self.check(submission)?;
                 (submission.job.uid, submission.job.gid) = (peer.uid(), peer.gid());
                 submission.payload.groups = pm::sys::socket::peer_groups(stream)?;
+                if let Some(gid) = submission.payload.group.filter(|gid| *gid != peer.gid()) {
+                    let is_member = submission.payload.groups.contains(&gid) && !mark::is_mark(gid.into());
+                    if !is_member && (peer.uid() != 0 || gid == u32::MAX) {
+                        return Err(Refusal::NotInGroup(gid));
+                    }
+                    submission.payload.groups.push(std::mem::replace(&mut submission.job.gid, gid));
+                }
                 Ok(())
             }
             Some(Operation::Cancel(reason)) if reason.len() > NAME_BYTES_MAX => Err(Refusal::Malformed),

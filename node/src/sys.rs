@@ -283,3 +283,21 @@ pub fn user_id(name: &str) -> Option<u32> {
         (failed == 0 && !found.is_null()).then_some(entry.pw_uid)
     }
 }
+
+/// The same for a group.
+pub fn group_id(name: &str) -> Option<u32> {
+    if let Ok(gid) = name.parse() {
+        return Some(gid);
+    }
+    let name = std::ffi::CString::new(name).ok()?;
+    // The entry lists all members.
+    let mut buffer = vec![0; 1 << 20];
+    let mut found = std::ptr::null_mut();
+    // SAFETY: as in `user_id`.
+    unsafe {
+        let mut entry: libc::group = std::mem::zeroed();
+        let failed =
+            libc::getgrnam_r(name.as_ptr(), &mut entry, buffer.as_mut_ptr(), buffer.len(), &mut found);
+        (failed == 0 && !found.is_null()).then_some(entry.gr_gid)
+    }
+}

@@ -145,6 +145,10 @@ impl Script<'_> {
             match name {
                 "depend" => self.job.dependencies.extend(dependencies(value)?),
                 "max_run_subjobs" => self.subjob_limit = Some(count(value)?),
+                "group_list" if value.contains('@') || !entry.contains('=') => {
+                    return Err(expected(list, "one group for all hosts"));
+                }
+                "group_list" => self.group = Some(value.into()),
                 "umask" => {
                     let mask = u32::from_str_radix(value, 8).ok().filter(|mask| *mask <= 0o777);
                     self.umask = Some(mask.ok_or_else(|| expected(value, "an octal mask such as 022"))?);

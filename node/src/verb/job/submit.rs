@@ -47,7 +47,7 @@ pub struct Submit {
     /// The same as in Torque, which appends the index to the paths of -o and -e.
     #[arg(short = 't', value_name = "INDICES", conflicts_with = "array")]
     torque_array: Option<String>,
-    /// depend=afterok:ID:ID (or after, afternotok, afterany), block=true, umask=MASK, max_run_subjobs=N.
+    /// depend=afterok:ID:ID (or after, afternotok, afterany), block=true, umask=MASK, group_list=GROUP, max_run_subjobs=N.
     #[arg(short = 'W', long, value_name = "LIST")]
     attributes: Vec<String>,
     /// Hold the job until it is released.
@@ -184,12 +184,17 @@ impl Submit {
         // Reading the umask changes it, but this command creates no file.
         let umask = rustix::process::umask(rustix::fs::Mode::RWXO).bits();
         let blocks = script.blocks;
+        let group = script.group.as_deref().map(|name| {
+            crate::sys::group_id(name)
+                .ok_or_else(|| Error::Said(format!("-W group_list: there is no group {name:?}")))
+        });
         let mut submission =
             script.finish(&directory, &crate::view_env::inherited(&place), umask).map_err(Error::said)?;
         submission
             .payload
             .env
             .splice(..0, crate::view_env::MPIRUN.map(|(name, value)| format!("{name}={value}").into_bytes()));
+        submission.payload.group = group.transpose()?;
         let subscript = if submission.job.array.is_some() { Subscript::All } else { Subscript::None };
         let id = Id { number: super::connect(&place)?.submit(submission).map_err(Error::said)?, subscript };
         if self.json {

@@ -179,3 +179,15 @@ fn exported_functions_and_variables_with_any_name_reach_the_script() {
         .sh(1, &format!("module() {{ echo \"module $*\"; }}; export -f module; env -- {variables} {submit}"));
     assert_eq!(read(&cluster, "out"), "module load gcc\na  \"b\" ${PATH}\nc\n\n0\n");
 }
+
+#[test]
+fn a_job_may_run_with_another_of_its_submitters_groups() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: only root has other users");
+    }
+    let cluster = cluster!(1);
+    let qsub = "chmod 1777 /ssi; cd /ssi; setpriv --reuid=12345 --regid=12345 --groups=777 ssi pbs qsub -j oe -o out";
+    assert_eq!(cluster.ok(1, &format!("{qsub} -z -W block=true,group_list=777 -- id -g; cat out")), "777");
+    fails(&cluster, &format!("{qsub} -W group_list=root -- true"), 1, &["not a member of group 0"]);
+    fails(&cluster, &format!("{qsub} -W group_list=no-such -- true"), 1, &["no group \"no-such\""]);
+}
