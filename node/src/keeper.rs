@@ -91,10 +91,15 @@ pub fn tell_to_stop(state: &StateDir) -> bool {
     running(state).is_some_and(|keeper| kill_process(keeper, Signal::TERM).is_ok())
 }
 
+/// Our pid for one that the node in `state` has recorded. The nodes of a local cluster are in a pid namespace of their own.
+fn our_pid(state: &StateDir, recorded: i32) -> Option<i32> {
+    crate::local::Running::of_node(state).map_or(Some(recorded), |cluster| cluster.host_pid(recorded))
+}
+
 /// The supervisor that has the state directory.
 fn running(state: &StateDir) -> Option<Pid> {
     let written = std::fs::read_to_string(state.0.join("lock")).unwrap_or_default();
-    let keeper = written.trim().parse().ok().and_then(Pid::from_raw);
+    let keeper = written.trim().parse().ok().and_then(|pid| Pid::from_raw(our_pid(state, pid)?));
     let is_keeper = |pid: &Pid| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         name.trim_end() == "ssi-keeper"

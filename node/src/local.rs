@@ -117,6 +117,24 @@ impl Running {
         (lives && start_time(running.pid)? == running.start_time).then_some(running)
     }
 
+    /// The running local cluster that has a node in `state`.
+    pub(crate) fn of_node(state: &StateDir) -> Option<Running> {
+        Running::find(state.0.canonicalize().ok()?.parent()?)
+    }
+
+    /// Our pid for the process that has `pid` in the cluster's own pid namespace.
+    pub(crate) fn host_pid(&self, pid: i32) -> Option<i32> {
+        let namespace = |of: i32| std::fs::read_link(format!("/proc/{of}/ns/pid")).ok();
+        let (cluster, pid) = (namespace(self.pid)?, pid.to_string());
+        let is_it = |other: &i32| {
+            let status = std::fs::read_to_string(format!("/proc/{other}/status")).unwrap_or_default();
+            let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();
+            pids.split_whitespace().last() == Some(&pid) && namespace(*other).as_ref() == Some(&cluster)
+        };
+        let entries = std::fs::read_dir("/proc").ok()?.flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(is_it)
+    }
+
     /// The local cluster that runs or last ran in `dir`.
     fn last(dir: &Path) -> Option<Running> {
         serde_json::from_str(&std::fs::read_to_string(Running::file(dir)).ok()?).ok()

@@ -37,7 +37,7 @@ impl Life {
         let Some(text) = text.strip_prefix(&boot()) else { return Life::default() };
         let parse = |line: &str| {
             let (pid, start) = line.split_once(' ')?;
-            Some((pid.parse().ok()?, start.parse().ok()?))
+            Some((super::our_pid(state, pid.parse().ok()?)?, start.parse().ok()?))
         };
         Life { processes: text.lines().filter_map(parse).collect() }
     }

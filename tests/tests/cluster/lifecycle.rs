@@ -162,7 +162,11 @@ fn a_reload_replaces_both_daemons_under_a_running_job() {
     assert!(cluster.inside_sh(None, &reload).err.contains("typo"));
     assert_eq!(daemons(), before);
     std::fs::write(dir.join("node.toml"), config).unwrap();
-    cluster.inside_ok(None, &reload);
+    // From outside the local cluster's pid namespace.
+    let mut from_host = cluster.ssi();
+    from_host.args(["node", "reload", "--dir"]).arg(&dir);
+    let reloaded = ssi_tests::run(from_host);
+    assert_eq!(reloaded.code, 0, "{reloaded:?}");
     assert!(daemons().iter().zip(&before).all(|(new, old)| new.len() == 1 && new != old));
     cluster.ok(1, "touch /ssi/reloaded");
     assert_eq!(crate::launch::finish(job).out, "node1\nnode2\n");
