@@ -88,7 +88,7 @@ fn jobs_wait_for_others_for_a_release_and_for_their_time() {
 #[test]
 fn a_job_that_cannot_run_holds_up_no_other() {
     let cluster = cluster!(3, "--cpus", "2");
-    cluster.ok(1, "ssi node drain 3");
+    cluster.ok(1, "ssi node drain 3; onall sh -c 'until ssi nodes | grep -qi drained; do sleep 0.05; done'");
     let wide = submit(&cluster, "-l nodes=3", "true");
     let exclusive = submit(&cluster, "-l select=1,place=free:excl", "sleep 1231");
     let beside = submit(&cluster, "", "sleep 1231");

@@ -3,7 +3,7 @@
 use super::{assert_contains, read, submit, wait_for};
 use crate::launch::{OTHER_USER, TIMEOUT};
 use ssi_tests::running::wait_count;
-use ssi_tests::{cluster, wait_until};
+use ssi_tests::{cluster, is_long, wait_until};
 
 #[test]
 fn nothing_that_a_job_started_stays_on_any_node() {
@@ -40,7 +40,9 @@ fn scripts_and_ranks_have_the_kill_delay_to_save_their_results() {
     cluster.ok(1, "ssi job config --kill-delay 60");
     // Longer than ssirun's own grace, and than it waits for a silent agent.
     let saver = |name: &str| {
-        format!("trap \"sleep 3.5; echo saved > $PBS_O_WORKDIR/{name}; exit\" TERM; sleep 1242 & wait")
+        format!(
+            "trap \"sleep 3.5; echo saved > $PBS_O_WORKDIR/{name}; exit\" TERM; : > $PBS_O_WORKDIR/{name}; sleep 1242 & wait"
+        )
     };
     let ranks =
         submit(&cluster, "-e ranks.err -l nodes=node3", &format!("ssirun sh -c '{}'; true", saver("rank")));
@@ -49,13 +51,17 @@ fn scripts_and_ranks_have_the_kill_delay_to_save_their_results() {
     cluster.ok(1, &format!("ssi job kill {ranks}"));
     wait_for(&cluster, &ranks, "cancelled");
     assert_contains(wait_for(&cluster, &script, "completed")["message"].as_str().unwrap(), &["time limit"]);
-    assert_eq!(read(&cluster, "rank") + &read(&cluster, "script"), "saved\nsaved\n");
+    assert_eq!(read(&cluster, "rank"), "saved\n");
+    // On a starved machine the time limit may come before the script has set its trap.
+    if is_long() || cluster.dir.join("script").exists() {
+        assert_eq!(read(&cluster, "script"), "saved\n");
+    }
     assert_contains(&read(&cluster, "script.err"), &["job killed: the job exceeded its time limit of 2 s"]);
     assert_contains(&read(&cluster, "ranks.err"), &["job killed: cancelled by ssi job kill"]);
 
     cluster.ok(1, "ssi job config --kill-delay 0");
     let stubborn =
-        submit(&cluster, "-l walltime=1", "trap '' TERM; sleep 8; echo survived > $PBS_O_WORKDIR/late");
+        submit(&cluster, "-l walltime=1", "trap '' TERM; sleep 30; echo survived > $PBS_O_WORKDIR/late");
     assert_eq!(wait_for(&cluster, &stubborn, "completed")["exit_code"], 124);
     assert_eq!(read(&cluster, "late"), "");
 }

@@ -2,7 +2,7 @@
 
 use super::{TIMEOUT, fails, file, finish, jobs, start};
 use ssi_tests::running::wait_count;
-use ssi_tests::{Cluster, cluster, wait_until};
+use ssi_tests::{Cluster, cluster, scaled, wait_until};
 
 /// A rank spawns bash scripts. A child prints what its parent has put, and the size of its world.
 const PMI_PARENT: &str = r#"#!/bin/bash
@@ -41,10 +41,10 @@ fn spawned_ranks_take_free_slots_within_the_allocation() {
         ("ssirun -H 1:1,2,3", r#"spawn 1 "spawn 1 report host=localhost""#, "node2/p/1"),
         ("ssirun -H 1:2,2:3", "ask get_universe_size; echo ${reply##*=}", "5"),
         ("ssirun -usize 9", "ask get_universe_size; echo ${reply##*=}", "9"),
-        // The second spawn needs the slots of the first.
+        // The second spawn needs the slots of the first. On a starved machine it may have to wait more than once.
         (
             &format!("{batch} ssirun"),
-            "spawn 2 report; spawn 2 report",
+            scaled("spawn 2 report; until spawn 2 report; do :; done", "spawn 2 report; spawn 2 report"),
             "node2/p/2 node2/p/2 node3/p/2 node3/p/2",
         ),
     ] {
@@ -77,7 +77,9 @@ fn spawned_ranks_share_the_fate_of_their_job() {
     // The parent ends first, and the world of the first child is not counted any more.
     let job = start(&cluster, 1, &run(r#"spawn 1 :; spawn 2 "sleep 1212""#));
     wait_count(&cluster, "sleep 1212", 2);
-    wait_until("the job lists the running worlds", TIMEOUT, || jobs(&cluster, 2)[0]["ranks"] == 3);
+    wait_until("the job lists the running worlds", TIMEOUT, || {
+        jobs(&cluster, 2).first().is_some_and(|job| job["ranks"] == 3)
+    });
     cluster.ok(2, &format!("ssi job kill {}", jobs(&cluster, 2)[0]["id"]));
     assert_eq!(finish(job).code, 143);
     wait_count(&cluster, "sleep 1212", 0);

@@ -68,8 +68,8 @@ fn another_working_directory_stops_the_leveller_and_is_a_warning_otherwise() {
     let cluster = cluster!(2, "--cpus", "1");
     let tmp = tempfile::tempdir().unwrap();
     let tmp = tmp.path().display();
-    let spin = "loadlevel nice -n 5 sh -c 'while :; do :; done' & echo $!";
-    let script = Script::start(&cluster, 1, &format!("cd {tmp}; {spin}; {spin}; cat"));
+    let spin = "loadlevel nice -n 5 sh -c 'echo $$; while :; do :; done' &";
+    let script = Script::start(&cluster, 1, &format!("cd {tmp}; {spin} {spin} cat"));
     let (first, second) = (script.line(), script.line());
     let same = cluster.sh(1, &format!("migrate --check {first} 2"));
     assert!(same.code == 0 && same.err.is_empty(), "{same:?}");
@@ -77,7 +77,11 @@ fn another_working_directory_stops_the_leveller_and_is_a_warning_otherwise() {
     cluster.ok(2, &format!("mount -t tmpfs none {tmp}; loadlevel -a on"));
     let warning = format!("on node 2: its working directory {tmp} is another one there");
     wait_until("the leveller has skipped both", PATIENCE, || {
-        cluster.ok(1, "migrate --history").matches(&warning).count() >= 2
+        let history = cluster.ok(1, "migrate --history");
+        let is_skipped = |pid: &String| {
+            history.lines().any(|line| line.contains(&format!(" {pid} ")) && line.contains(&warning))
+        };
+        is_skipped(&first) && is_skipped(&second)
     });
     assert_eq!(cluster.ok(1, &format!("loadlevel -a off; where_pid {first} {second}")), "1\n1");
     let moved = cluster.sh(1, &format!("migrate {first} 2"));
