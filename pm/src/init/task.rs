@@ -226,6 +226,8 @@ fn streams_and_family(spec: &TaskSpec) -> TaskSpec {
         from_directory,
         may_widen,
         may_return,
+        sips,
+        shares_input,
         ..
     } = spec;
     TaskSpec {
@@ -238,6 +240,8 @@ fn streams_and_family(spec: &TaskSpec) -> TaskSpec {
         from_directory,
         may_widen,
         may_return,
+        sips,
+        shares_input,
         ..TaskSpec::default()
     }
 }

@@ -254,6 +254,9 @@ pub struct Reply {
     /// `Begin`, `Offer`: how the process may behave differently after the move.
     #[prost(string, repeated, tag = "21")]
     pub warnings: Vec<String>,
+    /// `Offer`: the target understands [`TaskSpec::shares_input`].
+    #[prost(bool, tag = "22")]
+    pub can_share_input: bool,
 }
 
 impl Order {

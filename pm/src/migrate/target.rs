@@ -127,7 +127,7 @@ impl Target {
             })
             .collect();
         self.offer = offer;
-        Ok(Reply { reasons, warnings, missing, ..Reply::default() })
+        Ok(Reply { reasons, warnings, missing, can_share_input: true, ..Reply::default() })
     }
 
     /// What the stub, or the shadow in its place, could not restore. `timers` is above the highest timer id.

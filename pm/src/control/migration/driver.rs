@@ -158,7 +158,13 @@ impl Driver {
         }
         let memory = Memory::open(&self.service.shared, plan.pid).await;
         let memory = Arc::new(memory.map_err(|error| vec![format!("cannot open its memory: {error}")])?);
+        let shares_input = found.spec.as_ref().is_some_and(|spec| spec.shares_input);
         let offered = self.offer(found, &memory).await;
+        if shares_input && offered.as_ref().is_ok_and(|reply| !reply.can_share_input) {
+            reasons.extend(
+                self.of_target(vec!["an older release would take the input of other processes".into()]),
+            );
+        }
         reasons.extend(offered.as_ref().err().into_iter().flatten().cloned());
         let (Ok(accepted), true) = (offered, reasons.is_empty()) else { return Err(reasons) };
         let warnings = self.of_target(accepted.warnings);

@@ -68,7 +68,7 @@ fn another_working_directory_stops_the_leveller_and_is_a_warning_otherwise() {
     let cluster = cluster!(2, "--cpus", "1");
     let tmp = tempfile::tempdir().unwrap();
     let tmp = tmp.path().display();
-    let spin = "loadlevel nice -n 5 sh -c 'echo $$; while :; do :; done' &";
+    let spin = "loadlevel nice -n 5 sh -c 'echo $$; while :; do :; done' </dev/null &";
     let script = Script::start(&cluster, 1, &format!("cd {tmp}; {spin} {spin} cat"));
     let (first, second) = (script.line(), script.line());
     let same = cluster.sh(1, &format!("migrate --check {first} 2"));
@@ -131,8 +131,10 @@ os.close(0)
 ",
     );
     let sum = cluster.ok(1, "seq 1000000 | cksum");
-    // The second size makes the streams' windows grow.
-    for (route, sizes) in [(&[2, 3, 2][..], "5000 4500000 7"), (&[2, 1], "300000 10")] {
+    // In the long run the streams' windows grow.
+    for (route, sizes) in
+        [(&[2, 3, 2][..], ssi_tests::scaled("5000 90000 7", "5000 4500000 7")), (&[2, 1], "300000 10")]
+    {
         let pipeline = format!("cd /; exec 2>&1; seq 1000000 | {{ {reader} {sizes}; cat; }} | cksum");
         let script = Script::start(&cluster, 1, &pipeline);
         for node in route {

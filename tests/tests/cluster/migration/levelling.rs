@@ -9,7 +9,7 @@ fn opted_in_processes_spread_once_levelling_is_on() {
         return;
     }
     let cluster = cluster!(3, "--cpus", "1");
-    let spin = "nice -n 5 sh -c 'while :; do :; done' & echo $!";
+    let spin = "nice -n 5 sh -c 'while :; do :; done' </dev/null & echo $!";
     let start = format!(
         "cd /; loadlevel {spin}; {spin}; loadlevel -p $!; {spin}; SLURM_JOB_NODELIST=node1 loadlevel {spin}; cat"
     );
