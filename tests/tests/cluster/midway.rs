@@ -16,6 +16,7 @@ fn kill_daemon(cluster: &Cluster, node: u32, daemon: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
     let cluster = cluster!(3);
     let (source, busy) =

@@ -200,7 +200,8 @@ fn nobody_reads_proc_for_ever_while_a_daemon_is_paused() {
     let look = format!("cd /proc/{pid} && cat comm cmdline environ limits statm | md5sum");
     let whole = cluster.ok(2, &look);
     // Paused for a while, or for good: then the keeper replaces it after ten seconds.
-    for (paused, for_good, limit) in [(2, false, 6), (1, false, 6), (1, true, 25)] {
+    let cases = [(2, false, 6), (1, false, 6), (1, true, 25)];
+    for (paused, for_good, limit) in cases.into_iter().take(ssi_tests::scaled(2, 3)) {
         let directory = tempfile::tempdir().unwrap();
         let there = |file: &str| directory.path().join(file).exists();
         let mut reader = script(
