@@ -20,6 +20,7 @@ pub use writeback::Write;
 
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
+use crate::file_mutex::FileMutex;
 use crate::mds::coordinator::Now;
 use crate::options::Options;
 use crate::peers::Peers;
@@ -84,6 +85,7 @@ pub struct Cache {
     is_leaving: AtomicBool,
     /// A request, a use of a lock that is being revoked, or a step of a revocation has ended.
     changed: Notify,
+    acquiring: FileMutex,
     flush_turn: tokio::sync::Mutex<()>,
     /// There is work for the background: soon, or at once.
     work_due: Notify,
@@ -136,6 +138,7 @@ impl Cache {
             unanswered: unanswered.iter().map(|unique| unique & !fuse::abi::UNIQUE_RESEND).collect(),
             is_leaving: AtomicBool::new(false),
             changed: Notify::new(),
+            acquiring: FileMutex::default(),
             flush_turn: tokio::sync::Mutex::new(()),
             work_due: Notify::new(),
             work_urgent: Notify::new(),

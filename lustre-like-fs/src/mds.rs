@@ -27,6 +27,7 @@ pub(crate) mod server;
 pub mod store;
 mod survey;
 mod upgrade;
+mod wait_queue;
 mod waiters;
 
 pub(crate) mod ops {

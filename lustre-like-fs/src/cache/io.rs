@@ -1,6 +1,8 @@
-//! Holding a file's lock for the duration of a read or write.
+//! Holding a file's lock for the duration of a read, a write or a truncation.
 
+use super::state::{Admission, Need, State};
 use super::{Cache, Exchanged, checked, now};
+use crate::client::Client;
 use crate::error::Error;
 use crate::rpc::{Access, Acquire, MetadataCall};
 use dlm::Mode;
@@ -8,18 +10,16 @@ use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
-
-/// An invalidation of pages may be waiting for a request that waits for its end. So a request is let in under the old lock
-/// after this time, which doubles with every further pass that this causes.
-const GRACE: Duration = Duration::from_millis(2);
-const GRACE_DOUBLINGS_MAX: u32 = 6;
+use std::time::Duration;
 
 /// Keeps the lock on a file from being given up.
 pub struct Io {
     cache: Arc<Cache>,
     ino: u64,
     mode: Mode,
+    /// When it got the lock from the server, if that was for pages.
+    turn: Option<Duration>,
+    is_reserved: bool,
 }
 
 impl Io {
@@ -39,69 +39,116 @@ impl Io {
 
 impl Clone for Io {
     fn clone(&self) -> Io {
-        self.cache.state().begin_use(now().steady, self.ino);
-        Io { cache: self.cache.clone(), ..*self }
+        self.cache.begin_io(&mut self.cache.state(), self.ino)
     }
 }
 
 impl Drop for Io {
     fn drop(&mut self) {
-        if self.cache.state().end_use(self.ino) {
+        let mut state = self.cache.state();
+        self.turn.inspect(|began| state.end_turn(now().steady, self.ino, *began));
+        let is_awaited = state.end_use(self.ino);
+        if self.is_reserved {
+            state.set_reserved(self.ino, false);
+        }
+        drop(state);
+        if is_awaited {
             self.cache.changed.notify_waiters();
         }
     }
 }
 
 impl Cache {
-    /// The lock on a file for I/O, if it can be had at once. `urgent` is for the write-back of pages, which a revocation
-    /// waits for.
-    pub fn try_io(self: &Arc<Self>, ino: u64, access: Access, urgent: bool) -> Option<Io> {
+    fn begin_io(self: &Arc<Self>, state: &mut State, ino: u64) -> Io {
+        let mode = state.begin_use(now().steady, ino);
+        Io { cache: self.clone(), ino, mode, turn: None, is_reserved: false }
+    }
+
+    fn admit(self: &Arc<Self>, need: Need) -> Result<Io, Admission> {
         let mut state = self.state();
-        let is_allowed = state.allows(ino, access) && (urgent || !state.is_being_revoked(ino));
-        is_allowed.then(|| Io { cache: self.clone(), ino, mode: state.begin_use(now().steady, ino) })
+        match state.admission(now().steady, need) {
+            Admission::Now => Ok(self.begin_io(&mut state, need.ino)),
+            other => Err(other),
+        }
+    }
+
+    /// The lock on a file for I/O, if it can be had at once. See [`Need::is_urgent`].
+    pub fn try_io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Option<Io> {
+        self.admit(Need { ino, access, is_urgent, since: now().steady }).ok()
     }
 
     /// Waits for it.
-    pub async fn io(self: &Arc<Self>, ino: u64, access: Access, urgent: bool) -> Result<Io, Error> {
+    pub async fn io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Result<Io, Error> {
         self.resumed.wait().await;
-        let started = Instant::now();
+        let need = Need { ino, access, is_urgent, since: now().steady };
         loop {
-            self.peers.lease().await;
-            let mut changed = pin!(self.changed.notified());
-            changed.as_mut().enable();
-            let revocation = {
-                let state = self.state();
-                state
-                    .records
-                    .entries
-                    .get(&ino)
-                    .filter(|entry| entry.is_being_revoked)
-                    .map(|entry| entry.invalidations)
-            };
-            let (running, passes) = revocation.unwrap_or_default();
-            let grace = GRACE * (1 << passes.min(GRACE_DOUBLINGS_MAX));
-            if let Some(io) = self.try_io(ino, access, urgent || (running > 0 && started.elapsed() >= grace))
-            {
+            if let Some(io) = self.admitted(need, true).await {
                 return Ok(io);
             }
-            if revocation.is_some() {
-                let _ = tokio::time::timeout(grace, changed).await;
-            } else if !self.state().is_being_revoked(ino)
-                && let Some(mode) = Box::pin(self.acquire(ino, access)).await?
-            {
-                return Ok(Io { cache: self.clone(), ino, mode });
+            tokio::select! {
+                biased;
+                acquired = Box::pin(self.acquire(need)) => if let Some(io) = acquired? {
+                    return Ok(io);
+                },
+                Some(io) = self.admitted(need, false) => return Ok(io),
             }
         }
     }
 
-    /// Gets a lock from the server and begins to use it; `None` if it was revoked on the way.
-    async fn acquire(&self, ino: u64, access: Access) -> Result<Option<Mode>, Error> {
+    /// Waits until the lock that is here can be used. `None` once the server is needed, if that `may_end` the wait.
+    async fn admitted(self: &Arc<Self>, need: Need, may_end: bool) -> Option<Io> {
+        loop {
+            self.peers.lease().await;
+            let mut changed = pin!(self.changed.notified());
+            changed.as_mut().enable();
+            match self.admit(need) {
+                Ok(io) => return Some(io),
+                Err(Admission::Wait(time)) => drop(tokio::time::timeout(time, changed).await),
+                Err(_) if may_end => return None,
+                Err(_) => changed.await,
+            }
+        }
+    }
+
+    /// Gets a lock from the server and begins to use it; `None` if it has to be tried again.
+    async fn acquire(self: &Arc<Self>, need: Need) -> Result<Option<Io>, Error> {
+        let Need { ino, access, .. } = need;
+        // A read-ahead is several requests, which take one place in the server's queue.
+        let _first = self.acquiring.lock(ino).await;
+        if self.state().admission(now().steady, need) != Admission::Acquire {
+            return Ok(None);
+        }
         self.counters.misses.fetch_add(1, Relaxed);
         let call = MetadataCall::Acquire(Acquire { ino, access: access.into() });
-        let finish = |state: &mut super::State, Exchanged { response, ignored, .. }| {
+        let finish = |state: &mut State, Exchanged { response, ignored, .. }| {
             checked(response)?;
-            Ok(ignored.iter().all(|lock| lock.ino != ino).then(|| state.begin_use(now().steady, ino)))
+            if ignored.iter().any(|lock| lock.ino == ino) || state.is_reserved(ino) {
+                return Ok(None);
+            }
+            let mut io = self.begin_io(state, ino);
+            if access == Access::Pages {
+                state.begin_turn(ino);
+                io.turn = Some(now().steady);
+            }
+            Ok(Some(io))
         };
         self.exchange(&call, false, false, finish).await?
+    }
+
+    /// Waits until no other read or write of the file is under way on any node, and keeps it so. `None` if the leader runs
+    /// a build that cannot grant that.
+    pub async fn io_alone(self: &Arc<Self>, client: &Client, ino: u64) -> Result<Option<Io>, Error> {
+        let mut io = self.io(ino, Access::Exclusive, false).await?;
+        if !io.is_exclusive() {
+            return Ok(None);
+        }
+        self.state().set_reserved(ino, true);
+        io.is_reserved = true;
+        self.until(|| {
+            self.start_writes(client, ino);
+            self.state().users(ino) <= 1
+        })
+        .await;
+        Ok(Some(io))
     }
 }

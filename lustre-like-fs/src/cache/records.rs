@@ -40,6 +40,12 @@ pub struct Entry {
     pub pages: Option<Range<u64>>,
     /// Invalidations of pages that are under way, and how many this lock has seen.
     pub invalidations: (u32, u32),
+    /// Until then a revocation leaves the pages alone, so that the program that has waited for them can use them.
+    pub held_until: Duration,
+    /// One user waits for the others to end, and no new one is admitted.
+    pub is_reserved: bool,
+    /// The kernel has asked for pages although `read` would have bypassed them.
+    pub is_mapped: bool,
     /// Until when the kernel may use the attributes.
     pub valid_until: Duration,
     pub extent: Option<Extent>,
@@ -60,6 +66,9 @@ impl Entry {
             users: 0,
             pages: None,
             invalidations: (0, 0),
+            held_until: Duration::ZERO,
+            is_reserved: false,
+            is_mapped: false,
             valid_until: Duration::ZERO,
             extent: None,
             extent_version,

@@ -106,7 +106,7 @@ impl Cache {
         }
     }
 
-    async fn until(&self, holds: impl Fn() -> bool) {
+    pub(super) async fn until(&self, holds: impl Fn() -> bool) {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
@@ -154,6 +154,11 @@ impl Cache {
                             Some(_) => break kept.extend(self.state().kept(ino)),
                         }
                         continue;
+                    }
+                    // The runtime's timers have a resolution of a millisecond.
+                    Step::Hold(until) => {
+                        let hold = move || std::thread::sleep(until.saturating_sub(now().steady));
+                        let _ = tokio::task::spawn_blocking(hold).await;
                     }
                     Step::InvalidatePages { range, read_only } => {
                         self.changed.notify_waiters();

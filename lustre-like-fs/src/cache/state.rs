@@ -6,8 +6,10 @@
 mod failures;
 mod kernel;
 mod revocation;
+mod usage;
 
 pub use revocation::Step;
+pub use usage::{Admission, Need};
 
 use super::log::{Area, Log, Record, StoredReply, rows_of};
 use super::names::Names;

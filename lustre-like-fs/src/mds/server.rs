@@ -15,6 +15,7 @@ use super::replica::machine::Entry;
 use super::reports::Reports;
 use super::scrubber::Scrubs;
 use super::store::Store;
+use super::wait_queue::{Ticket, WaitQueue};
 use super::waiters::Waiters;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
@@ -32,7 +33,6 @@ use rustix::io::Errno;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
@@ -52,8 +52,6 @@ pub type LeaderStore = Overlay<Box<dyn Store>>;
 
 pub struct MetadataServer {
     this: Weak<MetadataServer>,
-    /// Cache locks have been given up, or the server is stopping.
-    locks_freed: Notify,
     pub(super) view_changed: Notify,
     /// `None` once stopped.
     core: Mutex<Option<Core>>,
@@ -80,6 +78,7 @@ pub struct MetadataServer {
 
 pub(super) struct Core {
     pub coordinator: Coordinator<LeaderStore>,
+    queue: WaitQueue,
     waiters: Waiters,
     /// When a descriptor of a handle (node, number) that may hold locks was closed.
     closing: HashMap<(u32, u64), Instant>,
@@ -94,6 +93,20 @@ impl Core {
     }
 }
 
+/// Leaves the queue when it is dropped.
+struct Queued<'a> {
+    server: &'a MetadataServer,
+    ticket: Option<Ticket>,
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket {
+            self.server.core.lock().iter_mut().for_each(|core| core.queue.leave(ticket));
+        }
+    }
+}
+
 impl MetadataServer {
     /// Blocks.
     pub fn open(term: Term, peers: Peers, departures: Arc<Departures>) -> Result<Arc<MetadataServer>, Error> {
@@ -103,12 +116,12 @@ impl MetadataServer {
         namespace.keep_replaced_files();
         let core = Core {
             coordinator: Coordinator::new(namespace),
+            queue: WaitQueue::default(),
             waiters: Waiters::default(),
             closing: HashMap::new(),
         };
         let server = Arc::new_cyclic(|this| MetadataServer {
             this: this.clone(),
-            locks_freed: Notify::new(),
             view_changed: Notify::new(),
             core: Mutex::new(Some(core)),
             log,
@@ -135,7 +148,6 @@ impl MetadataServer {
     pub fn stop(&self) {
         drop(self.core.lock().take());
         self.committed.send_replace(None);
-        self.locks_freed.notify_waiters();
     }
 
     #[cfg(test)]
@@ -221,17 +233,24 @@ impl MetadataServer {
         &self,
         mut work: impl FnMut(&mut Coordinator<LeaderStore>, Now) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
+        let (mut queued, waker) = (Queued { server: self, ticket: None }, Arc::new(Notify::new()));
         loop {
-            let mut freed = pin!(self.locks_freed.notified());
-            freed.as_mut().enable();
             let attempt = self.with(|core| {
-                let result = work(&mut core.coordinator, self.now());
-                self.send_callbacks(core);
+                let has_turn = core.queue.is_turn_of(queued.ticket);
+                let mut result = Ok(None);
+                if has_turn {
+                    result = work(&mut core.coordinator, self.now());
+                    self.send_callbacks(core);
+                    core.queue.pass();
+                }
+                if queued.ticket.is_none() && matches!(result, Ok(None)) {
+                    queued.ticket = Some(core.queue.join(has_turn, waker.clone()));
+                }
                 result
             });
             match attempt? {
                 Some(result) => return Ok(result),
-                None => freed.await,
+                None => waker.notified().await,
             }
         }
     }
@@ -260,9 +279,10 @@ impl MetadataServer {
                     core.coordinator.adopt(client, &response.kept);
                     core.coordinator.confirmed(client, &callback);
                     self.send_callbacks(core);
+                    core.queue.retry_all();
                     Ok(())
                 });
-                return self.locks_freed.notify_waiters();
+                return;
             }
             tokio::time::sleep(CALLBACK_RETRY).await;
         }
@@ -277,9 +297,9 @@ impl MetadataServer {
         };
         let next = self.with(|core| {
             self.send_callbacks(core);
+            core.queue.retry_all();
             core.coordinator.expire(now, ended_at)
         });
-        self.locks_freed.notify_waiters();
         Ok(next?.map(|at| at.saturating_sub(now.steady)))
     }
 
@@ -418,8 +438,9 @@ impl MetadataServer {
         request: CacheRequest,
         call: MetadataCall,
     ) -> Result<CacheResponse, Error> {
-        let response = self.with(|Core { coordinator, .. }| {
+        self.with(|Core { coordinator, queue, .. }| {
             self.peers.admit(client.node, sender)?;
+            queue.retry_all();
             let mut response = CacheResponse::default();
             match call {
                 MetadataCall::Flush(flush) => response = coordinator.flush(client, &request, flush)?,
@@ -431,9 +452,7 @@ impl MetadataServer {
             }
             self.add_credit(coordinator, &mut response);
             Ok(response)
-        });
-        self.locks_freed.notify_waiters();
-        response
+        })
     }
 
     /// Flushes are never refused, so all clients together hold back much less than the disk has left.

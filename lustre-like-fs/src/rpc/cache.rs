@@ -140,6 +140,8 @@ pub enum Access {
     Write = 1,
     /// Filling the kernel's page cache: PR, or EX where the file is open for writing.
     Pages = 2,
+    /// EX, whoever has the file open. A leader of format 2 takes it for `Read`.
+    Exclusive = 3,
 }
 
 /// The locks under which a dead daemon left pages or data. Those of files that are still open are granted again.

@@ -1,10 +1,9 @@
-//! Using locks for I/O, and giving them up.
+//! Giving locks up.
 
 use super::State;
 use crate::cache::log::Record;
 use crate::cache::records::Entry;
-use crate::mds::record;
-use crate::rpc::{Access, KeptLock, LockRef, RequestNumber};
+use crate::rpc::{KeptLock, LockRef, RequestNumber};
 use dlm::Mode;
 use std::ops::Range;
 use std::time::Duration;
@@ -14,6 +13,8 @@ use std::time::Duration;
 pub enum Step {
     /// Wait for its I/O.
     Wait,
+    /// Wait until then, for the program that has just been given pages.
+    Hold(Duration),
     /// Drop these pages, then call [`State::pages_invalidated`]. `read_only`: this is the first pass under a shared lock.
     InvalidatePages {
         range: Range<u64>,
@@ -30,38 +31,6 @@ pub enum Step {
 }
 
 impl State {
-    /// Whether the lock on `ino` allows this access without the server.
-    pub fn allows(&self, ino: u64, access: Access) -> bool {
-        let Some(entry) = self.records.entries.get(&ino) else { return false };
-        let least = match access {
-            Access::Read => Mode::CR,
-            Access::Write => Mode::CW,
-            Access::Pages => Mode::PR,
-        };
-        // A request for the inline data could wait for the revocation of this very lock.
-        let has_data = || {
-            entry.get(&record::inline_key(ino)).is_some()
-                || entry.inode(ino).is_some_and(|inode| inode.inline().length == 0)
-        };
-        entry.mode.covers(least) && (!entry.caches() || has_data())
-    }
-
-    /// Keeps the lock on `ino`, which is held, until [`State::end_use`].
-    pub fn begin_use(&mut self, now: Duration, ino: u64) -> Mode {
-        self.records.entries.get_mut(&ino).map_or(Mode::NL, |entry| {
-            (entry.users, entry.last_used) = (entry.users + 1, now);
-            entry.mode
-        })
-    }
-
-    /// True if a revocation waits for this.
-    pub fn end_use(&mut self, ino: u64) -> bool {
-        self.records.entries.get_mut(&ino).is_some_and(|entry| {
-            entry.users = entry.users.saturating_sub(1);
-            entry.is_being_revoked
-        })
-    }
-
     pub fn is_being_revoked(&self, ino: u64) -> bool {
         self.records.entries.get(&ino).is_some_and(|entry| entry.is_being_revoked)
     }
@@ -119,6 +88,9 @@ impl State {
         };
         if entry.users > 0 || entry.invalidations.0 > 0 {
             return Step::Wait;
+        }
+        if entry.pages.is_some() && now < entry.held_until {
+            return Step::Hold(entry.held_until);
         }
         let inode = entry.inode(ino);
         let listing = entry.pages.is_some() && inode.as_ref().is_some_and(|inode| inode.is_directory());

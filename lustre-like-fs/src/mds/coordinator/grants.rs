@@ -127,13 +127,16 @@ impl<S: Store> Coordinator<S> {
         let least = match acquire.access() {
             Access::Write => Mode::CW,
             Access::Read => Mode::CR,
+            Access::Exclusive => Mode::EX,
             // No lock would keep its pages valid.
+            Access::Pages if users.unlocked_writer && users.own_writer => Mode::CW,
             Access::Pages if users.unlocked_writer => Mode::CR,
             Access::Pages if users.own_writer || inode.nlink == 0 => Mode::EX,
             Access::Pages => Mode::PR,
         };
         let held = self.table.holder(ino, client).map(|held| held.mode).filter(|held| held.covers(least));
-        let mode = self.caching_mode(now, client, &inode, least == Mode::CW).or(held).unwrap_or(least);
+        let caching = self.caching_mode(now, client, &inode, least == Mode::CW);
+        let mode = caching.filter(|mode| mode.covers(least)).or(held).unwrap_or(least);
         let reads = Reads { inos: vec![ino], keys: vec![record::inline_key(ino)] };
         let grants =
             self.grant(now, requester, &MetadataCall::Acquire(*acquire), Plan::from([(ino, mode)]), &reads)?;

@@ -1,0 +1,112 @@
+//! Admitting reads and writes under a lock.
+//!
+//! An invalidation of pages waits for the requests that keep one of them locked, and for the write-back of the dirty ones,
+//! which a truncation holds up. So such a request must never wait for the end of the revocation, here or at the server.
+
+use super::State;
+use crate::mds::record;
+use crate::rpc::Access;
+use dlm::Mode;
+use std::time::Duration;
+
+/// A request is let in under the old lock after this time, which doubles with every further pass that this causes.
+const GRACE: Duration = Duration::from_millis(1);
+const GRACE_DOUBLINGS_MAX: u32 = 7;
+/// Pages stay for as long as it took to fill them, within these bounds.
+const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
+
+/// A request that needs a file's lock.
+#[derive(Clone, Copy)]
+pub struct Need {
+    pub ino: u64,
+    pub access: Access,
+    /// The write-back of pages, which a revocation waits for.
+    pub is_urgent: bool,
+    pub since: Duration,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Admission {
+    /// Call [`State::begin_use`].
+    Now,
+    /// Ask again after a change, and after this time at the latest.
+    Wait(Duration),
+    /// The server is needed. Go on asking while it is: the lock may come by another request, and be revoked first.
+    Acquire,
+}
+
+impl State {
+    /// Whether the lock on `ino` allows this access without the server.
+    fn allows(&self, ino: u64, access: Access) -> bool {
+        let Some(entry) = self.records.entries.get(&ino) else { return false };
+        let least = match access {
+            Access::Read => Mode::CR,
+            Access::Write => Mode::CW,
+            // CR and CW have pages only where a writer takes no locks.
+            Access::Pages if entry.invalidations.0 > 0 => Mode::CR,
+            Access::Pages => Mode::PR,
+            Access::Exclusive => Mode::EX,
+        };
+        // A request for the inline data could wait for the revocation of this very lock.
+        let has_data = || {
+            entry.get(&record::inline_key(ino)).is_some()
+                || entry.inode(ino).is_some_and(|inode| inode.inline().length == 0)
+        };
+        entry.mode.covers(least) && (!entry.caches() || has_data())
+    }
+
+    pub fn admission(&self, now: Duration, Need { ino, access, is_urgent, since }: Need) -> Admission {
+        let Some(entry) = self.records.entries.get(&ino) else { return Admission::Acquire };
+        let (is_allowed, (running, passes)) = (self.allows(ino, access), entry.invalidations);
+        let grace = GRACE * (1 << passes.min(GRACE_DOUBLINGS_MAX));
+        // One instruction may need several pages.
+        let is_in_turn = access == Access::Pages && now < entry.held_until;
+        match (is_allowed, entry.is_being_revoked) {
+            (true, _) if is_urgent => Admission::Now,
+            _ if entry.is_reserved => Admission::Wait(Duration::MAX),
+            (true, false) => Admission::Now,
+            (false, false) => Admission::Acquire,
+            (true, true) if is_in_turn || (running > 0 && now >= since + grace) => Admission::Now,
+            (true, true) if running > 0 => Admission::Wait(since + grace - now),
+            (_, true) => Admission::Wait(Duration::MAX),
+        }
+    }
+
+    /// Keeps the lock on `ino`, which is held, until [`State::end_use`].
+    pub fn begin_use(&mut self, now: Duration, ino: u64) -> Mode {
+        self.records.entries.get_mut(&ino).map_or(Mode::NL, |entry| {
+            (entry.users, entry.last_used) = (entry.users + 1, now);
+            entry.mode
+        })
+    }
+
+    /// True if a revocation or a reservation waits for this.
+    pub fn end_use(&mut self, ino: u64) -> bool {
+        self.records.entries.get_mut(&ino).is_some_and(|entry| {
+            entry.users = entry.users.saturating_sub(1);
+            entry.is_being_revoked || entry.is_reserved
+        })
+    }
+
+    /// A user has fetched the lock in order to fill pages. Its turn lasts until after [`State::end_turn`].
+    pub fn begin_turn(&mut self, ino: u64) {
+        self.records.entries.entry(ino).and_modify(|entry| entry.held_until = Duration::MAX);
+    }
+
+    pub fn end_turn(&mut self, now: Duration, ino: u64, began: Duration) {
+        let hold = now.saturating_sub(began).clamp(HOLD[0], HOLD[1]);
+        self.records.entries.entry(ino).and_modify(|entry| entry.held_until = now + hold);
+    }
+
+    pub fn set_reserved(&mut self, ino: u64, is_reserved: bool) {
+        self.records.entries.entry(ino).and_modify(|entry| entry.is_reserved = is_reserved);
+    }
+
+    pub fn is_reserved(&self, ino: u64) -> bool {
+        self.records.entries.get(&ino).is_some_and(|entry| entry.is_reserved)
+    }
+
+    pub fn users(&self, ino: u64) -> u32 {
+        self.records.entries.get(&ino).map_or(0, |entry| entry.users)
+    }
+}
