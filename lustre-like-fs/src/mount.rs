@@ -350,12 +350,13 @@ impl Task {
 
     fn start(&self, operation: Operation) -> BoxFuture<'_, Answer> {
         match operation {
-            // Only direct reads name their process.
+            // Only direct reads and writes name their process.
             Operation::Read { offset, size, lock_owner, .. } => {
                 Box::pin(self.read(offset, size, lock_owner.is_none()))
             }
-            Operation::Write { fh, offset, data, flags, cached, .. } => {
-                Box::pin(self.write(fh, offset, data, (!cached).then_some(flags.cast_signed())))
+            Operation::Write { fh, offset, data, flags, cached, lock_owner } => {
+                let flags = (!cached).then_some(flags.cast_signed());
+                Box::pin(self.write(fh, offset, data, flags, lock_owner.is_none()))
             }
             Operation::GetAttr { .. } => Box::pin(self.getattr()),
             Operation::Lookup { name } => Box::pin(self.lookup(name)),

@@ -1,6 +1,6 @@
 //! Reads and writes, under the file's cache lock, and keeping the kernel's pages right.
 
-use super::open::{BUFFERED, opened_by};
+use super::open::opened_by;
 use super::{Answer, Task};
 use crate::buffers::Payload;
 use crate::cache::{Cache, Io, Write, now};
@@ -48,7 +48,8 @@ impl Task {
     }
 
     /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
-    pub(super) async fn write(&self, handle: u64, offset: u64, data: Bytes, flags: Option<i32>) -> Answer {
+    /// `is_paged`: the kernel has put the data into its pages.
+    pub(super) async fn write(&self, handle: u64, offset: u64, data: Bytes, flags: Option<i32>, is_paged: bool) -> Answer {
         let (client, ino) = (self.client(), self.header.nodeid);
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
         if self.clears_set_id {
@@ -59,7 +60,6 @@ impl Task {
         let (lock, written) =
             if is_write_back { attempt().await? } else { client.making_room(ino, attempt).await? };
         if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
-            let is_paged = handle & BUFFERED != 0 && flags & libc::O_DIRECT == 0;
             update_pages(cache, lock, written.clone(), is_paged).await;
         }
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
@@ -165,7 +165,7 @@ impl Task {
     }
 }
 
-/// After a write. `is_paged`: the kernel has put the data into its pages.
+/// After a write.
 async fn update_pages(cache: &Cache, lock: Io, written: Range<u64>, is_paged: bool) {
     let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
     let stale = match is_paged {

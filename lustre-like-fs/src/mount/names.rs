@@ -118,7 +118,7 @@ impl Task {
             false => self.entry(&place, &attr),
         };
         let _ = self.opened.set((entry.nodeid, number));
-        let flags = self.open_flags(entry.nodeid, number);
+        let flags = self.open_flags(entry.nodeid, number, flags.cast_signed());
         Ok(Box::new(move |reply| reply.created(&entry, number, flags)))
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Set in the number of a handle whose reads and writes go through the page cache, also while other nodes use the file.
-pub(super) const BUFFERED: u64 = 1 << 62;
+const BUFFERED: u64 = 1 << 62;
 
 impl Shared {
     /// What close(2) reports: the loss of a write, if one is known.
@@ -30,6 +30,10 @@ impl Shared {
 /// The number of the request that has opened a handle.
 pub(super) fn opened_by(handle: u64) -> u64 {
     handle & !(BUFFERED | WRITING_HANDLE | CACHING_HANDLE)
+}
+
+fn may_be_mapped(flags: i32) -> bool {
+    flags & libc::O_ACCMODE != libc::O_WRONLY && flags & (libc::O_APPEND | libc::O_DIRECT) == 0
 }
 
 impl Task {
@@ -76,21 +80,21 @@ impl Task {
 
     /// Before Linux 6.6 only a file that uses the page cache can have shared mappings.
     pub(super) fn handle_number(&self, flags: i32) -> u64 {
-        let may_be_mapped =
-            flags & libc::O_ACCMODE != libc::O_WRONLY && flags & (libc::O_APPEND | libc::O_DIRECT) == 0;
         let is_buffered =
-            may_be_mapped && self.client().cache().is_some() && !self.mount.maps_direct_files.load(Relaxed);
+            may_be_mapped(flags) && self.client().cache().is_some() && !self.mount.maps_direct_files.load(Relaxed);
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         self.client().handle_number(self.caller)
             | if is_buffered { BUFFERED } else { 0 }
             | if writes { WRITING_HANDLE } else { 0 }
     }
 
-    /// A file that is large or is being written is open for direct I/O, so that every read and write reaches the daemon.
-    pub(super) fn open_flags(&self, ino: u64, handle: u64) -> u32 {
+    /// A file that is large or is being written is open for direct I/O, so that every read and write reaches the daemon,
+    /// unless it is mapped already.
+    pub(super) fn open_flags(&self, ino: u64, handle: u64, flags: i32) -> u32 {
         let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
         let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
-        let is_direct = handle & BUFFERED == 0 && (handle & WRITING_HANDLE != 0 || !cacheable.now);
+        let is_paged = handle & BUFFERED != 0 || (cacheable.is_mapped && may_be_mapped(flags));
+        let is_direct = !is_paged && (handle & WRITING_HANDLE != 0 || !cacheable.now);
         (if is_direct { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES } else { 0 })
             | (if cacheable.keep { open_flags::KEEP_CACHE } else { 0 })
     }
@@ -104,7 +108,7 @@ impl Task {
         };
         self.client().call(call).await.map_err(stale_if_gone)?;
         let _ = self.opened.set((ino, number));
-        let flags = self.open_flags(ino, number);
+        let flags = self.open_flags(ino, number, flags);
         Ok(Box::new(move |reply| reply.opened(number, flags)))
     }
 

@@ -23,6 +23,8 @@ const PAGE_LOCKS_MAX: usize = 65_536;
 pub struct Cacheable {
     /// It is locked, has no writer and is not large.
     pub now: bool,
+    /// It is mapped here. Mapping a file that is open for direct I/O would drop its pages.
+    pub is_mapped: bool,
     /// The pages from earlier opens are valid.
     pub keep: bool,
 }
@@ -35,6 +37,10 @@ fn attributes_of(entry: &Entry, inode: &Inode) -> Option<Attr> {
         }
         None => inode.objects.as_ref().is_none_or(|map| !map.stale).then_some(attr),
     }
+}
+
+fn is_read_through_pages(inode: &Inode) -> bool {
+    inode.writers == 0 && inode.attr().size <= PAGED_BYTES_MAX
 }
 
 impl State {
@@ -124,7 +130,8 @@ impl State {
         let Some(entry) = self.lasting(ino) else { return Cacheable::default() };
         let inode = entry.inode(ino).unwrap_or_default();
         let cacheable = Cacheable {
-            now: inode.writers == 0 && inode.attr().size <= PAGED_BYTES_MAX,
+            now: is_read_through_pages(&inode),
+            is_mapped: entry.is_mapped,
             keep: entry.pages.is_some(),
         };
         if inode.is_directory() {
@@ -138,6 +145,8 @@ impl State {
     /// The kernel is about to get pages of a file whose lock is in use.
     pub fn add_pages(&mut self, ino: u64, range: Range<u64>) {
         if let Some(entry) = self.records.entries.get_mut(&ino) {
+            entry.is_mapped =
+                entry.is_mapped || entry.inode(ino).is_some_and(|inode| !is_read_through_pages(&inode));
             let old = entry.pages.take().unwrap_or(range.clone());
             entry.pages = Some(old.start.min(range.start)..old.end.max(range.end));
             self.log_page_lock(ino);
