@@ -215,17 +215,27 @@ impl Client {
         Ok(Arc::new(self.fetch(ino).await?.layout))
     }
 
+    /// The lock for a truncation. It is taken before any other call, so that none of them needs the server: the kernel writes
+    /// back no page meanwhile, and a revocation may be waiting for one.
+    pub(crate) async fn io_alone(&self, ino: u64) -> Result<Option<Io>, Error> {
+        match self.cache() {
+            Some(cache) => Box::pin(cache.io_alone(self, ino)).await,
+            None => Ok(None),
+        }
+    }
+
     /// Runs `work` with the file open and locked for writing, under the number of the caller's operation.
     async fn while_open<T>(
         &self,
         caller: Caller,
         ino: u64,
+        held: Option<&Io>,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let handle = self.handle(ino, self.handle_number(caller));
         let mut guard = ReleaseOnDrop { client: self, handle: Some(handle.clone()) };
         self.call(MetadataCall::OpenForWriting(handle.clone())).await?;
-        let lock = self.io(ino, Access::Write).await?;
+        let lock = if held.is_some() { None } else { self.io(ino, Access::Write).await? };
         let result = work.await;
         drop(lock);
         if self.call(MetadataCall::Close(handle)).await.is_ok() {

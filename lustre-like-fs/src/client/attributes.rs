@@ -2,6 +2,7 @@
 
 use super::file::File;
 use super::{Caller, Client, idempotent};
+use crate::cache::Io;
 use crate::error::Error;
 use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
 use crate::wire::{Attr, MetaVerb, Place, Setattr};
@@ -98,10 +99,17 @@ impl Client {
     ///
     /// # Errors
     /// A server's errno, or it cannot be reached. The size may have changed.
-    pub async fn setattr(&self, caller: Caller, mut set: Setattr, size: Option<u64>) -> Result<Attr, Error> {
-        set.resized = size.is_some();
-        let Some(size) = size else { return self.set_attributes(set).await };
-        let resize = self.while_open(caller, set.ino, async {
+    pub async fn setattr(&self, caller: Caller, set: Setattr, size: Option<u64>) -> Result<Attr, Error> {
+        match size {
+            None => self.set_attributes(Setattr { resized: false, ..set }).await,
+            Some(size) => self.resize(caller, self.io_alone(set.ino).await?.as_ref(), set, size).await,
+        }
+    }
+
+    /// Under the `lock` of [`Client::io_alone`].
+    pub(crate) async fn resize(&self, caller: Caller, lock: Option<&Io>, mut set: Setattr, size: u64) -> Result<Attr, Error> {
+        set.resized = true;
+        let resize = self.while_open(caller, set.ino, lock, async {
             self.drain(set.ino).await;
             let before = self.call(idempotent(MetaVerb::Getattr(set.ino))).await?;
             // For other kinds of file the metadata server chooses the errno.

@@ -36,7 +36,7 @@ impl Client {
     pub async fn write(&self, ino: u64, offset: u64, bytes: Bytes) -> Result<u64, Error> {
         let payload = bytes.into();
         self.making_room(ino, || {
-            self.while_open(self.caller(0, 0), ino, Box::pin(self.write_open(ino, offset, &payload)))
+            self.while_open(self.caller(0, 0), ino, None, Box::pin(self.write_open(ino, offset, &payload)))
         })
         .await
     }
@@ -62,6 +62,11 @@ impl Client {
         self.write_at_time(ino, offset, payload, 0, None).await
     }
 
+    /// The same, one stripe after the other. So the size that other nodes see never covers bytes that are not stored yet.
+    pub(crate) async fn write_in_order(&self, ino: u64, offset: u64, payload: &Payload) -> Result<u64, Error> {
+        self.write_pieces(ino, offset, payload, ObjectRequest::default(), 1).await
+    }
+
     /// `time` is when a buffered write happened, or 0.
     pub(crate) async fn write_at_time(
         &self,
@@ -71,11 +76,23 @@ impl Client {
         time: i64,
         grant: Option<GrantRequest>,
     ) -> Result<u64, Error> {
+        self.write_pieces(ino, offset, payload, ObjectRequest { time, grant, ..ObjectRequest::default() }, usize::MAX).await
+    }
+
+    /// Sends a `request` for each piece, so many `at_once`.
+    async fn write_pieces(
+        &self,
+        ino: u64,
+        offset: u64,
+        payload: &Payload,
+        request: ObjectRequest,
+        at_once: usize,
+    ) -> Result<u64, Error> {
         let end = end_of(offset, payload.bytes.len() as u64)?;
         let (mut file, mut pieces) = (self.file(ino).await?, Vec::<Piece>::new());
         let mut written = 0;
         if file.map.inline.growable || offset < file.map.inline.length {
-            written = Box::pin(self.write_head(&mut file, offset..end, &payload.bytes, time)).await?;
+            written = Box::pin(self.write_head(&mut file, offset..end, &payload.bytes, request.time)).await?;
         }
         for start in (offset + written..end).step_by(TRANSFER_BYTES_MAX) {
             pieces.extend(file.layout.pieces(start, (end - start).min(TRANSFER_BYTES_MAX as u64)));
@@ -83,24 +100,27 @@ impl Client {
         for piece in &pieces {
             self.assign(&mut file, piece.stripe).await?;
         }
-        let (exposure, mut writes) = (payload.expose(), Vec::new());
-        for piece in &pieces {
-            let (start, call) =
-                ((piece.file_offset - offset) as usize, ObjectCall::Write(piece.object_offset));
-            writes.push(self.send(
-                &file,
-                piece.stripe,
-                ObjectRequest { time, grant, call: Some(call), ..ObjectRequest::default() },
-                payload,
-                start..start + piece.length as usize,
-                &exposure,
-            ));
-        }
-        for result in join_all(writes).await {
-            match result {
-                Ok(length) => written += length,
-                Err(error) if written == 0 || matches!(error, Error::Stopped) => return Err(error),
-                Err(_) => break,
+        let exposure = payload.expose();
+        for pieces in pieces.chunks(at_once) {
+            let mut writes = Vec::new();
+            for piece in pieces {
+                let (start, call) =
+                    ((piece.file_offset - offset) as usize, ObjectCall::Write(piece.object_offset));
+                writes.push(self.send(
+                    &file,
+                    piece.stripe,
+                    ObjectRequest { call: Some(call), ..request.clone() },
+                    payload,
+                    start..start + piece.length as usize,
+                    &exposure,
+                ));
+            }
+            for result in join_all(writes).await {
+                match result {
+                    Ok(length) => written += length,
+                    Err(error) if written == 0 || matches!(error, Error::Stopped) => return Err(error),
+                    Err(_) => return Ok(written),
+                }
             }
         }
         Ok(written)
@@ -153,7 +173,7 @@ impl Client {
     pub async fn append(&self, caller: Caller, ino: u64, bytes: Bytes) -> Result<u64, Error> {
         let payload = bytes.into();
         self.making_room(ino, || {
-            self.while_open(caller, ino, Box::pin(self.append_open(caller, ino, &payload)))
+            self.while_open(caller, ino, None, Box::pin(self.append_open(caller, ino, &payload)))
         })
         .await
     }
@@ -257,7 +277,7 @@ impl Client {
     /// # Errors
     /// EFBIG, EOPNOTSUPP, ENOSPC; a server's errno, or it cannot be reached.
     pub async fn allocate(&self, ino: u64, mode: u32, offset: u64, length: u64) -> Result<(), Error> {
-        self.while_open(self.caller(0, 0), ino, Box::pin(self.allocate_open(ino, mode, offset, length))).await
+        self.while_open(self.caller(0, 0), ino, None, Box::pin(self.allocate_open(ino, mode, offset, length))).await
     }
 
     pub(crate) async fn allocate_open(

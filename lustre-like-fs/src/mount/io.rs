@@ -104,7 +104,7 @@ impl Task {
         let (client, ino) = (self.client(), self.header.nodeid);
         let payload = Payload::in_slot(client.peers.endpoint(), &self.slot, data);
         match flags & libc::O_APPEND {
-            0 => client.write_open(ino, offset, &payload).await,
+            0 => client.write_in_order(ino, offset, &payload).await,
             _ => Box::pin(client.append_open(self.caller, ino, &payload)).await,
         }
     }

@@ -121,7 +121,7 @@ impl Appends {
         let length = payload.bytes.len() as u64;
         history.record(operation, offset, length);
         history.save(copies, object).await?;
-        let result = self.client.write_open(object.ino, offset, payload).await;
+        let result = self.client.write_in_order(object.ino, offset, payload).await;
         let verifiers = self.client.take_unsynced(object.ino);
         let written = *result.as_ref().unwrap_or(&0);
         // After a stop the next daemon finds the record and writes all of it.
