@@ -72,6 +72,8 @@ layouts! {
     FsyncIn 16 { fh: u64, fsync_flags: u32, padding: u32 }
     /// SETXATTR without `SETXATTR_EXT`, followed by the name and the value.
     SetXattrIn 8 { size: u32, flags: u32 }
+    /// With it, this comes before the name.
+    SetXattrExt 8 { setxattr_flags: u32, padding: u32 }
     /// GETXATTR (followed by the name) and LISTXATTR.
     GetXattrIn 8 { size: u32, padding: u32 }
     /// GETLK, SETLK and SETLKW.
@@ -186,6 +188,7 @@ pub mod init_flags {
     pub const ASYNC_READ: u64 = 1 << 0;
     pub const POSIX_LOCKS: u64 = 1 << 1;
     pub const ATOMIC_O_TRUNC: u64 = 1 << 3;
+    pub const EXPORT_SUPPORT: u64 = 1 << 4;
     pub const BIG_WRITES: u64 = 1 << 5;
     pub const DONT_MASK: u64 = 1 << 6;
     pub const FLOCK_LOCKS: u64 = 1 << 10;
@@ -200,6 +203,7 @@ pub mod init_flags {
     pub const MAX_PAGES: u64 = 1 << 22;
     pub const CACHE_SYMLINKS: u64 = 1 << 23;
     pub const NO_OPENDIR_SUPPORT: u64 = 1 << 24;
+    pub const SETXATTR_EXT: u64 = 1 << 29;
     pub const INIT_EXT: u64 = 1 << 30;
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
     pub const HAS_RESEND: u64 = 1 << 39;
@@ -219,6 +223,8 @@ pub mod open_flags {
 
 /// `WriteIn.write_flags`: the writer lacks CAP_FSETID.
 pub const WRITE_KILL_SUIDGID: u32 = 1 << 2;
+/// `SetXattrExt.setxattr_flags`: the caller is neither in the file's group nor has CAP_FSETID.
+pub const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;
 /// Notification: drop an inode's attributes and pages.
 pub const NOTIFY_INVAL_INODE: i32 = 2;
 /// Notification: drop a name.

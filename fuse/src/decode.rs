@@ -196,6 +196,9 @@ fn attributes(header: &abi::InHeader, body: &mut Body) -> Result<Option<Operatio
         opcode::STATFS => Operation::StatFs,
         opcode::SETXATTR => {
             let abi::SetXattrIn { size, flags } = body.take()?;
+            if setxattr_extension(size, &body.0).is_some() {
+                body.take::<abi::SetXattrExt>()?;
+            }
             Operation::SetXattr { name: body.name()?, value: body.bytes(size)?, flags }
         }
         opcode::GETXATTR => {
@@ -209,6 +212,15 @@ fn attributes(header: &abi::InHeader, body: &mut Body) -> Result<Option<Operatio
         opcode::DESTROY => Operation::Destroy,
         _ => return Ok(None),
     }))
+}
+
+/// What `SETXATTR_EXT` has put at the start of `rest`, which ends with a value of `size` bytes. Its zeros tell it from a name.
+pub(crate) fn setxattr_extension(size: u32, rest: &[u8]) -> Option<abi::SetXattrExt> {
+    let before_nul = rest.get(..rest.len().checked_sub(size as usize + 1)?)?;
+    abi::SetXattrExt::read_from_prefix(before_nul)
+        .ok()
+        .map(|(found, _)| found)
+        .filter(|found| found.padding == 0)
 }
 
 fn write(body: &mut Body) -> Result<Operation, Malformed> {

@@ -39,12 +39,23 @@ pub struct Request {
 }
 
 impl Request {
-    /// Whether this is a WRITE that must clear the file's set-user-id and set-group-id bits.
+    /// Whether this is a WRITE that must clear the file's set-user-id and set-group-id bits, or with `SETXATTR_EXT` a SETXATTR
+    /// that must clear the second.
     pub fn clears_set_id(&self) -> bool {
-        let arguments = &self.reply.slot().as_ref()[size_of::<abi::InHeader>()..];
-        matches!(self.operation, Operation::Write { .. })
-            && abi::WriteIn::read_from_prefix(arguments)
-                .is_ok_and(|(write, _)| write.write_flags & abi::WRITE_KILL_SUIDGID != 0)
+        let message = self.reply.slot().as_ref();
+        let arguments = &message[size_of::<abi::InHeader>()..];
+        match self.operation {
+            Operation::Write { .. } => abi::WriteIn::read_from_prefix(arguments)
+                .is_ok_and(|(write, _)| write.write_flags & abi::WRITE_KILL_SUIDGID != 0),
+            Operation::SetXattr { ref value, .. } => decode::decode_header(message)
+                .and_then(|header| {
+                    message
+                        .get(size_of::<abi::InHeader>() + size_of::<abi::SetXattrIn>()..header.len as usize)
+                })
+                .and_then(|rest| decode::setxattr_extension(value.len() as u32, rest))
+                .is_some_and(|extension| extension.setxattr_flags & abi::SETXATTR_ACL_KILL_SGID != 0),
+            _ => false,
+        }
     }
 }
 
