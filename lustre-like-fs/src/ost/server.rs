@@ -138,7 +138,8 @@ impl ObjectServer {
         let (mut verifiers, mut is_only_copy) = (Vec::new(), true);
         if request.call.as_ref().is_some_and(ObjectCall::is_read_only) && !request.is_direct {
             let placement = copies.require_current(request.object).await?;
-            if self.registration.lock().has_lost_writes {
+            let is_read_only = matches!(*self.state.borrow(), State::ReadOnly(_));
+            if is_read_only && self.registration.lock().has_lost_writes {
                 Box::pin(self.defer_to_others(request.object, &placement)).await?;
             }
             (verifiers, is_only_copy) = (placement.verifiers(request.object), placement.current.len() == 1);

@@ -57,7 +57,7 @@ impl State {
 
 impl ObjectServer {
     pub fn is_disk_hung(&self) -> bool {
-        self.trouble().is_some_and(|why| why.contains(super::watchdog::HUNG))
+        self.trouble().is_some() && self.registration.lock().is_stalled
     }
 
     /// Why the store has gone out of service since it was opened.

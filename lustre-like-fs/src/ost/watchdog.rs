@@ -11,12 +11,11 @@ use tokio::sync::watch;
 const TICK: Duration = Duration::from_secs(1);
 /// A read or write that takes so many times the limit has hung, even if others complete.
 const OVERDUE_FACTOR: u64 = 4;
-pub const HUNG: &str = "its disk has not completed a request";
 
 /// Why a store cannot serve.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Trouble {
-    #[error("{HUNG} for {0} s")]
+    #[error("its disk has not completed a request for {0} s")]
     Hung(u64),
     /// Writes that were not synced may be lost.
     #[error("its disk has failed a sync: {0}")]

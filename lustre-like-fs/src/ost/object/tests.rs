@@ -159,3 +159,17 @@ async fn a_sync_makes_the_time_of_an_overwrite_durable() {
     let survivor = load(&contents(&object.data), &contents(&object.checksums), &disk);
     assert_eq!((survivor.stat(0).await.unwrap().mtime, survivor.stamp().sequence), (time, 7));
 }
+
+#[tokio::test]
+async fn repairing_a_copy_that_was_cut_short_restores_its_holes_and_hides_no_loss() {
+    let (disk, block) = (Disk::new(Engine::Memory), |byte| vec![byte; BLOCK as usize]);
+    let object = load(&[], &[], &disk);
+    for at in [0, 2, 5] {
+        write(&object, at * BLOCK, block(7)).await.unwrap();
+    }
+    object.end_sync(object.begin_sync().await.unwrap(), Ok(()), false).await.unwrap();
+    let short = load(&block(7), &contents(&object.checksums), &disk);
+    short.restore(2 * BLOCK, block(7).into(), checksum::of_range(0, &block(7)), 1).await.unwrap();
+    assert_eq!(read(&short, 2 * BLOCK..5 * BLOCK).await, Some([block(7), block(0), block(0)].concat()));
+    assert_eq!(read(&short, 5 * BLOCK..6 * BLOCK).await, None);
+}
