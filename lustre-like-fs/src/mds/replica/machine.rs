@@ -15,6 +15,9 @@ use replog::{Index, StateMachine};
 
 /// The outcome of an entry that was applied.
 pub const ACCEPTED: &[u8] = b"y";
+const DIVERGED: &str = "this copy has synced changes that the other members lack, because one of them has returned with older contents. \
+    To keep these changes and drop the later ones, stop all nodes and run `ssi cluster recover --metadata` on this one; \
+    to drop these, move the store away and run `ssi fs replace NODE`";
 
 /// A log entry.
 #[derive(Clone, PartialEq, Message)]
@@ -34,6 +37,9 @@ pub struct Applied {
     pub generation: u64,
     #[prost(uint64, tag = "2")]
     pub index: u64,
+    /// Of the entry at that index.
+    #[prost(fixed32, optional, tag = "3")]
+    pub checksum: Option<u32>,
 }
 
 impl Applied {
@@ -52,6 +58,7 @@ impl Applied {
         if index.0 <= self.index {
             return Ok(false);
         }
+        self.checksum = Some(crc_fast::crc32_iscsi(entry));
         let entry: Entry = decode(APPLIED, entry)?;
         let fits = entry.previous == self.index;
         let rows = entry.rows.into_iter().filter(|_| fits).map(|row| (row.key, row.value));
@@ -60,17 +67,36 @@ impl Applied {
     }
 }
 
+/// Checks that the log still has the last entry that a database has applied. It loses committed entries only if a voter was
+/// rolled back.
+#[derive(Default)]
+pub struct Replay {
+    /// The log has been followed up to this index.
+    pub reached: u64,
+}
+
+impl Replay {
+    /// False if the entry at `index` shows another history than the one that was `applied`.
+    pub fn follow(&mut self, applied: Applied, index: u64, entry: &[u8]) -> bool {
+        let is_passing = self.reached < applied.index && applied.index <= index;
+        self.reached = self.reached.max(index);
+        let is_same = |checksum| index == applied.index && checksum == crc_fast::crc32_iscsi(entry);
+        !is_passing || applied.checksum.is_none_or(is_same)
+    }
+}
+
 pub struct Machine {
     disk: Disk,
     /// `None` while the database is incomplete, or of another generation.
     applied: Option<Applied>,
+    replay: Replay,
     fetcher: Fetcher,
 }
 
 impl Machine {
     pub fn new(disk: Disk, fetcher: Fetcher) -> Result<Machine, Error> {
         let applied = Applied::of(&disk)?.filter(|applied| applied.generation == fetcher.generation);
-        Ok(Machine { disk, applied, fetcher })
+        Ok(Machine { disk, applied, replay: Replay::default(), fetcher })
     }
 
     pub fn index(&self) -> Option<u64> {
@@ -78,6 +104,7 @@ impl Machine {
     }
 
     fn fetch(&mut self, least: u64) -> Result<(), String> {
+        self.replay.reached = least;
         self.applied = Some(self.fetcher.fetch(&mut self.disk, least).map_err(|error| error.to_string())?);
         Ok(())
     }
@@ -94,6 +121,9 @@ impl StateMachine for Machine {
 
     fn try_apply(&mut self, index: Index, command: &[u8]) -> Result<Bytes, String> {
         let Some(applied) = &mut self.applied else { return self.fetch(index.0).map(|()| Bytes::new()) };
+        if !self.replay.follow(*applied, index.0, command) {
+            return Err(DIVERGED.into());
+        }
         let fits = applied.advance(&mut self.disk, index, command).map_err(|error| error.to_string())?;
         Ok(if fits { ACCEPTED.into() } else { Bytes::new() })
     }
@@ -104,6 +134,7 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
         let least = u64::decode(snapshot).map_err(|error| error.to_string())?;
+        self.replay.reached = least;
         if self.index() < Some(least) { self.fetch(least) } else { Ok(()) }
     }
 }
@@ -112,6 +143,19 @@ impl StateMachine for Machine {
 mod tests {
     use super::*;
     use crate::mds::store::Memory;
+
+    #[test]
+    fn a_log_that_has_lost_an_applied_entry_is_noticed() {
+        let entry = |previous| Entry { previous, rows: Vec::new() }.encode_to_vec();
+        let mut applied = Applied::default();
+        applied.advance(&mut Memory::default(), Index(5), &entry(3)).unwrap();
+        let fits = |reached, log: &[(u64, u64)]| {
+            let mut replay = Replay { reached };
+            log.iter().all(|&(index, previous)| replay.follow(applied, index, &entry(previous)))
+        };
+        assert!(fits(0, &[(3, 2), (5, 3), (6, 5)]) && fits(5, &[(6, 5)]));
+        assert!(!fits(0, &[(3, 2), (5, 4)]) && !fits(3, &[(6, 3)]));
+    }
 
     #[test]
     fn replayed_entries_and_those_of_a_deposed_leader_change_nothing() {

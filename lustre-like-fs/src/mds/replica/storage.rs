@@ -1,6 +1,6 @@
 //! A member's directory: the database, and the Raft log in `raft-GENERATION`. All functions block.
 
-use super::machine::{Applied, Entry};
+use super::machine::{Applied, Entry, Replay};
 use super::salvage;
 use crate::clock::now_ns;
 use crate::error::Error;
@@ -67,7 +67,7 @@ pub fn open(
 }
 
 fn found(directory: &Path, disk: &mut Disk, node: NodeId, generation: u64, rows: Batch) -> Result<(), Error> {
-    Applied { generation, index: 0 }.commit(disk, rows)?;
+    Applied { generation, index: 0, checksum: None }.commit(disk, rows)?;
     disk.persist().all()?;
     create_log(directory, generation, node, true)
 }
@@ -101,12 +101,16 @@ pub fn recover_metadata(directory: &Path, node: NodeId) -> Result<(), Error> {
             Payload::Command { bytes, .. } => Entry::decode(&bytes[..]).ok(),
             _ => None,
         });
-        if first.is_some_and(|first| first.previous > applied.index) {
+        let mut replay = Replay { reached: first.map_or(0, |first| first.previous) };
+        if replay.reached > applied.index {
             return Err(no_copy());
         }
         // Entries that are not known to be committed may have been acknowledged.
         for entry in recovered.entries {
             if let Payload::Command { bytes, .. } = entry.payload {
+                if !replay.follow(applied, entry.stamp.index.0, &bytes) {
+                    break;
+                }
                 applied.advance(&mut disk, entry.stamp.index, &bytes)?;
             }
         }

@@ -114,7 +114,7 @@ impl Fetcher {
             let end = rows.last().map(|row| [&row.key[..], &[0]].concat());
             remove_range(disk, cursor.from, end.as_deref())?;
             let Some(from) = end else {
-                let applied = Applied { generation: self.generation, index };
+                let applied = Applied { generation: self.generation, index, checksum: None };
                 applied.commit(disk, Batch::new())?;
                 return disk.persist().all().map(|()| Some(applied));
             };
