@@ -5,11 +5,13 @@
 //! locks for reads and writes, `writeback` buffers writes, `revoke` gives locks up, and `background` does the rest.
 
 mod background;
+mod inodes;
 mod io;
 mod log;
 mod names;
 mod records;
 mod revoke;
+mod sightings;
 #[cfg(test)]
 mod sim;
 mod state;
@@ -24,7 +26,9 @@ use crate::file_mutex::FileMutex;
 use crate::mds::coordinator::Now;
 use crate::options::Options;
 use crate::peers::Peers;
-use crate::rpc::{self, CacheRequest, LockRef, MetadataCall, MetadataResponse, RequestNumber};
+use crate::rpc::{
+    self, CacheRequest, LockRef, MetadataCall, MetadataResponse, MovedDirectory, RequestNumber,
+};
 use crate::wire::MetaVerb;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
@@ -79,6 +83,7 @@ pub struct Cache {
     resumed: SetOnce<()>,
     /// The kernel may use what the last daemon told it until then.
     inherited_until: Duration,
+    started: Duration,
     /// The requests that the last daemon may have executed.
     unanswered: HashSet<u64>,
     /// The node is stopping, so no lock is requested any more.
@@ -91,6 +96,9 @@ pub struct Cache {
     work_due: Notify,
     work_urgent: Notify,
     too_large: Notify,
+    /// Directories that have been renamed, on any node.
+    moved: Mutex<Vec<MovedDirectory>>,
+    has_moved: Notify,
     counters: Counters,
 }
 
@@ -129,6 +137,7 @@ impl Cache {
         let mut state = State::new(peers.local(), Box::new(area));
         Cache {
             inherited_until: state.log.valid_until(),
+            started: steady_now(),
             state: Mutex::new(state),
             peers,
             notifier,
@@ -143,6 +152,8 @@ impl Cache {
             work_due: Notify::new(),
             work_urgent: Notify::new(),
             too_large: Notify::new(),
+            moved: Mutex::default(),
+            has_moved: Notify::new(),
             counters: Counters::default(),
         }
     }
@@ -166,6 +177,12 @@ impl Cache {
         &self.notifier
     }
 
+    /// Waits for directories that have been renamed.
+    pub async fn take_moved(&self) -> Vec<MovedDirectory> {
+        self.has_moved.notified().await;
+        std::mem::take(&mut self.moved.lock())
+    }
+
     pub fn stats(&self) -> CacheStats {
         let (Counters { hits, misses, revocations, flushes }, buffered) =
             (&self.counters, self.writeback.bytes());
@@ -179,6 +196,11 @@ impl Cache {
             bytes: state.bytes as u64,
             dirty_bytes: state.dirty_bytes as u64 + buffered,
         }
+    }
+
+    /// Whether a request that arrived `then` may be part of a system call that began under the last daemon.
+    pub fn may_continue_predecessor(&self, then: Duration) -> bool {
+        !self.inherited_until.is_zero() && then < self.started + rpc::KERNEL_VALID
     }
 
     /// Whether the last daemon had taken this request.

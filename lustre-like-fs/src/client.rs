@@ -7,10 +7,14 @@ mod admin;
 pub mod attributes;
 mod file;
 pub(crate) mod locks;
+mod privileges;
+mod quota;
 mod read;
 pub mod stripes;
 mod unsynced;
 mod write;
+
+pub(crate) use quota::Charge;
 
 use crate::buffers::Pool;
 use crate::cache::{Cache, Io};
@@ -60,6 +64,8 @@ pub struct Client {
     /// When the servers of these copies were last granted room for buffered writes.
     has_room: Arc<Mutex<HashMap<Vec<NodeId>, Instant>>>,
     unsynced: Arc<Mutex<Unsynced>>,
+    checked: Arc<privileges::Checked>,
+    pub(crate) credits: Arc<quota::Credits>,
     /// Whether requests wait for a store that is expected back.
     waits_for_stores: bool,
     sequence: Arc<AtomicU64>,
@@ -94,6 +100,8 @@ impl Client {
             cache: Arc::default(),
             has_room: Arc::default(),
             unsynced: Arc::default(),
+            checked: Arc::default(),
+            credits: Arc::default(),
             waits_for_stores: true,
             // An earlier daemon of the same incarnation used smaller numbers.
             sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs())),

@@ -27,6 +27,7 @@ pub mod mount;
 mod options;
 mod ost;
 mod peers;
+pub mod quota;
 mod racks;
 mod rpc;
 pub mod servers;

@@ -17,6 +17,7 @@ pub(crate) mod log;
 pub mod namespace;
 mod overlay;
 mod queue;
+mod quotas;
 mod rebuild;
 pub mod record;
 mod registration;

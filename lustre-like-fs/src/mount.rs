@@ -4,13 +4,18 @@
 //! kernel brings back: a daemon that has just begun can answer any request. A request that has to wait becomes a task.
 //! With a journal the mount has a [`Cache`], under whose locks the kernel may cache too; without one the kernel asks every time.
 
+mod attributes;
 mod entries;
 mod io;
+mod listings;
 mod locks;
+mod moves;
 mod names;
 mod open;
 mod pending;
+mod privileges;
 mod processes;
+mod races;
 
 pub use processes::Processes;
 
@@ -19,7 +24,7 @@ use crate::cache::{Cache, CacheStats};
 use crate::client::locks::Locks;
 use crate::client::{Caller, Client};
 use crate::error::Error;
-use crate::wire::{Attr, Setattr};
+use crate::wire::Attr;
 use fuse::{Filesystem, Header, Operation, Received, Reply, Request, init_flags};
 use futures_util::future::BoxFuture;
 use pending::{Pending, Requests};
@@ -55,7 +60,9 @@ pub fn fuse_config() -> fuse::Config {
             | init_flags::CACHE_SYMLINKS
             | init_flags::DO_READDIRPLUS
             | init_flags::READDIRPLUS_AUTO
+            | init_flags::EXPORT_SUPPORT
             | init_flags::POSIX_ACL
+            | init_flags::SETXATTR_EXT
             | LOCK_FLAGS,
         max_write: BLOCK_BYTES,
         max_background: BACKGROUND_MAX,
@@ -85,9 +92,13 @@ struct Shared {
     client: Client,
     locks: Arc<Locks>,
     requests: Arc<Requests>,
+    listings: listings::Listings,
+    retries: races::Retries,
     processes: Arc<dyn Processes>,
     /// Files that are open for direct I/O can have shared mappings: Linux 6.6 and later.
     maps_direct_files: AtomicBool,
+    /// The kernel tells whether setting an ACL clears the set-group-id bit.
+    judges_acls: AtomicBool,
 }
 
 impl Mount {
@@ -102,7 +113,16 @@ impl Mount {
         let (locks, requests) =
             (Arc::new(Locks::new(client.clone())), Requests::new(client.options.buffers_per_pool()));
         let tasks = vec![runtime.spawn(locks.clone().take_over())].into();
-        let shared = Shared { client, locks, requests, processes, maps_direct_files: AtomicBool::new(false) };
+        let shared = Shared {
+            client,
+            locks,
+            requests,
+            listings: Default::default(),
+            retries: Default::default(),
+            processes,
+            maps_direct_files: AtomicBool::new(false),
+            judges_acls: AtomicBool::new(false),
+        };
         Mount { shared: Arc::new(shared), runtime, in_use: SetOnce::new(), tasks }
     }
 
@@ -166,12 +186,16 @@ impl Filesystem for Mount {
         let cache =
             Arc::new(Cache::new((*client.peers).clone(), &client.options, notifier, state, &unanswered));
         if client.cache.set(cache.clone()).is_ok() {
-            self.tasks.lock().push(self.runtime.spawn(cache.run(client.clone(), writes)));
+            let follow = moves::follow(client.clone(), cache.clone(), self.shared.processes.clone());
+            self.tasks
+                .lock()
+                .extend([self.runtime.spawn(cache.run(client.clone(), writes)), self.runtime.spawn(follow)]);
         }
     }
 
     fn agreed(&self, agreed: &fuse::Agreed) {
         self.shared.maps_direct_files.store(agreed.flags & init_flags::DIRECT_IO_ALLOW_MMAP != 0, Relaxed);
+        self.shared.judges_acls.store(agreed.flags & init_flags::SETXATTR_EXT != 0, Relaxed);
     }
 
     fn idle_slots(&self) -> usize {
@@ -185,7 +209,7 @@ impl Filesystem for Mount {
         match operation {
             Operation::Forget { forgotten } => {
                 if let Some(mut state) = mount.client.cache().map(|cache| cache.state()) {
-                    forgotten.iter().for_each(|inode| state.forget(inode.nodeid, inode.nlookup));
+                    forgotten.iter().for_each(|inode| state.inodes.forget(inode.nodeid, inode.nlookup));
                 }
             }
             Operation::Interrupt { unique } => mount.requests.interrupt(unique),
@@ -197,8 +221,12 @@ impl Filesystem for Mount {
                     Err(errno) => reply.error(errno),
                 }
             }
-            Operation::ReleaseDir { .. } | Operation::Destroy => reply.empty(),
-            Operation::OpenDir { .. } => reply.opened(0, mount.directory_flags(header.nodeid)),
+            Operation::ReleaseDir { fh, .. } => {
+                mount.listings.end(fh);
+                reply.empty()
+            }
+            Operation::Destroy => reply.empty(),
+            Operation::OpenDir { .. } => reply.opened(header.unique, mount.directory_flags(header.nodeid)),
             operation => {
                 let slot = reply.slot().clone();
                 let is_large = slot.as_ref().len() >= ONE_SIDED_BYTES_MIN;
@@ -382,47 +410,6 @@ impl Task {
             other => Box::pin(self.name(other)),
         }
     }
-
-    async fn setattr(&self, set: fuse::SetAttr) -> Answer {
-        let time = |time: fuse::SetTime| match time {
-            fuse::SetTime::Now => crate::wire::SetTime { now: true, at: 0 },
-            fuse::SetTime::At(at) => {
-                let at = at.seconds.saturating_mul(NANOS).saturating_add(i64::from(at.nanos));
-                crate::wire::SetTime { now: false, at }
-            }
-        };
-        let change = Setattr {
-            ino: self.header.nodeid,
-            mode: set.mode,
-            uid: set.uid,
-            gid: set.gid,
-            atime: set.atime.map(time),
-            mtime: set.mtime.map(time),
-            resized: false,
-        };
-        let attr = fuse_attr(&self.client().setattr(self.caller, change, set.size).await?);
-        if set.size == Some(0) {
-            self.client().cache().inspect(|cache| cache.state().set_failure(self.header.nodeid, None));
-        }
-        // Older kernels would take these attributes even after an invalidation.
-        Ok(Box::new(move |reply| reply.attr(&attr, Duration::ZERO)))
-    }
-
-    async fn statfs(&self) -> Answer {
-        const BLOCK: u64 = 4_096;
-        let figures = self.client().statfs().await?;
-        let statfs = fuse::StatFs {
-            blocks: figures.space.total / BLOCK,
-            bfree: figures.space.free / BLOCK,
-            bavail: figures.space.available / BLOCK,
-            files: figures.inodes.saturating_add(figures.space.available / BLOCK),
-            ffree: figures.space.available / BLOCK,
-            bsize: BLOCK as u32,
-            namelen: crate::mds::change::NAME_BYTES_MAX as u32,
-            frsize: BLOCK as u32,
-        };
-        Ok(Box::new(move |reply| reply.statfs(&statfs)))
-    }
 }
 
 /// What a slow request is called; `None` if it may wait for as long as it likes.
@@ -435,11 +422,6 @@ fn name_of(operation: &Operation) -> Option<&'static str> {
         Operation::Flush { .. } | Operation::Release { .. } => "close",
         _ => "metadata operation",
     })
-}
-
-/// For an inode that was removed after the kernel looked it up. ESTALE makes the kernel walk the path again.
-fn stale_if_gone(error: Error) -> Error {
-    if error.errno() == Errno::NOENT { Errno::STALE.into() } else { error }
 }
 
 fn empty_answer() -> Answer {

@@ -8,7 +8,8 @@ use crate::options::Options;
 use crate::rpc::{
     self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, GROUP, GroupCall,
     GroupRequest, GroupResponse, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall,
-    ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, Response, Sender,
+    ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, QuotaCall, QuotaRequest,
+    Response, Sender,
 };
 use crate::suspects::Suspects;
 use crate::transport::Transport;
@@ -183,9 +184,15 @@ impl Peers {
                 | MetadataCall::Flush(_)
                 | MetadataCall::MakeRoom(_)
                 | MetadataCall::Rebalance(_)
+                | MetadataCall::Quota(_)
         );
-        let is_watched =
-            !matches!(call, MetadataCall::Admin(_) | MetadataCall::Rebalance(_) | MetadataCall::Path(_));
+        let is_watched = !matches!(
+            call,
+            MetadataCall::Admin(_)
+                | MetadataCall::Rebalance(_)
+                | MetadataCall::Path(_)
+                | MetadataCall::Quota(QuotaRequest { call: Some(QuotaCall::Set(_) | QuotaCall::List(_)) })
+        );
         let ino =
             if let MetadataCall::Placement(request) = &call { request.object.ino } else { call.subject() };
         // Waiters must not use up the slots that an unlock or a flush needs.
@@ -193,9 +200,10 @@ impl Peers {
             MetadataCall::Lock(request) if request.action() == LockAction::Wait => Priority::Lock,
             MetadataCall::Flush(_) | MetadataCall::Resume(_) => Priority::Data,
             // Requests that wait for a revocation may be waiting for this.
-            MetadataCall::Placement(_) | MetadataCall::Register(_) | MetadataCall::Accuse(_) => {
-                Priority::Lock
-            }
+            MetadataCall::Placement(_)
+            | MetadataCall::Register(_)
+            | MetadataCall::Accuse(_)
+            | MetadataCall::Quota(_) => Priority::Lock,
             MetadataCall::Report(_) | MetadataCall::Health(()) | MetadataCall::Path(_) => Priority::Control,
             _ => Priority::Meta,
         };

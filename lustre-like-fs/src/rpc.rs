@@ -8,6 +8,7 @@ mod cache;
 mod group;
 mod metadata;
 mod objects;
+mod quota;
 mod repair;
 mod stores;
 
@@ -15,6 +16,7 @@ pub use cache::*;
 pub use group::*;
 pub use metadata::*;
 pub use objects::*;
+pub use quota::*;
 pub use repair::*;
 pub use stores::*;
 

@@ -95,7 +95,7 @@ impl Cache {
             let flushed = self.send_changes(has_releases).await;
             let has_names = now().steady < next_sweep || {
                 next_sweep = now().steady + SWEEP_INTERVAL;
-                self.state().names.sweep(now().steady)
+                self.state().sweep(now().steady)
             };
             if must_retry(&flushed).await || has_names || self.writeback.bytes() > 0 {
                 self.work_due.notify_one();

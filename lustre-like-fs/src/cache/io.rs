@@ -39,7 +39,8 @@ impl Io {
 
 impl Clone for Io {
     fn clone(&self) -> Io {
-        self.cache.begin_io(&mut self.cache.state(), self.ino)
+        let mode = self.cache.state().begin_use(now().steady, self.ino);
+        self.cache.used(self.ino, mode)
     }
 }
 
@@ -59,15 +60,15 @@ impl Drop for Io {
 }
 
 impl Cache {
-    fn begin_io(self: &Arc<Self>, state: &mut State, ino: u64) -> Io {
-        let mode = state.begin_use(now().steady, ino);
+    /// For a use that has begun.
+    fn used(self: &Arc<Self>, ino: u64, mode: Mode) -> Io {
         Io { cache: self.clone(), ino, mode, turn: None, is_reserved: false }
     }
 
     fn admit(self: &Arc<Self>, need: Need) -> Result<Io, Admission> {
         let mut state = self.state();
         match state.admission(now().steady, need) {
-            Admission::Now => Ok(self.begin_io(&mut state, need.ino)),
+            Admission::Now => Ok(self.used(need.ino, state.admit(now().steady, need))),
             other => Err(other),
         }
     }
@@ -125,7 +126,7 @@ impl Cache {
             if ignored.iter().any(|lock| lock.ino == ino) || state.is_reserved(ino) {
                 return Ok(None);
             }
-            let mut io = self.begin_io(state, ino);
+            let mut io = self.used(ino, state.admit(now().steady, need));
             if access == Access::Pages {
                 state.begin_turn(ino);
                 io.turn = Some(now().steady);

@@ -42,6 +42,8 @@ pub struct Entry {
     pub invalidations: (u32, u32),
     /// Until then a revocation leaves the pages alone, so that the program that has waited for them can use them.
     pub held_until: Duration,
+    /// When the latest write-back of a page began.
+    pub written_back_at: Duration,
     /// One user waits for the others to end, and no new one is admitted.
     pub is_reserved: bool,
     /// The kernel has asked for pages although `read` would have bypassed them.
@@ -67,6 +69,7 @@ impl Entry {
             pages: None,
             invalidations: (0, 0),
             held_until: Duration::ZERO,
+            written_back_at: Duration::ZERO,
             is_reserved: false,
             is_mapped: false,
             valid_until: Duration::ZERO,

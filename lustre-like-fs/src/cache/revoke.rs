@@ -65,6 +65,15 @@ impl Callbacks {
                 cache.flush().await?
             }
             Callback::Grown(ino) => cache.push_size(client, ino).await,
+            Callback::Moved(moved) => {
+                cache.moved.lock().extend(moved.directories);
+                cache.has_moved.notify_one();
+            }
+            Callback::Settle(round) => {
+                client.credits.revoke(round).await;
+                cache.drain_all(client).await;
+                cache.flush().await?
+            }
         }
         Ok(Vec::new())
     }
@@ -155,7 +164,10 @@ impl Cache {
                         }
                         continue;
                     }
-                    // The runtime's timers have a resolution of a millisecond.
+                    #[expect(
+                        clippy::disallowed_methods,
+                        reason = "the runtime's timers have a resolution of a millisecond"
+                    )]
                     Step::Hold(until) => {
                         let hold = move || std::thread::sleep(until.saturating_sub(now().steady));
                         let _ = tokio::task::spawn_blocking(hold).await;
@@ -193,7 +205,7 @@ impl Cache {
             if listing { fuse::Notifier::invalidate_listing } else { fuse::Notifier::invalidate_attributes };
         // The kernel creates an inode only when the thread that looked it up runs again.
         while invalidate(&self.notifier, ino) == Err(Errno::NOENT)
-            && self.state().kernel_knows(ino)
+            && self.state().inodes.contains(ino)
             && now().steady < until
         {
             sleep(RETRY_PAUSE).await;

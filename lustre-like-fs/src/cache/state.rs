@@ -11,9 +11,11 @@ mod usage;
 pub use revocation::Step;
 pub use usage::{Admission, Need};
 
+use super::inodes::KernelInodes;
 use super::log::{Area, Log, Record, StoredReply, rows_of};
 use super::names::Names;
 use super::records::{Entry, Records};
+use super::sightings::Sightings;
 use crate::error::Error;
 use crate::mds::change::Change;
 use crate::mds::coordinator::Now;
@@ -29,7 +31,7 @@ use base::NodeId;
 use dlm::Mode;
 use prost::Message;
 use rustix::io::Errno;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 /// With fewer inode numbers left, more are requested.
@@ -61,8 +63,8 @@ pub struct State {
     pub records: Records,
     pub log: Log,
     pub names: Names,
-    /// How often the kernel has been given each inode and not forgotten it.
-    lookups: HashMap<u64, u64>,
+    pub inodes: KernelInodes,
+    pub sightings: Sightings,
     /// The sum of the entries' sizes.
     pub bytes: usize,
     /// Logged since the last flush began, and in the flush under way. Repeated changes of a record count once.
@@ -92,7 +94,8 @@ impl State {
             copies: 1,
             log,
             names: Names::default(),
-            lookups: HashMap::new(),
+            inodes: KernelInodes::default(),
+            sightings: Sightings::default(),
             bytes: 0,
             dirty_bytes: 0,
             flushing_bytes: 0,
@@ -113,7 +116,7 @@ impl State {
         {
             self.records.inos = spare.offset..spare.offset + spare.length;
         }
-        if self.records.inos.is_empty() && matches!(call.verb(), Some(MetaVerb::Create(_))) {
+        if self.records.inos.is_empty() && call.creates() {
             return Attempt::Miss;
         }
         let mut change = Change::new(&self.records, now.wall, (0, 0), &self.servers);
@@ -249,8 +252,7 @@ impl State {
         self.last_number = (self.last_number + 1).max(now.as_nanos() as u64);
         self.requests.insert(self.last_number, Voided::default());
         let inos = &self.records.inos;
-        let creates =
-            matches!(call, MetadataCall::Make(_)) || (matches!(call, MetadataCall::Flush(_)) && inos.end > 0);
+        let creates = call.creates() || (matches!(call, MetadataCall::Flush(_)) && inos.end > 0);
         CacheRequest {
             number: self.last_number,
             released: self.released.split_off(self.released.len().saturating_sub(RELEASES_PER_REQUEST)),

@@ -180,18 +180,18 @@ impl Cache {
             }
         };
         buffer.write.set_time(time);
-        let is_being_revoked = {
+        let is_awaited = {
             let mut state = self.state();
             if write.is_append {
                 state.note_done(write.unique);
             }
             state.note_write(ino, &range, time);
-            state.is_being_revoked(ino)
+            state.awaits_writes(ino)
         };
         if write.through {
             return Added::Sending(self.send(client, files, buffer, true));
         }
-        if !gathers || is_being_revoked || buffer.write.range().count() as u64 >= FULL_BYTES {
+        if !gathers || is_awaited || buffer.write.range().count() as u64 >= FULL_BYTES {
             self.send(client, files, buffer, false);
             return Added::Buffered;
         }

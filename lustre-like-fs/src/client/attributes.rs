@@ -7,10 +7,6 @@ use crate::error::Error;
 use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
 use crate::wire::{Attr, MetaVerb, Place, Setattr};
 use rustix::io::Errno;
-use std::time::Duration;
-
-/// A set-id bit that another node sets on an open file is noticed by writes after at most this time.
-const MODE_VALID: Duration = Duration::from_secs(1);
 
 impl Client {
     /// All attributes of `ino`.
@@ -107,7 +103,13 @@ impl Client {
     }
 
     /// Under the `lock` of [`Client::io_alone`].
-    pub(crate) async fn resize(&self, caller: Caller, lock: Option<&Io>, mut set: Setattr, size: u64) -> Result<Attr, Error> {
+    pub(crate) async fn resize(
+        &self,
+        caller: Caller,
+        lock: Option<&Io>,
+        mut set: Setattr,
+        size: u64,
+    ) -> Result<Attr, Error> {
         set.resized = true;
         let resize = self.while_open(caller, set.ino, lock, async {
             self.drain(set.ino).await;
@@ -135,24 +137,5 @@ impl Client {
         let response = self.call(MetadataCall::SetTimes(SetTimes { set, stats })).await;
         self.forget_size(ino);
         Ok(response?.reply.attr.ok_or(Errno::IO)?)
-    }
-
-    /// What a write by an unprivileged process does first.
-    pub(crate) async fn clear_set_id(&self, ino: u64) -> Result<(), Error> {
-        // Without group execute, the set-group-id bit grants nothing and stays.
-        let cleared =
-            |mode: u32| mode & !libc::S_ISUID & !(if mode & libc::S_IXGRP == 0 { 0 } else { libc::S_ISGID });
-        let cached = self.file(ino).await?;
-        let is_plain = cleared(cached.attr.mode) == cached.attr.mode;
-        if is_plain && cached.fetched.elapsed() < MODE_VALID {
-            return Ok(());
-        }
-        let mode = self.fetch(ino).await?.attr.mode;
-        if cleared(mode) != mode {
-            self.ask(MetaVerb::Setattr(Setattr { ino, mode: Some(cleared(mode)), ..Setattr::default() }))
-                .await?;
-            self.cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(ino));
-        }
-        Ok(())
     }
 }

@@ -28,6 +28,9 @@ pub struct File {
     pub attr: Attr,
     pub layout: Layout,
     pub map: ObjectMap,
+    pub may_have_xattrs: bool,
+    /// See [`crate::mds::record::Inode::tree`].
+    pub tree: u64,
     pub fetched: Instant,
 }
 
@@ -42,7 +45,14 @@ impl File {
         if !layout.is_valid() || map.objects.iter().any(|object| object.stat.stripe >= layout.count()) {
             return Err(Errno::IO.into());
         }
-        Ok(File { attr: attr.clone(), layout: layout.clone(), map: map.clone(), fetched: Instant::now() })
+        Ok(File {
+            attr: attr.clone(),
+            layout: layout.clone(),
+            map: map.clone(),
+            may_have_xattrs: response.may_have_xattrs,
+            tree: response.tree,
+            fetched: Instant::now(),
+        })
     }
 
     /// `None` if it is a hole.
@@ -67,6 +77,10 @@ pub struct FileCache {
 impl FileCache {
     pub fn get(&self, ino: u64) -> Option<Arc<File>> {
         self.files.lock().get(&ino).cloned()
+    }
+
+    pub fn remove(&self, ino: u64) {
+        self.files.lock().remove(&ino);
     }
 
     /// Responses may overtake each other, so an older version does not replace a newer one.

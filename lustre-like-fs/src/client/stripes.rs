@@ -148,6 +148,7 @@ impl Client {
         if !may(WRITE | SEARCH, &parent, uid, gid) {
             return Err(Errno::ACCESS.into());
         }
+        let _charge = self.charge_create(parent.ino, self.caller(uid, gid)).await?;
         let place = Some(Place { parent: parent.ino, name: name.as_bytes().to_vec() });
         let create = Create { place, mode: REGULAR | 0o644, pattern: Some(pattern), ..Create::default() };
         self.change(self.caller(uid, gid), MetaVerb::Create(create)).await.map(|_| ())

@@ -63,7 +63,12 @@ impl Client {
     }
 
     /// The same, one stripe after the other. So the size that other nodes see never covers bytes that are not stored yet.
-    pub(crate) async fn write_in_order(&self, ino: u64, offset: u64, payload: &Payload) -> Result<u64, Error> {
+    pub(crate) async fn write_in_order(
+        &self,
+        ino: u64,
+        offset: u64,
+        payload: &Payload,
+    ) -> Result<u64, Error> {
         self.write_pieces(ino, offset, payload, ObjectRequest::default(), 1).await
     }
 
@@ -76,7 +81,14 @@ impl Client {
         time: i64,
         grant: Option<GrantRequest>,
     ) -> Result<u64, Error> {
-        self.write_pieces(ino, offset, payload, ObjectRequest { time, grant, ..ObjectRequest::default() }, usize::MAX).await
+        self.write_pieces(
+            ino,
+            offset,
+            payload,
+            ObjectRequest { time, grant, ..ObjectRequest::default() },
+            usize::MAX,
+        )
+        .await
     }
 
     /// Sends a `request` for each piece, so many `at_once`.
@@ -277,7 +289,8 @@ impl Client {
     /// # Errors
     /// EFBIG, EOPNOTSUPP, ENOSPC; a server's errno, or it cannot be reached.
     pub async fn allocate(&self, ino: u64, mode: u32, offset: u64, length: u64) -> Result<(), Error> {
-        self.while_open(self.caller(0, 0), ino, None, Box::pin(self.allocate_open(ino, mode, offset, length))).await
+        self.while_open(self.caller(0, 0), ino, None, Box::pin(self.allocate_open(ino, mode, offset, length)))
+            .await
     }
 
     pub(crate) async fn allocate_open(

@@ -7,7 +7,7 @@ use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{self, FORMAT, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState};
+use crate::rpc::{self, Callback, FORMAT, Moved, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState};
 use base::NodeId;
 use std::collections::HashSet;
 use std::time::Duration;
@@ -22,6 +22,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Pauses in which work gathers into batches. A purge costs a sync.
 const PURGE_PAUSE: Duration = Duration::from_millis(100);
+const MOVE_PAUSE: Duration = Duration::from_millis(50);
 const CLOSE_PAUSE: Duration = Duration::from_millis(2);
 
 /// Runs until it is dropped.
@@ -33,6 +34,8 @@ pub async fn run(server: &MetadataServer) {
         super::rebuild::run(server),
         super::scrubber::run(server),
         super::health::count_files(server),
+        super::quotas::trees::run(server),
+        announce_moves(server),
         purge(server),
         record_sizes(server),
         confirm_objects(server)
@@ -98,6 +101,22 @@ async fn close_handles(server: &MetadataServer) {
             // Whatever failed is tried again.
             () = sleep(HANDLE_CHECK_INTERVAL) => !handles.is_empty(),
         };
+    }
+}
+
+/// Tells the caching clients of renamed directories.
+async fn announce_moves(server: &MetadataServer) {
+    loop {
+        server.directories_moved.notified().await;
+        let moved =
+            logged(server.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())));
+        for directories in moved.chunks(FILES_PER_ROUND) {
+            for client in logged(server.live_clients()) {
+                let (peers, moved) = (server.peers.clone(), Moved { directories: directories.to_vec() });
+                tokio::spawn(async move { peers.callback(client, Callback::Moved(moved)).await.is_ok() });
+            }
+        }
+        sleep(MOVE_PAUSE).await;
     }
 }
 
@@ -171,7 +190,7 @@ fn copies_in(server: &MetadataServer, inode: &Inode) -> Result<Vec<Copies>, Erro
 }
 
 /// Calls the stores in service about their current copies in these files.
-async fn ask(
+pub(super) async fn ask(
     server: &MetadataServer,
     inodes: &[Inode],
     call: impl Fn(ObjectList) -> ObjectCall,

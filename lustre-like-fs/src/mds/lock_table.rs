@@ -51,6 +51,10 @@ impl LockTable {
         self.holders.get(&ino)?.iter().find(|holder| holder.client == client)
     }
 
+    pub fn is_being_revoked(&self, ino: u64) -> bool {
+        self.holders.get(&ino).is_some_and(|holders| holders.iter().any(|holder| holder.is_being_revoked))
+    }
+
     /// Whether caching `ino` is worthwhile and there is room.
     pub fn may_cache(&self, now: Duration, ino: u64) -> bool {
         (self.holders.len() < INODES_MAX || self.holders.contains_key(&ino))

@@ -6,6 +6,7 @@
 mod census;
 mod copies;
 mod index;
+mod usage;
 
 pub(crate) use census::Basis;
 pub(crate) use copies::Copies;
@@ -16,8 +17,8 @@ use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::layout::Layout;
 use crate::racks::Racks;
-use crate::rpc::{Extent, FileLock, MetadataCall, MetadataResponse, ObjectId};
-use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
+use crate::rpc::{Extent, FileLock, MetadataCall, MetadataResponse, MovedDirectory, ObjectId};
+use crate::wire::{Handle, MetaReply, MetaRequest, Operation};
 use base::NodeId;
 use index::Index;
 use prost::Message;
@@ -41,6 +42,8 @@ pub struct Namespace<S> {
     kept: HashMap<(u32, u64), VecDeque<u64>>,
     pub(super) index: Index,
     keeps_replaced: bool,
+    /// If it is set, the directories that batches have renamed.
+    pub(super) moved: Option<Vec<MovedDirectory>>,
 }
 
 impl<S: Store> Namespace<S> {
@@ -85,6 +88,7 @@ impl<S: Store> Namespace<S> {
             kept,
             index,
             keeps_replaced: false,
+            moved: None,
         };
         namespace.reserve_inos()?;
         Ok(namespace)
@@ -191,7 +195,7 @@ impl<S: Store> Namespace<S> {
         if let Some(reply) = self.remembered(call.operation())? {
             return self.change(0, |change| change.respond(reply)).map(Some);
         }
-        if self.index.inos_left == 0 && matches!(call.verb(), Some(MetaVerb::Create(_))) {
+        if self.index.inos_left == 0 && call.creates() {
             self.reserve_inos()?;
         }
         Ok(None)
@@ -253,16 +257,41 @@ impl<S: Store> Namespace<S> {
         rows.iter().map(|(key, value)| super::change::decode(key, value)).collect()
     }
 
-    pub(super) fn commit(&mut self, batch: Batch) -> Result<(), Error> {
+    pub(super) fn commit(&mut self, mut batch: Batch) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
+        self.follow_inodes(&mut batch)?;
         let indexed = batch.iter().filter(|(key, _)| Index::PREFIXES.contains(&&key[..1]));
         let indexed: Vec<_> = indexed.map(|(key, value)| (key.clone(), value.clone())).collect();
         let counted = self.counted_in(&batch);
         self.store.commit(batch)?;
         indexed.iter().for_each(|(key, value)| self.index.follow(key, value.as_deref()));
         self.recount(counted);
+        Ok(())
+    }
+
+    /// Compares the inodes in a batch with those that it replaces, for their usage and for renamed directories.
+    fn follow_inodes(&mut self, batch: &mut Batch) -> Result<(), Error> {
+        let mut counted = Vec::new();
+        for (key, value) in batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)) {
+            let new: Option<Inode> =
+                value.as_ref().map(|value| super::change::decode(key, value)).transpose()?;
+            let ino = record::lock_of(key).unwrap_or(0);
+            let directory = new.as_ref().filter(|new| new.is_directory() && self.moved.is_some());
+            if ino >= self.index.counted && directory.is_none() {
+                continue;
+            }
+            let old = self.inode(ino)?;
+            let renamed = directory.zip(old.as_ref()).filter(|(new, old)| new.last_name != old.last_name);
+            if let Some((moved, place)) =
+                self.moved.as_mut().zip(renamed.and_then(|(new, _)| new.last_name.clone()))
+            {
+                moved.push(MovedDirectory { ino, place });
+            }
+            counted.extend((ino < self.index.counted).then_some([old, new]));
+        }
+        self.account(counted.iter().map(|[old, new]| [old.as_ref(), new.as_ref()]), batch);
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 //!  'c' directory:8 cookie:8                           -> Listed         the same name, in the directory's order
 //!  'x' ino:8 name                                     -> value          an extended attribute
 //!  'b' ino:8                                          -> data crc32c:4  inline data
-//!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty   an open file; node 0: replaced at time `handle`
+//!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty   an open file; node 0: kept from time `handle`
 //!  'q' ino:8                                          -> Purge          objects of a file that is gone, to be destroyed
 //!  's' ino:8 stripe:4 node:4                          -> empty          a stale copy
 //!  'v' ino:8 stripe:4                                 -> ObjectHistory
@@ -19,10 +19,14 @@
 //!  'g'                                                -> Settings
 //!  'f'                                                -> varint         the format in effect; absent: 2
 //!  'w'                                                -> ScrubRecord
+//!  'Q' id:8 kind:1                                    -> QuotaRecord
+//!  'U' id:8 kind:1                                    -> Usage          of the inodes counted; a tree's own
+//!  'A'                                                -> varint         the inodes below this number are counted
 //!  'a'                                                -> Applied        this member's place in the Raft log
 //! ```
 
 use crate::layout::{Layout, Pattern};
+use crate::quota::{Limits, Subject};
 use crate::rpc::{FileLock, Inline, NamesVersion, ObjectId, ObjectMap, ObjectRef};
 use crate::wire::{Attr, Operation, Place};
 use base::NodeId;
@@ -110,6 +114,24 @@ pub struct Inode {
     /// Of a file's data, or of new files in a directory; 0: as the filesystem's settings say.
     #[prost(uint32, tag = "22")]
     pub copies: u32,
+    /// The nearest directory with a quota that contains it, or is it; 0: none.
+    #[prost(uint64, tag = "23")]
+    pub(crate) tree: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct QuotaRecord {
+    #[prost(message, required, tag = "1")]
+    pub limits: Limits,
+    /// Of a directory: the [`Inode::tree`] of its parent.
+    #[prost(uint64, tag = "2")]
+    pub outer: u64,
+    /// The inodes below that directory do not all have their tree yet.
+    #[prost(bool, tag = "3")]
+    pub is_changing: bool,
+    /// They get the outer one, and then this record goes.
+    #[prost(bool, tag = "4")]
+    pub is_removed: bool,
 }
 
 /// The copies that a removed file has left. Its first two fields are a [`Layout`], which is all that format 1 has.
@@ -359,11 +381,19 @@ pub(crate) const SCRUB: &[u8] = b"w";
 pub(crate) const LOCKS: &[u8] = b"l";
 pub(crate) const NODES: &[u8] = b"n";
 pub(crate) const REFRESHES: &[u8] = b"u";
+pub(crate) const QUOTAS: &[u8] = b"Q";
+pub(crate) const USAGE: &[u8] = b"U";
+pub(crate) const COUNTED: &[u8] = b"A";
 /// The value at a [`refresh_key`] when the file has no writer.
 pub(crate) const CLOSED: &[u8] = b"c";
 
 /// The value in the record of a handle that is open for writing.
 pub(crate) const WRITER: &[u8] = b"w";
+
+/// A handle that the server closes a few seconds after `now`.
+pub(crate) fn passing_handle(ino: u64, now: i64) -> crate::wire::Handle {
+    crate::wire::Handle { ino, node: 0, incarnation: 0, handle: now.unsigned_abs() }
+}
 
 pub(crate) fn handle_value(writes: bool) -> Vec<u8> {
     if writes { WRITER.to_vec() } else { Vec::new() }
@@ -410,6 +440,10 @@ pub(crate) fn stale_of_key(key: &[u8]) -> Option<(ObjectId, NodeId)> {
     let (stripe, node) = rest.split_first_chunk()?;
     let object = ObjectId { ino: u64::from_be_bytes(*ino), stripe: u32::from_be_bytes(*stripe) };
     Some((object, NodeId(u32::from_be_bytes(node.try_into().ok()?))))
+}
+
+pub(crate) fn subject_key(prefix: &[u8], subject: Subject) -> Vec<u8> {
+    key(prefix[0], subject.id, &[subject.kind as u8])
 }
 
 pub(crate) fn locks_key(ino: u64) -> Vec<u8> {

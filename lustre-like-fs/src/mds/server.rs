@@ -8,6 +8,7 @@ use super::departures::Departures;
 use super::log::{Log, Term};
 use super::namespace::Namespace;
 use super::overlay::{BatchNumber, Overlay};
+use super::quotas::Quotas;
 use super::rebuild::Backlog;
 use super::record::Inode;
 use super::replica::group::GroupStatus;
@@ -67,6 +68,7 @@ pub struct MetadataServer {
     directory: PathBuf,
     pub(super) purges_due: Notify,
     pub(super) files_closed: Notify,
+    pub(super) directories_moved: Notify,
     /// An object server has registered, or the settings have changed.
     pub(super) servers_changed: Notify,
     pub(super) group: Mutex<GroupStatus>,
@@ -74,6 +76,7 @@ pub struct MetadataServer {
     pub(super) backlog: Backlog,
     pub(super) reports: Reports,
     pub(super) scrubs: Scrubs,
+    pub(super) quotas: Quotas,
 }
 
 pub(super) struct Core {
@@ -114,6 +117,7 @@ impl MetadataServer {
         let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
         namespace.forget_unsynced_sizes(now_ns())?;
         namespace.keep_replaced_files();
+        namespace.moved = Some(Vec::new());
         let core = Core {
             coordinator: Coordinator::new(namespace),
             queue: WaitQueue::default(),
@@ -134,12 +138,14 @@ impl MetadataServer {
             directory,
             purges_due: Notify::new(),
             files_closed: Notify::new(),
+            directories_moved: Notify::new(),
             servers_changed: Notify::new(),
             group: Mutex::default(),
             placements: Placements::default(),
             backlog: Backlog::default(),
             reports: Reports::default(),
             scrubs: Scrubs::default(),
+            quotas: Quotas::default(),
         });
         server.apply_view().map(|()| server)
     }
@@ -204,7 +210,17 @@ impl MetadataServer {
         if !namespace.index.closed.is_empty() {
             self.files_closed.notify_one();
         }
+        if namespace.moved.as_ref().is_some_and(|moved| !moved.is_empty()) {
+            self.directories_moved.notify_one();
+        }
         result
+    }
+
+    /// The caching clients whose nodes run.
+    pub(super) fn live_clients(&self) -> Result<Vec<ClientId>, Error> {
+        let mut clients: Vec<ClientId> = self.with(|core| Ok(core.coordinator.clients().collect()))?;
+        clients.retain(|client| !rpc::has_ended(&self.peers.view(), client.node, client.incarnation));
+        Ok(clients)
     }
 
     /// For work that no cache lock concerns.
@@ -363,11 +379,10 @@ impl MetadataServer {
                 response.cache = Some(self.manage_cache(client, sender, cache.ok_or(Errno::PROTO)?, call)?)
             }
             MetadataCall::FlushClients(()) => {
-                let mut clients: Vec<ClientId> =
-                    self.with(|core| Ok(core.coordinator.clients().collect()))?;
-                clients.retain(|client| !rpc::has_ended(&self.peers.view(), client.node, client.incarnation));
-                let flushes =
-                    clients.into_iter().map(|client| self.peers.callback(client, Callback::Flush(())));
+                let flushes = self
+                    .live_clients()?
+                    .into_iter()
+                    .map(|client| self.peers.callback(client, Callback::Flush(())));
                 join_all(flushes).await.into_iter().try_for_each(|flushed| flushed.map(drop))?;
             }
             MetadataCall::Lock(lock) => return self.lock(from, sender, lock).await,
@@ -383,6 +398,10 @@ impl MetadataServer {
             MetadataCall::MakeRoom(ino) => Box::pin(self.make_room(ino)).await?,
             MetadataCall::Rebalance(ino) => response.rebalanced = Some(Box::pin(self.rebalance(ino)).await?),
             MetadataCall::SetScrubInterval(seconds) => self.set_scrub_interval(seconds)?,
+            MetadataCall::Quota(request) => {
+                let call = request.call.ok_or(Errno::NOSYS)?;
+                response.quota = Some(Box::pin(self.quota(client, call)).await?.into())
+            }
             MetadataCall::Placement(request) => {
                 response.placement = Some(Box::pin(self.placement_for(client, request)).await?)
             }

@@ -49,12 +49,16 @@ impl Task {
 
     /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
     /// `is_paged`: the kernel has put the data into its pages.
-    pub(super) async fn write(&self, handle: u64, offset: u64, data: Bytes, flags: Option<i32>, is_paged: bool) -> Answer {
+    pub(super) async fn write(
+        &self,
+        handle: u64,
+        offset: u64,
+        data: Bytes,
+        flags: Option<i32>,
+        is_paged: bool,
+    ) -> Answer {
         let (client, ino) = (self.client(), self.header.nodeid);
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
-        if self.clears_set_id {
-            Box::pin(client.clear_set_id(ino)).await?;
-        }
         let attempt = || self.write_locked(handle, offset, &data, flags, is_write_back);
         // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
         let (lock, written) =
@@ -80,10 +84,16 @@ impl Task {
     ) -> Result<(Option<Io>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let lock = self.lock(Access::Write, urgent).await?;
+        // A store into a mapping takes no privileges away.
+        if !urgent {
+            self.drop_privileges(self.clears_set_id).await?;
+        }
+        let was_executed =
+            client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence));
+        let at = (flags & libc::O_APPEND == 0).then_some(offset);
+        let _charge = client.charge_write(ino, at, if was_executed { 0 } else { length }).await?;
         let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.is_exclusive()) {
-            _ if client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence)) => {
-                offset..offset + length
-            }
+            _ if was_executed => offset..offset + length,
             Some((cache, lock)) => {
                 let has_failed = cache.state().failure(ino, opened_by(handle)).is_some();
                 self.write_exclusively(

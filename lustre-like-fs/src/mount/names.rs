@@ -1,17 +1,19 @@
 //! Names: making, removing, renaming; extended attributes.
 
 use super::{Answer, Task, empty_answer, unknown};
-use crate::client::once;
+use crate::cache::now;
+use crate::client::{Caller, Charge, idempotent, once};
 use crate::error::Error;
-use crate::mds::ops::rename::EXCHANGE;
-use crate::mds::record::{DIRECTORY, REGULAR, SYMLINK};
+use crate::mds::ops::rename::{EXCHANGE, WHITEOUT};
+use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, SYMLINK};
 use crate::rpc::{Make, MetadataCall, WRITING_HANDLE};
-use crate::wire::{Create, Link, MetaRequest, MetaVerb, Place, Rename, Setxattr};
+use crate::wire::{Attr, Create, Link, MetaRequest, MetaVerb, Place, Rename, Setattr, Setxattr};
 use fuse::Operation;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl Task {
     pub(super) async fn name(&self, operation: Operation) -> Answer {
@@ -47,8 +49,8 @@ impl Task {
                 let entry = self.uncached_entry(&attr);
                 Ok(Box::new(move |reply| reply.entry(&entry)))
             }
-            Operation::ReadDir { offset, size, .. } => self.read_directory(offset, size, false).await,
-            Operation::ReadDirPlus { offset, size, .. } => self.read_directory(offset, size, true).await,
+            Operation::ReadDir { fh, offset, size } => self.read_directory(fh, offset, size, false).await,
+            Operation::ReadDirPlus { fh, offset, size } => self.read_directory(fh, offset, size, true).await,
             _ => unknown(),
         }
     }
@@ -64,12 +66,18 @@ impl Task {
 
     async fn remove(&self, name: OsString, verb: fn(Place) -> MetaVerb) -> Answer {
         let place = self.place(name);
+        self.client().cache().inspect(|cache| cache.state().before_removal(&place));
         let answer = self.done(verb(place.clone())).await?;
-        self.client().cache().inspect(|cache| _ = cache.state().names.take(place.parent, &place.name));
+        self.client().cache().inspect(|cache| cache.state().remove_name(now().steady, &place));
         Ok(answer)
     }
 
     async fn rename(&self, from: Place, to: Place, flags: u32) -> Answer {
+        self.client().cache().inspect(|cache| _ = cache.state().sightings.thread_went_on(self.header.pid));
+        let mut _charge = None;
+        if flags & WHITEOUT != 0 {
+            _charge = self.charge_create(&from).await?;
+        }
         let answer = self
             .done(MetaVerb::Rename(Rename { from: Some(from.clone()), to: Some(to.clone()), flags }))
             .await?;
@@ -87,15 +95,24 @@ impl Task {
         MetadataCall::Make(Make { request, umask, unnamed })
     }
 
+    async fn charge_create(&self, place: &Place) -> Result<Option<Charge>, Error> {
+        // The last daemon has charged it, and may have executed it.
+        match self.client().cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence)) {
+            true => Ok(None),
+            false => self.client().charge_create(place.parent, self.caller).await,
+        }
+    }
+
     async fn make(&self, name: OsString, create: Create, umask: u32) -> Answer {
         let place = self.place(name);
+        let _charge = self.charge_create(&place).await?;
         let call = self.make_call(Create { place: Some(place.clone()), ..create }, umask, false);
         let entry = self.entry(&place, &self.client().entry(call).await?);
         Ok(Box::new(move |reply| reply.entry(&entry)))
     }
 
     /// The kernel asks this where it found no such name. If another node was quicker and the caller does not insist on a
-    /// new file, ESTALE makes the kernel look again: it then opens what is there, with its checks of permission.
+    /// new file, that file is opened. Where the permission for that is in doubt, the kernel has to look again and check it.
     async fn create(&self, name: Option<OsString>, mode: u32, umask: u32, flags: u32) -> Answer {
         let (unnamed, number) = (name.is_none(), self.handle_number(flags.cast_signed()) | WRITING_HANDLE);
         let place = self.place(name.unwrap_or_else(|| "(O_TMPFILE)".into()));
@@ -106,19 +123,62 @@ impl Task {
             ..Create::default()
         };
         let exclusive = OFlags::from_bits_retain(flags).contains(OFlags::EXCL);
-        let reply = match self.client().call(self.make_call(create, umask, unnamed)).await {
-            Err(Error::Errno(Errno::EXIST)) if !exclusive => return Err(Errno::STALE.into()),
-            other => other?.reply,
+        let _charge = self.charge_create(&place).await?;
+        let reply = loop {
+            match self.client().call(self.make_call(create.clone(), umask, unnamed)).await {
+                Err(Error::Errno(Errno::EXIST)) if !exclusive => {}
+                other => break other?.reply,
+            }
+            match Box::pin(self.open_existing(&place, number, flags.cast_signed())).await {
+                Err(Error::Errno(Errno::NOENT)) => {}
+                opened => return opened,
+            }
         };
         // Nobody has written to it: what the metadata server says is all there is.
         let attr = reply.attr.ok_or(Errno::IO)?;
         let entry = match unnamed {
             // The kernel takes the link away itself.
-            true => self.uncached_entry(&crate::wire::Attr { nlink: 1, ..attr }),
+            true => self.uncached_entry(&Attr { nlink: 1, ..attr }),
             false => self.entry(&place, &attr),
         };
         let _ = self.opened.set((entry.nodeid, number));
         let flags = self.open_flags(entry.nodeid, number, flags.cast_signed());
+        Ok(Box::new(move |reply| reply.created(&entry, number, flags)))
+    }
+
+    async fn open_existing(&self, place: &Place, number: u64, flags: i32) -> Answer {
+        let client = self.client();
+        let found = client.call(idempotent(MetaVerb::Lookup(place.clone()))).await?;
+        let Attr { ino, mode, uid, gid, .. } = found.reply.attr.ok_or(Errno::IO)?;
+        let bits = match uid == self.caller.uid {
+            true => mode >> 6,
+            // It may have an ACL, or be protected by a sticky directory.
+            false
+                if found.may_have_xattrs || client.getattr(place.parent).await?.mode & libc::S_ISVTX != 0 =>
+            {
+                0
+            }
+            false if self.is_in_group(gid) => mode >> 3,
+            false => mode >> 3 & mode,
+        };
+        if mode & KIND_MASK != REGULAR
+            || bits & 0o6 != 0o6
+            || mode & (libc::S_ISUID | libc::S_ISGID | 0o111) != 0
+        {
+            return Err(self.retry_create());
+        }
+        client.call(MetadataCall::OpenForWriting(client.handle(ino, number))).await?;
+        // The kernel takes the file for new, and so does not truncate it.
+        let attr = match flags & libc::O_TRUNC {
+            0 => client.getattr(ino).await,
+            _ => client.setattr(client.caller(0, 0), Setattr { ino, ..Setattr::default() }, Some(0)).await,
+        };
+        if attr.is_err() {
+            self.mount.locks.release(ino, number).await?;
+        }
+        let entry = self.uncached_entry(&attr?);
+        let _ = self.opened.set((ino, number));
+        let flags = self.open_flags(ino, number, flags) & !fuse::open_flags::KEEP_CACHE;
         Ok(Box::new(move |reply| reply.created(&entry, number, flags)))
     }
 
@@ -127,15 +187,29 @@ impl Task {
         let (value, size) = match operation {
             Operation::SetXattr { name, value, flags } => {
                 let set = Setxattr { place: Some(self.place(name)), value: value.to_vec(), flags };
-                return self.done(MetaVerb::Setxattr(set)).await;
+                if self.clears_set_id {
+                    Box::pin(self.clear_set_group_id()).await?;
+                }
+                // Otherwise the server judges by the caller's first group.
+                let uid = if self.mount.judges_acls.load(Relaxed) { 0 } else { self.caller.uid };
+                self.client().change(Caller { uid, ..self.caller }, MetaVerb::Setxattr(set)).await?;
+                self.client().forget_file(ino);
+                return empty_answer();
             }
             Operation::RemoveXattr { name } => {
                 return self.done(MetaVerb::Removexattr(self.place(name))).await;
             }
             Operation::GetXattr { name, size } => {
-                (self.client().ask(MetaVerb::Getxattr(self.place(name))).await?.data, size)
+                match self.client().ask(MetaVerb::Getxattr(self.place(name))).await {
+                    // An inode that has been removed has none.
+                    Err(Error::Errno(Errno::NOENT)) => return Err(Errno::NODATA.into()),
+                    reply => (reply?.data, size),
+                }
             }
-            Operation::ListXattr { size } => (self.client().ask(MetaVerb::Listxattr(ino)).await?.data, size),
+            Operation::ListXattr { size } => match self.client().ask(MetaVerb::Listxattr(ino)).await {
+                Err(Error::Errno(Errno::NOENT)) => (Vec::new(), size),
+                reply => (reply?.data, size),
+            },
             _ => return unknown(),
         };
         match size as usize {

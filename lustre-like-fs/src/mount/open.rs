@@ -1,18 +1,23 @@
 //! Open files: open, release, fsync, fallocate, lseek.
 
-use super::{Answer, Shared, Task, empty_answer, stale_if_gone, unknown};
+use super::{Answer, Shared, Task, empty_answer, unknown};
 use crate::cache::Cache;
 use crate::client::idempotent;
 use crate::error::Error;
-use crate::rpc::{Access, CACHING_HANDLE, MetadataCall, WRITING_HANDLE};
+use crate::rpc::{Access, CACHING_HANDLE, EXECUTING_HANDLE, MetadataCall, WRITING_HANDLE};
 use crate::wire::MetaVerb;
 use fuse::{Operation, open_flags};
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// Set in the number of a handle whose reads and writes go through the page cache, also while other nodes use the file.
 const BUFFERED: u64 = 1 << 62;
+/// The kernel's flag for the open of execve(2).
+const OPEN_FOR_EXEC: i32 = 0x20;
+/// A kernel releases a file only after close(2) or the exit has returned, so ETXTBSY has to last for this long.
+const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
 impl Shared {
     /// What close(2) reports: the loss of a write, if one is known.
@@ -29,7 +34,7 @@ impl Shared {
 
 /// The number of the request that has opened a handle.
 pub(super) fn opened_by(handle: u64) -> u64 {
-    handle & !(BUFFERED | WRITING_HANDLE | CACHING_HANDLE)
+    handle & !(BUFFERED | WRITING_HANDLE | CACHING_HANDLE | EXECUTING_HANDLE)
 }
 
 fn may_be_mapped(flags: i32) -> bool {
@@ -49,6 +54,10 @@ impl Task {
             Operation::FsyncDir { .. } => Box::pin(client.sync_metadata()).await?,
             Operation::Fallocate { offset, length, mode, .. } => {
                 let _lock = client.io(ino, Access::Write).await?;
+                self.drop_privileges(self.caller.uid != 0).await?;
+                let takes_space = mode & libc::FALLOC_FL_PUNCH_HOLE.cast_unsigned() == 0;
+                let _charge =
+                    client.charge_write(ino, Some(offset), if takes_space { length } else { 0 }).await?;
                 Box::pin(client.allocate_open(ino, mode, offset, length)).await?
             }
             _ => return unknown(),
@@ -80,12 +89,14 @@ impl Task {
 
     /// Before Linux 6.6 only a file that uses the page cache can have shared mappings.
     pub(super) fn handle_number(&self, flags: i32) -> u64 {
-        let is_buffered =
-            may_be_mapped(flags) && self.client().cache().is_some() && !self.mount.maps_direct_files.load(Relaxed);
+        let is_buffered = may_be_mapped(flags)
+            && self.client().cache().is_some()
+            && !self.mount.maps_direct_files.load(Relaxed);
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         self.client().handle_number(self.caller)
             | if is_buffered { BUFFERED } else { 0 }
             | if writes { WRITING_HANDLE } else { 0 }
+            | if flags & OPEN_FOR_EXEC != 0 { EXECUTING_HANDLE } else { 0 }
     }
 
     /// A file that is large or is being written is open for direct I/O, so that every read and write reaches the daemon,
@@ -99,6 +110,21 @@ impl Task {
             | (if cacheable.keep { open_flags::KEEP_CACHE } else { 0 })
     }
 
+    /// Repeats an attempt to write to a program that runs on another node, or to run one that is being written there.
+    pub(super) async fn unless_busy<T, Attempt: Future<Output = Result<T, Error>>>(
+        &self,
+        attempt: impl Fn() -> Attempt,
+    ) -> Result<T, Error> {
+        let mut pause = Duration::from_millis(1);
+        loop {
+            match attempt().await {
+                Err(Error::Errno(Errno::TXTBSY)) if pause < RELEASE_WAIT => tokio::time::sleep(pause).await,
+                result => return result,
+            }
+            pause *= 2;
+        }
+    }
+
     async fn open(&self, flags: i32) -> Answer {
         let (ino, number) = (self.header.nodeid, self.handle_number(flags));
         let handle = self.client().handle(ino, number);
@@ -106,7 +132,9 @@ impl Task {
             0 => idempotent(MetaVerb::Open(handle)),
             _ => MetadataCall::OpenForWriting(handle),
         };
-        self.client().call(call).await.map_err(stale_if_gone)?;
+        self.unless_busy(|| self.client().call(call.clone()))
+            .await
+            .map_err(|error| self.retry_if_gone(error))?;
         let _ = self.opened.set((ino, number));
         let flags = self.open_flags(ino, number, flags);
         Ok(Box::new(move |reply| reply.opened(number, flags)))

@@ -9,6 +9,11 @@ pub trait Processes: Send + Sync {
     /// A procfs of that namespace.
     fn procfs(&self) -> PathBuf;
 
+    /// Where this daemon finds the mount.
+    fn mount_point(&self) -> Option<PathBuf> {
+        None
+    }
+
     /// Makes the pid of a process on another node exist there for a few seconds, because the kernel reports no other pid
     /// in `F_GETLK`. False if that failed.
     fn make_visible(&self, pid: Pid) -> Pin<Box<dyn Future<Output = bool> + Send + '_>>;
@@ -56,4 +61,27 @@ pub(super) fn is_exiting(processes: &dyn Processes, thread: u32) -> bool {
         .next()
         .and_then(|rest| rest.split_whitespace().nth(6)?.parse().ok());
     flags.is_some_and(|flags: i64| flags & i64::from(libc::PF_EXITING) != 0)
+}
+
+/// False if the thread is known to be in another system call.
+pub(super) fn may_be_renaming(processes: &dyn Processes, thread: u32) -> bool {
+    #[cfg(target_arch = "x86_64")]
+    // The last three are those of 32-bit programs.
+    const RENAMES: [libc::c_long; 6] =
+        [libc::SYS_rename, libc::SYS_renameat, libc::SYS_renameat2, 38, 302, 353];
+    #[cfg(not(target_arch = "x86_64"))]
+    // The second is renameat.
+    const RENAMES: [libc::c_long; 2] = [libc::SYS_renameat2, 38];
+    let call =
+        std::fs::read_to_string(processes.procfs().join(format!("{thread}/syscall"))).unwrap_or_default();
+    let number = call.split(' ').next().and_then(|number| number.parse().ok());
+    number.is_none_or(|number: libc::c_long| number < 0 || RENAMES.contains(&number))
+}
+
+/// Whether the thread is known to have this supplementary group.
+pub(super) fn has_group(processes: &dyn Processes, thread: u32, gid: u32) -> bool {
+    let status = std::fs::read(processes.procfs().join(format!("{thread}/status"))).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
+    groups.split_whitespace().any(|group| group.parse() == Ok(gid))
 }

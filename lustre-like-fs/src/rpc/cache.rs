@@ -1,7 +1,7 @@
 //! The cache protocol: what a caching client adds to its metadata requests, the locks it gets, and the server's callbacks.
 
 use super::{Extent, Response, Sender};
-use crate::wire::{MetaRequest, Operation};
+use crate::wire::{MetaRequest, Operation, Place};
 use base::NodeId;
 use dlm::Mode;
 use fabric::ServiceId;
@@ -13,6 +13,8 @@ pub const CALLBACKS: ServiceId = ServiceId(0x100);
 pub const CACHING_HANDLE: u64 = 1 << 63;
 /// Set in the numbers of the handles that a mount has opened for writing. The numbers of FUSE requests are even.
 pub const WRITING_HANDLE: u64 = 1;
+/// Set in the number of a caching client's handle, open for reading, if the file runs as a program.
+pub const EXECUTING_HANDLE: u64 = 1 << 61;
 /// How long the kernel may use a name or attributes without asking.
 pub const KERNEL_VALID: Duration = Duration::from_secs(2);
 /// The kernel starts that time when the calling thread next runs. This is allowed for the delay.
@@ -191,7 +193,7 @@ pub struct CallbackRequest {
     /// Of the client that is meant.
     #[prost(uint64, tag = "33")]
     pub incarnation: u64,
-    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38")]
+    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40")]
     pub call: Option<Callback>,
     /// The sender understands [`CallbackResponse::kept`].
     #[prost(bool, tag = "64")]
@@ -215,6 +217,26 @@ pub enum Callback {
     /// Comes before `RevokeAll`: give up the locks that cache records. I/O under the others may need the server to end.
     #[prost(message, tag = "38")]
     RevokeCaching(()),
+    #[prost(message, tag = "39")]
+    Moved(Moved),
+    /// Give up all quota credit from before this [`super::Round`], and then as `Flush`.
+    #[prost(uint64, tag = "40")]
+    Settle(super::Round),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Moved {
+    #[prost(message, repeated, tag = "1")]
+    pub directories: Vec<MovedDirectory>,
+}
+
+/// A directory that has been renamed, and its new name.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct MovedDirectory {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    #[prost(message, required, tag = "2")]
+    pub place: Place,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,8 +1,8 @@
 //! To and from the metadata server.
 
 use super::{
-    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, Make, ObjectRef, ObjectStat, Registration, Report,
-    Response, Resume, Sender, Standing, Verifier,
+    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, Make, ObjectRef, ObjectStat, QuotaRequest,
+    QuotaResponse, Registration, Report, Response, Resume, Sender, Standing, Verifier,
 };
 use crate::admin;
 use crate::health::{Health, Rebalanced};
@@ -19,7 +19,7 @@ pub struct MetadataRequest {
     pub sender: Sender,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65"
     )]
     pub call: Option<MetadataCall>,
     /// From a caching client.
@@ -108,6 +108,9 @@ pub enum MetadataCall {
     /// In seconds; 0: never.
     #[prost(uint64, tag = "63")]
     SetScrubInterval(u64),
+    /// It never waits for a cache lock, unless it sets a directory's quota.
+    #[prost(message, tag = "65")]
+    Quota(QuotaRequest),
 }
 
 impl MetadataCall {
@@ -169,6 +172,14 @@ impl MetadataCall {
 
     pub fn is_cacheable(&self) -> bool {
         self.subject() != 0
+    }
+
+    /// Whether it takes an inode number.
+    pub fn creates(&self) -> bool {
+        match self.verb() {
+            Some(MetaVerb::Rename(rename)) => rename.flags & crate::mds::ops::rename::WHITEOUT != 0,
+            verb => matches!(verb, Some(MetaVerb::Create(_))),
+        }
     }
 
     pub fn is_read_only(&self) -> bool {
@@ -349,7 +360,7 @@ pub struct MetadataResponse {
     pub length: u64,
     #[prost(message, optional, tag = "40")]
     pub cache: Option<CacheResponse>,
-    /// After `Getattr` of a directory.
+    /// After `Getattr` or `Readdir` of a directory.
     #[prost(message, required, tag = "41")]
     pub names: NamesVersion,
     /// It comes from the client's own cache.
@@ -368,6 +379,13 @@ pub struct MetadataResponse {
     pub health: Option<Box<Health>>,
     #[prost(message, optional, tag = "48")]
     pub rebalanced: Option<Rebalanced>,
+    /// These two are of the inode after `Getattr`, and of a regular file in `reply`.
+    #[prost(uint64, tag = "49")]
+    pub tree: u64,
+    #[prost(bool, tag = "50")]
+    pub may_have_xattrs: bool,
+    #[prost(message, optional, boxed, tag = "51")]
+    pub quota: Option<Box<QuotaResponse>>,
 }
 
 /// How many names a directory has gained and lost. Replacing one counts as both.

@@ -90,13 +90,30 @@ impl State {
         // An earlier reply that the kernel has not processed yet may still make the name valid, so its record stays.
         if !valid.is_zero() {
             self.names.give(*parent, name, ino, now.steady, valid);
+            if ino != 0 {
+                self.sightings.add(ino, place, now.steady + valid + KERNEL_DELAY, None);
+            }
             self.log.set_valid_until(now.steady + KERNEL_VALID + KERNEL_DELAY);
         }
         valid
     }
 
+    /// The kernel is about to remove a name. What it stands for keeps the attributes that it has now.
+    pub fn before_removal(&mut self, place: &Place) {
+        if let Some(attr) = self.sightings.at(place).and_then(|ino| self.attributes(ino)) {
+            self.inodes.update(&attr);
+        }
+    }
+
+    /// The kernel has removed it.
+    pub fn remove_name(&mut self, now: Duration, place: &Place) {
+        self.names.take(place.parent, &place.name);
+        self.sightings.at(place).inspect(|ino| _ = self.sightings.remove(now, *ino));
+    }
+
     /// The kernel is about to move a name, or swap two. Returns the directories whose attributes must be dropped for that.
     pub fn move_names(&mut self, moves: &[(&Place, &Place)]) -> Vec<u64> {
+        self.sightings.moved(moves);
         let given: Vec<_> = moves.iter().map(|(from, _)| self.names.take(from.parent, &from.name)).collect();
         let mut doubtful = Vec::new();
         for (given, (_, Place { parent, name })) in given.into_iter().zip(moves) {
@@ -112,18 +129,11 @@ impl State {
         doubtful
     }
 
-    pub fn count_lookup(&mut self, ino: u64) {
-        *self.lookups.entry(ino).or_default() += 1;
-    }
-
-    pub fn forget(&mut self, ino: u64, lookups: u64) {
-        let left = self.lookups.remove(&ino).unwrap_or(0).saturating_sub(lookups);
-        self.lookups.extend((left > 0).then_some((ino, left)));
-    }
-
-    /// Whether the kernel has the inode, or a reply that is about to create it.
-    pub fn kernel_knows(&self, ino: u64) -> bool {
-        self.lookups.contains_key(&ino)
+    /// Forgets what has expired. True if something is left.
+    pub fn sweep(&mut self, now: Duration) -> bool {
+        // A lookup that waits for the server needs the sightings of its start.
+        let oldest = self.requests.keys().next().map_or(now, |number| Duration::from_nanos(*number));
+        self.names.sweep(now) | self.sightings.sweep(oldest.min(now))
     }
 
     pub fn open(&mut self, ino: u64) -> Cacheable {

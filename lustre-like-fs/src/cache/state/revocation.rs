@@ -31,8 +31,12 @@ pub enum Step {
 }
 
 impl State {
-    pub fn is_being_revoked(&self, ino: u64) -> bool {
-        self.records.entries.get(&ino).is_some_and(|entry| entry.is_being_revoked)
+    /// Whether a revocation waits for the file's buffers. While it invalidates pages, which are written back one by one, they gather.
+    pub fn awaits_writes(&self, ino: u64) -> bool {
+        self.records
+            .entries
+            .get(&ino)
+            .is_some_and(|entry| entry.is_being_revoked && entry.invalidations.0 == 0)
     }
 
     pub fn begin_revocation(&mut self, lock: LockRef) {

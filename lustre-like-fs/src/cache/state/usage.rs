@@ -9,9 +9,12 @@ use crate::rpc::Access;
 use dlm::Mode;
 use std::time::Duration;
 
-/// A request is let in under the old lock after this time, which doubles with every further pass that this causes.
+/// A request is let in under the old lock when the invalidation has written nothing back for this time, which doubles with every
+/// further pass that this causes.
 const GRACE: Duration = Duration::from_millis(1);
-const GRACE_DOUBLINGS_MAX: u32 = 7;
+const GRACE_DOUBLINGS_MAX: u32 = 4;
+/// Others write pages back too, so that puts it off by so many times the grace at most.
+const GRACES_MAX: u32 = 500;
 /// Pages stay for as long as it took to fill them, within these bounds.
 const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
 
@@ -27,7 +30,7 @@ pub struct Need {
 
 #[derive(Debug, PartialEq)]
 pub enum Admission {
-    /// Call [`State::begin_use`].
+    /// Call [`State::admit`].
     Now,
     /// Ask again after a change, and after this time at the latest.
     Wait(Duration),
@@ -59,6 +62,7 @@ impl State {
         let Some(entry) = self.records.entries.get(&ino) else { return Admission::Acquire };
         let (is_allowed, (running, passes)) = (self.allows(ino, access), entry.invalidations);
         let grace = GRACE * (1 << passes.min(GRACE_DOUBLINGS_MAX));
+        let due = entry.written_back_at.clamp(since, since + GRACES_MAX * grace) + grace;
         // One instruction may need several pages.
         let is_in_turn = access == Access::Pages && now < entry.held_until;
         match (is_allowed, entry.is_being_revoked) {
@@ -66,10 +70,18 @@ impl State {
             _ if entry.is_reserved => Admission::Wait(Duration::MAX),
             (true, false) => Admission::Now,
             (false, false) => Admission::Acquire,
-            (true, true) if is_in_turn || (running > 0 && now >= since + grace) => Admission::Now,
-            (true, true) if running > 0 => Admission::Wait(since + grace - now),
+            (true, true) if is_in_turn || (running > 0 && now >= due) => Admission::Now,
+            (true, true) if running > 0 => Admission::Wait(due - now),
             (_, true) => Admission::Wait(Duration::MAX),
         }
+    }
+
+    /// [`State::begin_use`] for a request that is admitted.
+    pub fn admit(&mut self, now: Duration, need: Need) -> Mode {
+        if let Some(entry) = self.records.entries.get_mut(&need.ino).filter(|_| need.is_urgent) {
+            entry.written_back_at = now;
+        }
+        self.begin_use(now, need.ino)
     }
 
     /// Keeps the lock on `ino`, which is held, until [`State::end_use`].

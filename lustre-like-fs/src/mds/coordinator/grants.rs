@@ -135,6 +135,10 @@ impl<S: Store> Coordinator<S> {
             Access::Pages => Mode::PR,
         };
         let held = self.table.holder(ino, client).map(|held| held.mode).filter(|held| held.covers(least));
+        // An earlier request waits for all holders to go. They would take turns for ever if they could come back first.
+        if held.is_none() && self.table.is_being_revoked(ino) {
+            return Ok(None);
+        }
         let caching = self.caching_mode(now, client, &inode, least == Mode::CW);
         let mode = caching.filter(|mode| mode.covers(least)).or(held).unwrap_or(least);
         let reads = Reads { inos: vec![ino], keys: vec![record::inline_key(ino)] };

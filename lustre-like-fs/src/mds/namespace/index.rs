@@ -2,7 +2,8 @@
 
 use crate::admin::Settings;
 use crate::mds::queue::Queue;
-use crate::mds::record::{self, Counters, DamageRecord, NodeRecord, ScrubRecord};
+use crate::mds::record::{self, Counters, DamageRecord, NodeRecord, QuotaRecord, ScrubRecord};
+use crate::quota::{Subject, Usage};
 use crate::rpc::ObjectId;
 use crate::wire::Handle;
 use base::NodeId;
@@ -31,10 +32,14 @@ pub struct Index {
     pub damaged: BTreeMap<ObjectId, DamageRecord>,
     pub format: u32,
     pub scrub: ScrubRecord,
+    pub quotas: BTreeMap<Subject, QuotaRecord>,
+    pub usage: BTreeMap<Subject, Usage>,
+    /// The inodes below this number are in `usage`.
+    pub counted: u64,
 }
 
 impl Index {
-    pub const PREFIXES: [&[u8]; 11] = [
+    pub const PREFIXES: [&[u8]; 14] = [
         record::PURGES,
         record::REFRESHES,
         record::LOCKS,
@@ -46,6 +51,9 @@ impl Index {
         record::DAMAGE,
         record::FORMAT,
         record::SCRUB,
+        record::QUOTAS,
+        record::USAGE,
+        record::COUNTED,
     ];
 
     /// The handles of a file, and whether they may write, including the one that keeps a replaced file.
@@ -64,6 +72,7 @@ impl Index {
     pub fn follow(&mut self, key: &[u8], value: Option<&[u8]>) {
         let (prefix, rest) = key.split_at(1);
         let number = rest.first_chunk().copied().map_or(0, u64::from_be_bytes);
+        let subject = || Subject { id: number, kind: rest.last().copied().unwrap_or(0).into() };
         match prefix {
             record::PURGES => self.purges.set(number, value.is_some()),
             record::REFRESHES => {
@@ -101,18 +110,23 @@ impl Index {
                     ino: number,
                     stripe: rest.last_chunk().copied().map_or(0, u32::from_be_bytes),
                 };
-                match value {
-                    Some(value) => {
-                        self.damaged.insert(object, DamageRecord::decode(value).unwrap_or_default())
-                    }
-                    None => self.damaged.remove(&object),
-                };
+                store(&mut self.damaged, object, value);
             }
             record::FORMAT => self.format = u32::decode(value.unwrap_or_default()).unwrap_or_default(),
             record::SCRUB => self.scrub = ScrubRecord::decode(value.unwrap_or_default()).unwrap_or_default(),
+            record::QUOTAS => store(&mut self.quotas, subject(), value),
+            record::USAGE => store(&mut self.usage, subject(), value),
+            record::COUNTED => self.counted = u64::decode(value.unwrap_or_default()).unwrap_or_default(),
             _ => {}
         }
     }
+}
+
+fn store<K: Ord, M: Message + Default>(records: &mut BTreeMap<K, M>, key: K, value: Option<&[u8]>) {
+    match value {
+        Some(value) => records.insert(key, M::decode(value).unwrap_or_default()),
+        None => records.remove(&key),
+    };
 }
 
 fn set<T: Ord>(members: &mut BTreeSet<T>, member: T, present: bool) {

@@ -36,10 +36,7 @@ impl<S: Store> Change<'_, S> {
         let mut inode = self.new_inode(create, &directory)?;
         self.inherit_acl(&mut inode, &directory, make.map_or(0, |make| make.umask))?;
         if inode.is_directory() {
-            if directory.nlink >= LINKS_MAX {
-                return Err(Errno::MLINK.into());
-            }
-            directory.nlink += 1;
+            directory.nlink = directory.nlink.checked_add(1).ok_or(Errno::MLINK)?;
         }
         if unnamed {
             (inode.nlink, inode.awaits_name) = (0, true);
@@ -89,6 +86,7 @@ impl<S: Store> Change<'_, S> {
             last_name: create.place.clone(),
             never_had_xattrs: true,
             copies: directory.copies,
+            tree: directory.tree,
             ..Inode::default()
         };
         let pattern = create.pattern.as_ref().or(directory.pattern.as_ref());
@@ -129,6 +127,9 @@ impl<S: Store> Change<'_, S> {
         let mut directory = self.directory(place.parent)?;
         if self.link_at(directory.ino, &place.name)?.is_some() {
             return Err(Errno::EXIST.into());
+        }
+        if inode.tree != directory.tree {
+            return Err(Errno::XDEV.into());
         }
         inode.nlink += 1;
         inode.last_name = Some(place.clone());

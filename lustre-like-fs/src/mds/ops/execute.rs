@@ -17,6 +17,10 @@ impl<S: Store> Change<'_, S> {
             MetadataCall::Namespace(MetaRequest { verb: Some(MetaVerb::Getattr(ino)), .. }) => {
                 return self.inode(*ino).map(Self::response);
             }
+            MetadataCall::Namespace(MetaRequest { verb: Some(MetaVerb::Readdir(readdir)), .. }) => {
+                let names = self.directory(readdir.ino)?.names_version();
+                return Ok(MetadataResponse { names, ..self.readdir(readdir)?.into() });
+            }
             MetadataCall::Namespace(request) => self.execute_verb(request.verb.as_ref().ok_or(Errno::NOSYS)?),
             MetadataCall::Make(make) => self.make(make),
             MetadataCall::OpenForWriting(handle) => self.open(handle, true),
@@ -69,6 +73,8 @@ impl<S: Store> Change<'_, S> {
             reply: Self::reply(&inode),
             names: inode.names_version(),
             copies: inode.copies,
+            tree: inode.tree,
+            may_have_xattrs: !inode.never_had_xattrs,
             objects: inode.objects,
             ..MetadataResponse::default()
         }

@@ -3,20 +3,41 @@
 use crate::error::Error;
 use crate::mds::change::Change;
 use crate::mds::record::{self, Inode};
-use crate::mds::store::Store;
+use crate::mds::store::{Row, Store};
+use crate::rpc::{CACHING_HANDLE, EXECUTING_HANDLE};
 use crate::wire::{Handle, MetaReply};
+use rustix::io::Errno;
 
 impl<S: Store> Change<'_, S> {
     /// Records a handle. Idempotent. A reader leaves the inode as it is, so a client can do this under a shared lock.
     pub(crate) fn open(&mut self, handle: &Handle, writes: bool) -> Result<MetaReply, Error> {
         let mut inode = self.inode(handle.ino)?;
         if inode.is_regular() && self.read(&record::open_key(handle))?.is_none() {
+            if self.is_busy(&inode, handle, writes)? {
+                return Err(Errno::TXTBSY.into());
+            }
             self.add_handle(&mut inode, handle, writes);
             if writes {
                 self.put(&inode);
             }
         }
         Ok(Self::reply(&inode))
+    }
+
+    /// Whether another node runs what is to be written, or writes what is to be run. Within a node the kernel checks that.
+    fn is_busy(&self, inode: &Inode, handle: &Handle, writes: bool) -> Result<bool, Error> {
+        let executes = |handle: &Handle| !handle.handle & (CACHING_HANDLE | EXECUTING_HANDLE) == 0;
+        if !(if writes { inode.mode & 0o111 != 0 } else { inode.writers > 0 && executes(handle) }) {
+            return Ok(false);
+        }
+        let conflicts = |(key, value): &Row| {
+            let other = record::open_of_key(key).filter(|other| other.node != handle.node);
+            other.is_some_and(
+                |other| if value == record::WRITER { !writes } else { writes && executes(&other) },
+            )
+        };
+        let prefix = record::opens_prefix(inode.ino);
+        Ok(self.scan(&prefix, &prefix, usize::MAX)?.iter().any(conflicts))
     }
 
     /// The caller puts the inode if it `writes`.

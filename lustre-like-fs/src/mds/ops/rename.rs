@@ -2,15 +2,17 @@
 
 use crate::error::Error;
 use crate::mds::change::{Change, named};
-use crate::mds::record::{Inode, Link, ROOT};
+use crate::mds::record::{self, Inode, Link, ROOT};
 use crate::mds::store::Store;
-use crate::wire::{Handle, MetaReply, Place, Rename};
+use crate::wire::{Create, MetaReply, Place, Rename};
 use rustix::io::Errno;
 
 /// `renameat2` flag: fail if the new name is there.
 pub(crate) const NOREPLACE: u32 = 1;
 /// `renameat2` flag: swap the two names.
 pub(crate) const EXCHANGE: u32 = 2;
+/// `renameat2` flag: leave a whiteout, which is the character device 0, under the old name.
+pub(crate) const WHITEOUT: u32 = 4;
 
 /// A name, and what it stands for.
 struct Named<'a> {
@@ -23,14 +25,16 @@ impl<S: Store> Change<'_, S> {
     /// rename(2), renameat2(2).
     pub(crate) fn rename(&mut self, rename: &Rename) -> Result<MetaReply, Error> {
         let (from, to) = (named(rename.from.as_ref())?, named(rename.to.as_ref())?);
-        if ![0, NOREPLACE, EXCHANGE].contains(&rename.flags) {
+        if ![0, NOREPLACE, EXCHANGE, WHITEOUT, WHITEOUT | NOREPLACE].contains(&rename.flags) {
             return Err(Errno::INVAL.into());
         }
-        self.directory(from.parent)?;
-        self.directory(to.parent)?;
+        // mv(1) then copies, which the quota of the other tree limits.
+        if self.directory(from.parent)?.tree != self.directory(to.parent)?.tree {
+            return Err(Errno::XDEV.into());
+        }
         let source = self.resolve(from)?.ok_or(Errno::NOENT)?;
         let target = self.resolve(to)?;
-        if rename.flags == NOREPLACE && target.is_some() {
+        if rename.flags & NOREPLACE != 0 && target.is_some() {
             return Err(Errno::EXIST.into());
         }
         if target.as_ref().is_some_and(|target| target.inode.ino == source.inode.ino) {
@@ -44,6 +48,9 @@ impl<S: Store> Change<'_, S> {
                 self.exchange(source, target)?;
             }
             (_, target) => self.replace(source, to, target)?,
+        }
+        if rename.flags & WHITEOUT != 0 {
+            self.create(&Create { place: Some(from.clone()), mode: libc::S_IFCHR, ..Create::default() })?;
         }
         Ok(MetaReply::default())
     }
@@ -71,16 +78,18 @@ impl<S: Store> Change<'_, S> {
 
     fn replace(&mut self, source: Named<'_>, to: &Place, target: Option<Named<'_>>) -> Result<(), Error> {
         let Named { place: from, link, mut inode } = source;
-        if let Some(target) = target {
-            check_replaceable(&inode, &target.inode)?;
-            self.remove_replaced(target)?;
-        }
+        target.iter().try_for_each(|target| check_replaceable(&inode, &target.inode))?;
         let mut old_parent = self.directory(from.parent)?;
         self.remove_name(&mut old_parent, &from.name, &link);
         if inode.is_directory() {
             old_parent.nlink = old_parent.nlink.saturating_sub(1);
         }
         self.put(&old_parent);
+        // A name that is replaced exists all the time, so it keeps its place in a listing.
+        if let Some(target) = target {
+            self.turn(&target, &inode)?;
+            return self.drop_replaced(target.inode);
+        }
         let mut new_parent = self.directory(to.parent)?;
         self.add_name(&mut new_parent, &to.name, inode.ino, inode.kind());
         if inode.is_directory() {
@@ -94,21 +103,15 @@ impl<S: Store> Change<'_, S> {
         Ok(())
     }
 
-    fn remove_replaced(&mut self, mut target: Named<'_>) -> Result<(), Error> {
-        let mut parent = self.directory(target.place.parent)?;
-        self.remove_name(&mut parent, &target.place.name, &target.link);
-        if target.inode.is_directory() {
-            parent.nlink = parent.nlink.saturating_sub(1);
-            self.put(&parent);
-            return self.destroy(&target.inode);
+    fn drop_replaced(&mut self, mut inode: Inode) -> Result<(), Error> {
+        if inode.is_directory() {
+            return self.destroy(&inode);
         }
-        self.put(&parent);
-        if self.keeps_replaced && target.inode.nlink == 1 {
-            let handle =
-                Handle { ino: target.inode.ino, node: 0, incarnation: 0, handle: self.now.unsigned_abs() };
-            self.add_handle(&mut target.inode, &handle, false);
+        if self.keeps_replaced && inode.nlink == 1 {
+            let handle = record::passing_handle(inode.ino, self.now);
+            self.add_handle(&mut inode, &handle, false);
         }
-        self.drop_link(target.inode)
+        self.drop_link(inode)
     }
 
     fn exchange(&mut self, one: Named<'_>, other: Named<'_>) -> Result<(), Error> {

@@ -2,7 +2,7 @@
 
 use super::acl;
 use crate::error::Error;
-use crate::mds::change::{Change, check_name, named};
+use crate::mds::change::{Change, NAME_BYTES_MAX};
 use crate::mds::record::{self, Inode};
 use crate::mds::store::{Row, Store};
 use crate::wire::{MetaReply, Place, Setxattr};
@@ -20,7 +20,8 @@ const REPLACE: u32 = 2;
 impl<S: Store> Change<'_, S> {
     /// Sets one.
     pub(crate) fn setxattr(&mut self, set: &Setxattr) -> Result<MetaReply, Error> {
-        let place = named(set.place.as_ref())?;
+        let place = set.place.as_ref().ok_or(Errno::INVAL)?;
+        check_name(&place.name)?;
         let is_acl = [acl::ACCESS, acl::DEFAULT].contains(&&place.name[..]);
         if place.name.starts_with(b"system.") && !is_acl {
             return Err(Errno::OPNOTSUPP.into());
@@ -97,5 +98,14 @@ impl<S: Store> Change<'_, S> {
     fn names(&self, inode: &Inode) -> Result<Vec<u8>, Error> {
         let start = record::xattr_key(inode.ino, &[]).len();
         Ok(self.xattrs(inode)?.iter().flat_map(|(key, _)| key[start..].iter().copied().chain([0])).collect())
+    }
+}
+
+/// Unlike the name of a file, it may contain a slash.
+fn check_name(name: &[u8]) -> Result<(), Errno> {
+    match name.len() {
+        1..=NAME_BYTES_MAX if !name.contains(&0) => Ok(()),
+        0..=NAME_BYTES_MAX => Err(Errno::INVAL),
+        _ => Err(Errno::NAMETOOLONG),
     }
 }

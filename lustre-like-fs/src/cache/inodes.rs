@@ -1,0 +1,54 @@
+//! The inodes that the kernel has, with their last attributes. Pure.
+//!
+//! The servers keep only regular files that are open. What else a program still holds after its removal, such as a FIFO, a
+//! working directory or an `O_PATH` descriptor, is answered from here.
+
+use crate::wire::Attr;
+use std::collections::HashMap;
+
+#[derive(Clone, Copy, Default)]
+struct KernelInode {
+    /// How often the kernel has been given it and not forgotten it.
+    lookups: u64,
+    mode: u32,
+    uid: u32,
+    gid: u32,
+    rdev: u32,
+    size: u64,
+    atime: i64,
+    mtime: i64,
+}
+
+#[derive(Default)]
+pub struct KernelInodes(HashMap<u64, KernelInode>);
+
+impl KernelInodes {
+    pub fn count_lookup(&mut self, attr: &Attr) {
+        self.0.entry(attr.ino).or_default().lookups += 1;
+        self.update(attr);
+    }
+
+    pub fn update(&mut self, &Attr { ino, mode, uid, gid, rdev, size, atime, mtime, .. }: &Attr) {
+        if let Some(known) = self.0.get_mut(&ino) {
+            *known = KernelInode { lookups: known.lookups, mode, uid, gid, rdev, size, atime, mtime };
+        }
+    }
+
+    pub fn forget(&mut self, ino: u64, lookups: u64) {
+        match self.0.get_mut(&ino).filter(|known| known.lookups > lookups) {
+            Some(known) => known.lookups -= lookups,
+            None => drop(self.0.remove(&ino)),
+        }
+    }
+
+    /// Whether the kernel has the inode, or a reply that is about to create it.
+    pub fn contains(&self, ino: u64) -> bool {
+        self.0.contains_key(&ino)
+    }
+
+    /// The attributes of one that has been removed.
+    pub fn removed(&self, ino: u64) -> Option<Attr> {
+        let &KernelInode { mode, uid, gid, rdev, size, atime, mtime, .. } = self.0.get(&ino)?;
+        Some(Attr { ino, mode, nlink: 0, uid, gid, rdev, size, atime, mtime, ctime: mtime, blocks: 0 })
+    }
+}

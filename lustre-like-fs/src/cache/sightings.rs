@@ -1,0 +1,91 @@
+//! The name under which the kernel has lately found each inode, for as long as a system call may be relying on it. Pure.
+
+use crate::wire::Place;
+use std::collections::HashMap;
+use std::time::Duration;
+
+struct Sighting {
+    place: Place,
+    until: Duration,
+    /// The only thread that can use it; `None` if it is cached, or the thread cannot be told from others.
+    thread: Option<u32>,
+}
+
+#[derive(Default)]
+pub struct Sightings {
+    by_ino: HashMap<u64, Sighting>,
+    by_place: HashMap<Place, u64>,
+    /// What each thread's latest lookup has found.
+    by_thread: HashMap<u32, u64>,
+}
+
+impl Sightings {
+    pub fn add(&mut self, ino: u64, place: &Place, until: Duration, thread: Option<u32>) {
+        let mut new = Sighting { place: place.clone(), until, thread };
+        match self.take(ino) {
+            Some(old) if old.place == *place && old.thread != thread && self.is_usable(ino, &old) => {
+                (new.until, new.thread) = (until.max(old.until), None)
+            }
+            _ => {}
+        }
+        self.by_thread.extend(thread.map(|thread| (thread, ino)));
+        self.by_place.insert(place.clone(), ino);
+        self.by_ino.insert(ino, new);
+    }
+
+    fn is_usable(&self, ino: u64, sighting: &Sighting) -> bool {
+        sighting.thread.is_none_or(|thread| self.by_thread.get(&thread) == Some(&ino))
+    }
+
+    fn take(&mut self, ino: u64) -> Option<Sighting> {
+        let sighting = self.by_ino.remove(&ino)?;
+        if self.by_place.get(&sighting.place) == Some(&ino) {
+            self.by_place.remove(&sighting.place);
+        }
+        Some(sighting)
+    }
+
+    /// The thread has gone on from its latest lookup. Returns what that had found.
+    pub fn thread_went_on(&mut self, thread: u32) -> Option<u64> {
+        self.by_thread.remove(&thread)
+    }
+
+    /// Another name than `place` by which a system call may have reached `ino` at `time`. `follows_own`: the caller's previous
+    /// lookup has found it.
+    pub fn other_name(&self, time: Duration, ino: u64, place: &Place, follows_own: bool) -> Option<Place> {
+        let sighting = self.by_ino.get(&ino).filter(|sighting| sighting.place != *place)?;
+        (follows_own || (sighting.thread.is_none() && time < sighting.until)).then(|| sighting.place.clone())
+    }
+
+    /// True if a system call may have reached it by a name at `time`.
+    pub fn remove(&mut self, time: Duration, ino: u64) -> bool {
+        self.take(ino).is_some_and(|sighting| time < sighting.until)
+    }
+
+    pub fn is_at(&self, ino: u64, place: &Place) -> bool {
+        self.at(place) == Some(ino)
+    }
+
+    pub fn at(&self, place: &Place) -> Option<u64> {
+        self.by_place.get(place).copied()
+    }
+
+    /// The kernel has moved a name, or swapped two.
+    pub fn moved(&mut self, moves: &[(&Place, &Place)]) {
+        let taken: Vec<_> = moves
+            .iter()
+            .map(|(from, _)| self.at(from).and_then(|ino| Some((ino, self.take(ino)?))))
+            .collect();
+        for (taken, (_, to)) in taken.into_iter().zip(moves) {
+            taken.into_iter().for_each(|(ino, old)| self.add(ino, to, old.until, old.thread));
+        }
+    }
+
+    /// Forgets what had expired at `time`. True if something is left.
+    pub fn sweep(&mut self, time: Duration) -> bool {
+        self.by_ino.retain(|_, sighting| time < sighting.until);
+        self.by_place.retain(|_, ino| self.by_ino.contains_key(ino));
+        self.by_thread.retain(|_, ino| self.by_ino.contains_key(ino));
+        !self.by_ino.is_empty()
+    }
+}

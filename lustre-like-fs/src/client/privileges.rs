@@ -1,0 +1,52 @@
+//! What a write takes from a program: its file capabilities, and its set-id bits.
+
+use super::Client;
+use crate::error::Error;
+use crate::wire::{Attr, MetaVerb, Place, Setattr};
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// What another node sets on an open file is noticed by writes after at most this time.
+const MODE_VALID: Duration = Duration::from_secs(1);
+const CAPABILITIES: &[u8] = b"security.capability";
+const CHECKED_MAX: usize = 4_096;
+
+/// The files with extended attributes that had no capabilities at a ctime.
+#[derive(Default)]
+pub struct Checked(Mutex<HashMap<u64, i64>>);
+
+impl Client {
+    /// Also clears the `bits` of its mode.
+    pub(crate) async fn drop_privileges(&self, ino: u64, bits: impl Fn(&Attr) -> u32) -> Result<(), Error> {
+        let mut file = self.file(ino).await?;
+        if bits(&file.attr) != 0 || file.fetched.elapsed() >= MODE_VALID {
+            file = Box::pin(self.fetch(ino)).await?.into();
+        }
+        if file.may_have_xattrs && self.checked.0.lock().get(&ino) != Some(&file.attr.ctime) {
+            let place = Place { parent: ino, name: CAPABILITIES.into() };
+            match Box::pin(self.ask(MetaVerb::Removexattr(place))).await {
+                Ok(_) | Err(Error::Errno(Errno::NODATA)) => {}
+                Err(error) => return Err(error),
+            }
+            let mut checked = self.checked.0.lock();
+            if checked.len() >= CHECKED_MAX {
+                checked.clear();
+            }
+            checked.insert(ino, file.attr.ctime);
+        }
+        let mode = file.attr.mode & !bits(&file.attr);
+        if mode != file.attr.mode {
+            let set = Setattr { ino, mode: Some(mode), ..Setattr::default() };
+            Box::pin(self.ask(MetaVerb::Setattr(set))).await?;
+            self.cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(ino));
+        }
+        Ok(())
+    }
+
+    /// After a change on this node that the server's reply does not show.
+    pub(crate) fn forget_file(&self, ino: u64) {
+        self.files.remove(ino);
+    }
+}

@@ -1,0 +1,203 @@
+//! Charging creates and writes against quota credit from the leader, and administering quotas.
+
+use super::{Caller, Client, idempotent};
+use crate::error::Error;
+use crate::file_mutex::FileMutex;
+use crate::mds::record::SETGID;
+use crate::quota::{Limits, Quota, Subject, Usage};
+use crate::rpc::{
+    CREDIT_VALID, MetadataResponse, Owner, QuotaCall, QuotaResponse, Reserve, Round, SetQuota, Subjects,
+};
+use crate::wire::MetaVerb;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+const BLOCK: u64 = 4_096;
+/// No file has it, so no quota.
+const NO_USER: u32 = u32::MAX;
+
+/// Credit that has been taken. A settlement waits until it is dropped, when its create or write has happened.
+pub struct Charge {
+    _use: watch::Receiver<()>,
+}
+
+#[derive(Default)]
+pub struct Credits {
+    held: Mutex<Held>,
+    /// By uid.
+    asking: FileMutex,
+}
+
+#[derive(Default)]
+struct Held {
+    by_owner: HashMap<Owner, (Usage, Instant)>,
+    /// There were no limits at all then.
+    unlimited_at: Option<Instant>,
+    round: Round,
+    uses: watch::Sender<()>,
+}
+
+impl Credits {
+    fn is_unlimited(&self) -> bool {
+        self.held.lock().unlimited_at.is_some_and(|asked| asked.elapsed() < CREDIT_VALID)
+    }
+
+    fn take(&self, owner: Owner, needed: Usage) -> Option<Charge> {
+        let held = &mut *self.held.lock();
+        let (credit, asked) = held.by_owner.get_mut(&owner)?;
+        (credit.covers(needed) && asked.elapsed() < CREDIT_VALID).then(|| {
+            *credit = credit.minus(needed);
+            Charge { _use: held.uses.subscribe() }
+        })
+    }
+
+    /// Takes what is `needed` from a reply to a request that was made in `round`, at the time `asked`. `None` if a settlement
+    /// has overtaken it.
+    fn add(
+        &self,
+        Reserve { owner, needed }: Reserve,
+        (round, asked): (Round, Instant),
+        reply: QuotaResponse,
+    ) -> Option<Charge> {
+        let held = &mut *self.held.lock();
+        if ![round, reply.round].contains(&held.round) {
+            return None;
+        }
+        held.by_owner.retain(|_, (_, asked)| asked.elapsed() < CREDIT_VALID);
+        match reply.credit {
+            Some(credit) => drop(held.by_owner.insert(owner, (credit.minus(needed), asked))),
+            None => held.unlimited_at = Some(asked),
+        }
+        Some(Charge { _use: held.uses.subscribe() })
+    }
+
+    /// Returns when all that has been charged has happened.
+    pub async fn revoke(&self, round: Round) {
+        let old = std::mem::replace(&mut *self.held.lock(), Held { round, ..Held::default() });
+        old.uses.closed().await;
+    }
+}
+
+impl Client {
+    async fn call_quota(&self, call: QuotaCall) -> Result<QuotaResponse, Error> {
+        Ok(*self.peers.metadata(call.into()).await?.quota.unwrap_or_default())
+    }
+
+    async fn charge(&self, owner: Owner, needed: Usage) -> Result<Option<Charge>, Error> {
+        if let Some(charge) = self.credits.take(owner, needed) {
+            return Ok(Some(charge));
+        }
+        let (_turn, reserve, mut has_flushed) =
+            (self.credits.asking.lock(owner.uid.into()).await, Reserve { owner, needed }, false);
+        while !self.credits.is_unlimited() {
+            if let Some(charge) = self.credits.take(owner, needed) {
+                return Ok(Some(charge));
+            }
+            let asked = (self.credits.held.lock().round, Instant::now());
+            let reply = match Box::pin(self.call_quota(QuotaCall::Reserve(reserve))).await {
+                // A leader of format 2 has no quotas.
+                Err(Error::Errno(Errno::NOSYS)) => QuotaResponse::default(),
+                // The leader may not have heard yet of files that were removed here.
+                Err(Error::Errno(Errno::DQUOT))
+                    if !has_flushed && self.cache().is_some_and(|cache| cache.state().has_changes()) =>
+                {
+                    Box::pin(self.sync_metadata()).await?;
+                    has_flushed = true;
+                    continue;
+                }
+                reply => reply?,
+            };
+            if let Some(charge) = self.credits.add(reserve, asked, reply) {
+                return Ok(Some(charge));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn inode_of(&self, ino: u64) -> Result<MetadataResponse, Error> {
+        Box::pin(self.call(idempotent(MetaVerb::Getattr(ino)))).await
+    }
+
+    /// For a new inode in `directory`.
+    pub(crate) async fn charge_create(
+        &self,
+        directory: u64,
+        caller: Caller,
+    ) -> Result<Option<Charge>, Error> {
+        if self.credits.is_unlimited() {
+            return Ok(None);
+        }
+        let MetadataResponse { reply, tree, .. } = self.inode_of(directory).await?;
+        let gid = reply.attr.filter(|attr| attr.mode & SETGID != 0).map_or(caller.gid, |attr| attr.gid);
+        self.charge(Owner { uid: caller.uid, gid, tree }, Usage { bytes: 0, inodes: 1 }).await
+    }
+
+    /// For a write at `offset`, or else at the end. One within a file without holes is free.
+    pub(crate) async fn charge_write(
+        &self,
+        ino: u64,
+        offset: Option<u64>,
+        length: u64,
+    ) -> Result<Option<Charge>, Error> {
+        if length == 0 || self.credits.is_unlimited() {
+            return Ok(None);
+        }
+        let file = self.file(ino).await?;
+        let attr =
+            self.cache().and_then(|cache| cache.state().attributes(ino)).unwrap_or_else(|| file.attr.clone());
+        let filled = if attr.blocks * 512 >= attr.size { attr.size } else { 0 };
+        let (start, end) = (offset.unwrap_or(filled), offset.unwrap_or(filled).saturating_add(length));
+        if end <= filled {
+            return Ok(None);
+        }
+        let bytes = (end.div_ceil(BLOCK) - start.max(filled) / BLOCK).saturating_mul(BLOCK);
+        self.charge(Owner { uid: attr.uid, gid: attr.gid, tree: file.tree }, Usage { bytes, inodes: 0 }).await
+    }
+
+    /// For giving a file to the group `gid`.
+    pub(crate) async fn charge_group(&self, ino: u64, gid: u32) -> Result<Option<Charge>, Error> {
+        if self.credits.is_unlimited() {
+            return Ok(None);
+        }
+        let response = self.inode_of(ino).await?;
+        let attr = self.attributes(&response).await?;
+        if attr.gid == gid {
+            return Ok(None);
+        }
+        let bytes = response.objects.map_or(0, |_| attr.blocks * 512);
+        self.charge(Owner { uid: NO_USER, gid, tree: 0 }, Usage { bytes, inodes: 1 }).await
+    }
+
+    /// Those of the directories that contain `ino`, innermost first.
+    pub(crate) async fn quotas_above(&self, ino: u64) -> Result<Vec<Quota>, Error> {
+        match self.inode_of(ino).await {
+            Ok(MetadataResponse { tree: 0, .. }) | Err(Error::Errno(Errno::NOENT)) => Ok(Vec::new()),
+            response => {
+                let tree = response?.tree;
+                self.sync_metadata().await?;
+                Ok(self.call_quota(QuotaCall::Above(tree)).await?.quotas)
+            }
+        }
+    }
+
+    /// The usage and limits of these subjects, or of all if there are none. A directory without a quota is left out. The first
+    /// call in the life of a filesystem counts all files. The caller checks who may see them.
+    ///
+    /// # Errors
+    /// ENOSYS while a node runs a build without quotas; the metadata server cannot be reached.
+    pub async fn quotas(&self, subjects: Vec<Subject>) -> Result<Vec<Quota>, Error> {
+        Ok(self.call_quota(QuotaCall::List(Subjects { subjects })).await?.quotas)
+    }
+
+    /// Changes limits, or with `None` removes the quota. A directory that gets or loses one is walked first. The caller checks
+    /// who may.
+    ///
+    /// # Errors
+    /// As [`Client::quotas`]; ENOENT, ENOTDIR.
+    pub async fn set_quota(&self, subject: Subject, change: Option<Limits>) -> Result<(), Error> {
+        self.call_quota(QuotaCall::Set(SetQuota { subject, change })).await.map(drop)
+    }
+}

@@ -1,0 +1,107 @@
+//! The usage of each user, group and directory tree. It changes in the same batch as the inodes, so no crash makes it wrong.
+//! Counting starts when it is first needed, with one walk over the inodes.
+
+use super::Namespace;
+use crate::error::Error;
+use crate::mds::record::{self, Inode, QuotaRecord};
+use crate::mds::store::{Batch, Store};
+use crate::quota::{Kind, Subject, Usage};
+use crate::rpc::Owner;
+use prost::Message;
+use std::collections::BTreeMap;
+
+impl Inode {
+    pub(crate) fn owner(&self) -> Owner {
+        Owner { uid: self.uid, gid: self.gid, tree: self.tree }
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Usage { bytes: self.objects.as_ref().map_or(0, |map| map.blocks() * 512), inodes: 1 }
+    }
+}
+
+fn own_subjects(Owner { uid, gid, tree }: Owner) -> impl Iterator<Item = Subject> {
+    let tree = (tree != 0).then(|| Subject::new(Kind::Directory, tree));
+    [Subject::new(Kind::User, uid), Subject::new(Kind::Group, gid)].into_iter().chain(tree)
+}
+
+impl<S: Store> Namespace<S> {
+    /// Adds to a batch what follows from its changes of inodes, each from the first state to the second.
+    pub(super) fn account<'a>(
+        &self,
+        changes: impl Iterator<Item = [Option<&'a Inode>; 2]>,
+        batch: &mut Batch,
+    ) {
+        let mut totals: BTreeMap<Subject, Usage> = BTreeMap::new();
+        for [old, new] in changes {
+            for (inode, apply) in [(old, Usage::minus as fn(_, _) -> _), (new, Usage::plus)] {
+                for (inode, subject) in inode
+                    .iter()
+                    .flat_map(|inode| own_subjects(inode.owner()).map(move |subject| (inode, subject)))
+                {
+                    let total = totals.entry(subject).or_insert_with(|| self.own_usage(subject));
+                    *total = apply(*total, inode.usage());
+                }
+            }
+            if let (Some(root), None) = (old.filter(|old| old.tree == old.ino), new) {
+                batch.insert(
+                    record::subject_key(record::QUOTAS, Subject::new(Kind::Directory, root.ino)),
+                    None,
+                );
+            }
+        }
+        for (subject, total) in
+            totals.into_iter().filter(|(subject, total)| *total != self.own_usage(*subject))
+        {
+            batch.insert(
+                record::subject_key(record::USAGE, subject),
+                (total.inodes > 0).then(|| total.encode_to_vec()),
+            );
+        }
+    }
+
+    /// Counts some more inodes. True once all are.
+    pub(crate) fn count_usage(&mut self) -> Result<bool, Error> {
+        if self.index.counted < u64::MAX {
+            let inodes = self.inodes_from(self.index.counted)?;
+            let next = inodes.last().map_or(u64::MAX, |last| last.ino + 1);
+            let mut batch = Batch::from([(record::COUNTED.to_vec(), Some(next.encode_to_vec()))]);
+            self.account(inodes.iter().map(|inode| [None, Some(inode)]), &mut batch);
+            self.commit(batch)?;
+        }
+        Ok(self.index.counted == u64::MAX)
+    }
+
+    fn own_usage(&self, subject: Subject) -> Usage {
+        self.index.usage.get(&subject).copied().unwrap_or_default()
+    }
+
+    /// As the inodes have it, so without what is being written.
+    pub(crate) fn recorded_usage(&self, subject: Subject) -> Usage {
+        if subject.kind() != Kind::Directory {
+            return self.own_usage(subject);
+        }
+        let trees = self.index.quotas.range(Subject::new(Kind::Directory, 0u64)..).map(|(tree, _)| *tree);
+        let inner = trees.filter(|tree| self.trees_from(tree.id).any(|outer| outer == subject));
+        inner.fold(Usage::default(), |sum, tree| sum.plus(self.own_usage(tree)))
+    }
+
+    /// A tree and those that contain it.
+    pub(crate) fn trees_from(&self, tree: u64) -> impl Iterator<Item = Subject> {
+        let existing = |tree: u64| {
+            Some(Subject::new(Kind::Directory, tree)).filter(|tree| self.index.quotas.contains_key(tree))
+        };
+        std::iter::successors(existing(tree), move |tree| existing(self.index.quotas[tree].outer))
+            .take(self.index.quotas.len())
+    }
+
+    /// All that a file of this owner counts for.
+    pub(crate) fn subjects_of(&self, owner: Owner) -> Vec<Subject> {
+        own_subjects(Owner { tree: 0, ..owner }).chain(self.trees_from(owner.tree)).collect()
+    }
+
+    pub(crate) fn put_quota(&mut self, subject: Subject, quota: Option<QuotaRecord>) -> Result<(), Error> {
+        let row = (record::subject_key(record::QUOTAS, subject), quota.map(|quota| quota.encode_to_vec()));
+        self.commit(Batch::from([row]))
+    }
+}

@@ -1,0 +1,253 @@
+//! Enforces quotas. Clients get credit from what the limits leave. When none is left the leader *settles*: it calls all credit
+//! back and measures the files that are being written. Only then does it refuse.
+
+mod ledger;
+pub mod trees;
+
+use super::background;
+use super::record::{QuotaRecord, ROOT};
+use super::server::MetadataServer;
+use crate::clock::{now_ns, steady_now};
+use crate::error::Error;
+use crate::quota::{Kind, Limits, Quota, Subject, Usage};
+use crate::rpc::{
+    Callback, ClientId, FORMAT, ObjectCall, QuotaCall, QuotaResponse, Reserve, Round, SetQuota,
+};
+use futures_util::future::join_all;
+use ledger::{Ledger, Totals};
+use rustix::io::Errno;
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{sleep, timeout};
+
+/// A client that takes longer to give its credit back keeps it.
+const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// Between two settlements, since each has all clients send what they buffer.
+const SETTLE_PAUSE: Duration = Duration::from_millis(100);
+/// For so long after one, the recorded usage alone may refuse.
+const SETTLED_VALID: Duration = Duration::from_secs(1);
+const FILES_PER_PAGE: usize = 256;
+
+#[derive(Default)]
+pub struct Quotas {
+    /// Locked throughout a settlement.
+    ledger: Mutex<Ledger>,
+    round: AtomicU64,
+    tree_changing: Notify,
+    tree_finished: Notify,
+}
+
+/// What the limits on an owner leave.
+struct Room {
+    subjects: Vec<Subject>,
+    /// By the recorded usage.
+    at_most: Usage,
+    at_least: Usage,
+}
+
+impl MetadataServer {
+    pub(super) async fn quota(&self, client: ClientId, call: QuotaCall) -> Result<QuotaResponse, Error> {
+        let quotas = match call {
+            QuotaCall::Reserve(reserve) => return self.reserve(client, reserve).await,
+            QuotaCall::Set(set) => self.set_quota(set).await.map(|()| Vec::new())?,
+            QuotaCall::List(wanted) => self.list_quotas(wanted.subjects).await?,
+            QuotaCall::Above(tree) => {
+                let trees: Vec<Subject> =
+                    self.namespace(|namespace| Ok(namespace.trees_from(tree).collect()))?;
+                trees.into_iter().map(|tree| self.recorded_quota(tree)).collect::<Result<_, _>>()?
+            }
+        };
+        Ok(QuotaResponse { quotas, ..QuotaResponse::default() })
+    }
+
+    async fn reserve(&self, client: ClientId, reserve: Reserve) -> Result<QuotaResponse, Error> {
+        let (arrived, round) = (steady_now(), self.quotas.round.load(SeqCst));
+        let (has_quotas, is_limited) = self.namespace(|namespace| {
+            let quotas = &namespace.index.quotas;
+            let is_limited = |subject: &Subject| {
+                quotas.get(subject).is_some_and(|quota| quota.limits != Limits::default())
+            };
+            Ok((!quotas.is_empty(), namespace.subjects_of(reserve.owner).iter().any(is_limited)))
+        })?;
+        if !is_limited {
+            return Ok(QuotaResponse {
+                credit: has_quotas.then_some(Usage::UNLIMITED),
+                round,
+                quotas: Vec::new(),
+            });
+        }
+        let (mut ledger, mut has_settled) = (self.quotas.ledger.lock().await, false);
+        loop {
+            if let Some(settled_at) = ledger.settled_at {
+                let (now, Room { subjects, at_most, at_least }) =
+                    (steady_now(), self.room(&ledger, reserve)?);
+                if let Some(credit) = ledger.grant(now, client, &subjects, at_least, reserve.needed) {
+                    let round = self.quotas.round.load(SeqCst);
+                    return Ok(QuotaResponse { credit: Some(credit), round, quotas: Vec::new() });
+                }
+                let is_unused =
+                    subjects.iter().all(|subject| ledger.pending(*subject) == ledger.unrecorded(*subject));
+                let is_exact = has_settled || (settled_at >= arrived && is_unused);
+                if is_exact || (!at_most.covers(reserve.needed) && now < settled_at + SETTLED_VALID) {
+                    return Err(Errno::DQUOT.into());
+                }
+            }
+            self.settle(&mut ledger).await?;
+            has_settled = true;
+        }
+    }
+
+    fn room(&self, ledger: &Ledger, reserve: Reserve) -> Result<Room, Error> {
+        self.namespace(|namespace| {
+            let mut room =
+                Room { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
+            for subject in namespace.subjects_of(reserve.owner) {
+                let Some(QuotaRecord { limits, .. }) = namespace.index.quotas.get(&subject) else { continue };
+                let recorded = namespace.recorded_usage(subject);
+                room.at_most = room.at_most.with(limits.left(recorded), u64::min);
+                room.at_least =
+                    room.at_least.with(limits.left(recorded.plus(ledger.pending(subject))), u64::min);
+                room.subjects.push(subject);
+            }
+            Ok(room)
+        })
+    }
+
+    async fn settle(&self, ledger: &mut Ledger) -> Result<(), Error> {
+        if let Some(last) = ledger.settled_at {
+            sleep((last + SETTLE_PAUSE).saturating_sub(steady_now())).await;
+        }
+        let (began, round): (_, Round) = (steady_now(), now_ns().unsigned_abs());
+        self.quotas.round.store(round, SeqCst);
+        let mut clients: BTreeSet<ClientId> = self.live_clients()?.into_iter().collect();
+        clients.extend(ledger.clients());
+        let ask = |client| async move {
+            let answer = timeout(ANSWER_WAIT, self.peers.callback(client, Callback::Settle(round))).await;
+            matches!(answer, Ok(Ok(_) | Err(Error::Down { .. }))).then_some(client)
+        };
+        let answered: Vec<ClientId> =
+            join_all(clients.into_iter().map(ask)).await.into_iter().flatten().collect();
+        ledger.settle(began, &answered, self.measure_open_files().await?);
+        Ok(())
+    }
+
+    /// What the files that are being written have beyond their recorded sizes.
+    async fn measure_open_files(&self) -> Result<Totals, Error> {
+        let mut measured = Vec::new();
+        for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
+            let mut inodes = self.namespace(|namespace| namespace.inodes(inos))?;
+            inodes.retain(|inode| inode.objects.as_ref().is_some_and(|map| map.stale));
+            let answers = background::ask(self, &inodes, ObjectCall::Stat).await?;
+            for mut inode in inodes {
+                let seen = inode.placed_objects().filter_map(|(object, nodes)| {
+                    let stats = nodes.into_iter().filter_map(|node| answers.get(object.into(), node)?.ok());
+                    stats.map(|seen| seen.stat).max_by_key(|stat| stat.blocks)
+                });
+                let stats: Vec<_> = seen.collect();
+                inode.objects.iter_mut().for_each(|map| _ = map.update(&stats));
+                measured.push((inode.ino, inode.usage()));
+            }
+        }
+        // A file that was closed meanwhile may have its size recorded by now.
+        self.namespace(|namespace| {
+            let mut totals = Totals::new();
+            for (ino, usage) in measured {
+                let Some(inode) = namespace.inode(ino)? else { continue };
+                for subject in namespace.subjects_of(inode.owner()) {
+                    let total = totals.entry(subject).or_default();
+                    *total = total.plus(usage.minus(inode.usage()));
+                }
+            }
+            Ok(totals)
+        })
+    }
+
+    /// Returns when the usage of all inodes is known. An older build would not keep it right.
+    async fn count_usage(&self) -> Result<(), Error> {
+        if self.format()? < FORMAT {
+            return Err(Errno::NOSYS.into());
+        }
+        while !self.namespace(|namespace| namespace.count_usage())? {
+            self.sync().await?;
+        }
+        Ok(())
+    }
+
+    async fn set_quota(&self, SetQuota { subject, change }: SetQuota) -> Result<(), Error> {
+        self.count_usage().await?;
+        let is_tree = Kind::try_from(subject.kind).map_err(|_| Errno::INVAL)? == Kind::Directory;
+        let mut outer = 0;
+        if is_tree && subject.id != ROOT {
+            outer = self.run(|change| Ok(change.inode(change.directory(subject.id)?.parent)?.tree)).await?;
+        }
+        self.namespace(|namespace| {
+            let old = namespace.index.quotas.get(&subject).copied();
+            let kept = old.filter(|old| !old.is_removed);
+            let limits = kept.unwrap_or_default().limits.changed_by(change.unwrap_or_default());
+            let new = match (change, is_tree) {
+                (Some(_), true) => Some(QuotaRecord {
+                    limits,
+                    ..kept.unwrap_or(QuotaRecord { outer, is_changing: true, ..QuotaRecord::default() })
+                }),
+                (None, true) => old.map(|old| QuotaRecord {
+                    limits: Limits::default(),
+                    is_changing: true,
+                    is_removed: true,
+                    ..old
+                }),
+                (Some(_), false) if limits != Limits::default() => {
+                    Some(QuotaRecord { limits, ..QuotaRecord::default() })
+                }
+                (_, false) => None,
+            };
+            namespace.put_quota(subject, new)
+        })?;
+        self.quotas.tree_changing.notify_one();
+        loop {
+            let mut finished = pin!(self.quotas.tree_finished.notified());
+            finished.as_mut().enable();
+            if !self.namespace(|namespace| {
+                Ok(namespace.index.quotas.get(&subject).is_some_and(|quota| quota.is_changing))
+            })? {
+                return self.settle(&mut *self.quotas.ledger.lock().await).await;
+            }
+            // This leader may have stopped.
+            let _ = timeout(ANSWER_WAIT, finished).await;
+        }
+    }
+
+    async fn list_quotas(&self, mut subjects: Vec<Subject>) -> Result<Vec<Quota>, Error> {
+        self.count_usage().await?;
+        let mut ledger = self.quotas.ledger.lock().await;
+        self.settle(&mut ledger).await?;
+        self.namespace(|namespace| {
+            let index = &namespace.index;
+            if subjects.is_empty() {
+                subjects.extend(index.usage.keys().chain(index.quotas.keys()).collect::<BTreeSet<_>>());
+            }
+            subjects
+                .retain(|subject| subject.kind() != Kind::Directory || index.quotas.contains_key(subject));
+            Ok(())
+        })?;
+        let exact = |subject: Subject| {
+            let mut quota = self.recorded_quota(subject)?;
+            quota.usage = quota.usage.plus(ledger.unrecorded(subject));
+            if subject.kind() == Kind::Directory {
+                let path = self.namespace(|namespace| namespace.change(0, |change| change.path(subject.id)));
+                quota.path = path.unwrap_or_default().data;
+            }
+            Ok(quota)
+        };
+        subjects.into_iter().map(exact).collect()
+    }
+
+    fn recorded_quota(&self, subject: Subject) -> Result<Quota, Error> {
+        self.namespace(|namespace| {
+            let limits = namespace.index.quotas.get(&subject).map(|quota| quota.limits).unwrap_or_default();
+            Ok(Quota { subject, usage: namespace.recorded_usage(subject), limits, path: Vec::new() })
+        })
+    }
+}

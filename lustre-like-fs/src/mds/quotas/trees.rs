@@ -1,0 +1,113 @@
+//! Gives the inodes below a directory their tree when its quota is set or removed. A new leader goes on with that.
+
+use crate::error::Error;
+use crate::mds::background::logged;
+use crate::mds::change::Change;
+use crate::mds::record::{self, Inode, QuotaRecord};
+use crate::mds::server::MetadataServer;
+use crate::mds::store::Store;
+use crate::quota::{Kind, Subject};
+use crate::wire::{Entry, Readdir};
+use rustix::io::Errno;
+use std::time::Duration;
+
+/// So many of the largest inodes fit into a log entry.
+const INODES_PER_BATCH: u32 = 32;
+const BATCHES_PER_COMMIT: u64 = 64;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Runs until it is dropped.
+pub async fn run(server: &MetadataServer) {
+    loop {
+        let changing = logged(server.namespace(|namespace| {
+            Ok(namespace
+                .index
+                .quotas
+                .iter()
+                .find(|(_, quota)| quota.is_changing)
+                .map(|(tree, quota)| (*tree, *quota)))
+        }));
+        match changing {
+            Some((tree, quota)) if !logged(finish(server, tree, quota).await.map(|()| true)) => {
+                tokio::time::sleep(RETRY_PAUSE).await
+            }
+            Some(_) => server.quotas.tree_finished.notify_waiters(),
+            None => server.quotas.tree_changing.notified().await,
+        }
+    }
+}
+
+async fn finish(server: &MetadataServer, tree: Subject, quota: QuotaRecord) -> Result<(), Error> {
+    // What is renamed meanwhile may escape one walk.
+    while walk(server, tree.id, if quota.is_removed { quota.outer } else { tree.id }).await? {}
+    server.namespace(|namespace| match namespace.index.quotas.get(&tree).copied() {
+        Some(now) if (now.is_removed, now.outer) == (quota.is_removed, quota.outer) => {
+            let stays = !now.is_removed && namespace.inode(tree.id)?.is_some();
+            namespace.put_quota(tree, stays.then_some(QuotaRecord { is_changing: false, ..now }))
+        }
+        _ => Ok(()),
+    })
+}
+
+/// True if it has changed an inode. A directory comes before its names, so that new files inherit the tree.
+async fn walk(server: &MetadataServer, root: u64, tree: u64) -> Result<bool, Error> {
+    let (mut has_changed, mut directories) =
+        (server.run(|change| change.set_tree(&[root], tree)).await?, vec![root]);
+    let mut batches = 0;
+    while let Some(ino) = directories.pop() {
+        let mut page = Readdir { ino, after: 0, limit: INODES_PER_BATCH };
+        loop {
+            let mut entries = match server.run(|change| change.readdir(&page)).await {
+                Err(Error::Errno(Errno::NOENT)) => break,
+                listing => listing?.entries,
+            };
+            let Some(last) = entries.last() else { break };
+            page.after = last.cookie;
+            skip_inner_trees(server, &mut entries, tree)?;
+            let inos: Vec<u64> = entries.iter().map(|entry| entry.ino).collect();
+            has_changed |= server.run(|change| change.set_tree(&inos, tree)).await?;
+            directories.extend(
+                entries.iter().filter(|entry| entry.kind == record::DIRECTORY).map(|entry| entry.ino),
+            );
+            batches += 1;
+            if batches % BATCHES_PER_COMMIT == 0 {
+                server.sync().await?;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(has_changed)
+}
+
+/// Directories with quotas of their own keep their tree, which lies in the `outer` one from now on.
+fn skip_inner_trees(server: &MetadataServer, entries: &mut Vec<Entry>, outer: u64) -> Result<(), Error> {
+    server.namespace(|namespace| {
+        for entry in std::mem::take(entries) {
+            let inner = Subject::new(Kind::Directory, entry.ino);
+            match namespace.index.quotas.get(&inner).copied() {
+                Some(quota) if quota.outer != outer => {
+                    namespace.put_quota(inner, Some(QuotaRecord { outer, ..quota }))?
+                }
+                Some(_) => {}
+                None => entries.push(entry),
+            }
+        }
+        Ok(())
+    })
+}
+
+impl<S: Store> Change<'_, S> {
+    /// True if one of them had another.
+    fn set_tree(&mut self, inos: &[u64], tree: u64) -> Result<bool, Error> {
+        let mut has_changed = false;
+        for &ino in inos {
+            if let Some(inode) =
+                self.record::<Inode>(&record::inode_key(ino))?.filter(|inode| inode.tree != tree)
+            {
+                self.put(&Inode { tree, ..inode });
+                has_changed = true;
+            }
+        }
+        Ok(has_changed)
+    }
+}

@@ -1,0 +1,140 @@
+//! Reading and changing attributes, truncation, and the figures of `df`.
+
+use super::{Answer, NANOS, Task, fuse_attr};
+use crate::cache::now;
+use crate::client::idempotent;
+use crate::error::Error;
+use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR};
+use crate::rpc::KERNEL_VALID;
+use crate::wire::{Attr, MetaVerb, SetTime, Setattr};
+use rustix::io::Errno;
+use std::time::Duration;
+
+impl Task {
+    pub(super) async fn getattr(&self) -> Answer {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        self.mount.retries.entered(ino);
+        let given = || client.cache()?.state_for_kernel()?.give_attributes(now().steady, ino);
+        let (attr, valid) = match given() {
+            Some(attr) => (attr, KERNEL_VALID),
+            None => {
+                let attr = match Box::pin(self.fetch_attributes()).await {
+                    Err(Error::Errno(Errno::NOENT)) => self.removed_attributes()?,
+                    fetched => fetched?,
+                };
+                given().map_or((attr, Duration::ZERO), |attr| (attr, KERNEL_VALID))
+            }
+        };
+        self.attributes(attr, valid)
+    }
+
+    fn attributes(&self, attr: Attr, valid: Duration) -> Answer {
+        self.client().cache().inspect(|cache| cache.state().inodes.update(&attr));
+        Ok(Box::new(move |reply| reply.attr(&fuse_attr(&attr), valid)))
+    }
+
+    async fn fetch_attributes(&self) -> Result<Attr, Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let response = client.call(idempotent(MetaVerb::Getattr(ino))).await?;
+        let attr = client.attributes(&response).await?;
+        if let Some(cache) = client.cache().filter(|_| attr.mode & KIND_MASK == DIRECTORY) {
+            cache.check_names(ino, response.names).await?;
+        }
+        Ok(attr)
+    }
+
+    pub(super) async fn setattr(&self, set: fuse::SetAttr) -> Answer {
+        let time = |time: fuse::SetTime| match time {
+            fuse::SetTime::Now => SetTime { now: true, at: 0 },
+            fuse::SetTime::At(at) => {
+                let at = at.seconds.saturating_mul(NANOS).saturating_add(i64::from(at.nanos));
+                SetTime { now: false, at }
+            }
+        };
+        let change = Setattr {
+            ino: self.header.nodeid,
+            mode: set.mode,
+            uid: set.uid,
+            gid: set.gid,
+            atime: set.atime.map(time),
+            mtime: set.mtime.map(time),
+            resized: false,
+        };
+        let attr = match set.size {
+            Some(size) => self.unless_busy(|| self.truncate(change.clone(), size)).await?,
+            None => match self.change_attributes(change.clone()).await {
+                Err(Error::Errno(Errno::NOENT)) => self.change_removed(&change).ok_or(Errno::NOENT)?,
+                changed => changed?,
+            },
+        };
+        // Older kernels would take these attributes even after an invalidation.
+        self.attributes(attr, Duration::ZERO)
+    }
+
+    async fn change_attributes(&self, mut change: Setattr) -> Result<Attr, Error> {
+        let mut _charge = None;
+        if change.uid.is_some() || change.gid.is_some() {
+            if let Some(gid) = change.gid.filter(|_| self.caller.uid != 0) {
+                _charge = Box::pin(self.client().charge_group(change.ino, gid)).await?;
+            }
+            Box::pin(self.drop_set_group_id(&mut change)).await?;
+        }
+        self.client().setattr(self.caller, change, None).await
+    }
+
+    async fn truncate(&self, mut change: Setattr, size: u64) -> Result<Attr, Error> {
+        let (client, ino) = (self.client(), change.ino);
+        let lock = client.io_alone(ino).await.map_err(|error| match error {
+            Error::Errno(Errno::STALE) => Errno::NOENT.into(),
+            error => error,
+        })?;
+        self.drop_set_group_id(&mut change).await?;
+        let attr = client.resize(self.caller, lock.as_ref(), change, size).await?;
+        if size == 0 {
+            client.cache().inspect(|cache| cache.state().set_failure(ino, None));
+        }
+        Ok(attr)
+    }
+
+    /// For a FIFO or a directory that a program holds after its removal.
+    fn change_removed(&self, change: &Setattr) -> Option<Attr> {
+        let old = self.client().cache()?.state().inodes.removed(change.ino)?;
+        let time = |set: SetTime| if set.now { now().wall } else { set.at };
+        (old.mode & KIND_MASK != REGULAR).then(|| Attr {
+            mode: change.mode.map_or(old.mode, |mode| old.mode & KIND_MASK | mode & !KIND_MASK),
+            uid: change.uid.unwrap_or(old.uid),
+            gid: change.gid.unwrap_or(old.gid),
+            atime: change.atime.map_or(old.atime, time),
+            mtime: change.mtime.map_or(old.mtime, time),
+            ..old
+        })
+    }
+
+    /// Below a directory with a quota, no more than that leaves.
+    pub(super) async fn statfs(&self) -> Answer {
+        const BLOCK: u64 = 4_096;
+        let (figures, quotas) =
+            tokio::try_join!(self.client().statfs(), self.client().quotas_above(self.header.nodeid))?;
+        let mut statfs = fuse::StatFs {
+            blocks: figures.space.total / BLOCK,
+            bfree: figures.space.free / BLOCK,
+            bavail: figures.space.available / BLOCK,
+            files: figures.inodes.saturating_add(figures.space.available / BLOCK),
+            ffree: figures.space.available / BLOCK,
+            bsize: BLOCK as u32,
+            namelen: crate::mds::change::NAME_BYTES_MAX as u32,
+            frsize: BLOCK as u32,
+        };
+        for quota in quotas.iter().rev() {
+            let left = quota.left();
+            if let Some(bytes) = quota.limits.bytes {
+                (statfs.blocks, statfs.bfree) = (bytes / BLOCK, left.bytes / BLOCK);
+                statfs.bavail = statfs.bavail.min(statfs.bfree);
+            }
+            if let Some(inodes) = quota.limits.inodes {
+                (statfs.files, statfs.ffree) = (inodes, left.inodes);
+            }
+        }
+        Ok(Box::new(move |reply| reply.statfs(&statfs)))
+    }
+}

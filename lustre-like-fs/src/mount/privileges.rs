@@ -1,0 +1,55 @@
+//! Clearing set-id bits and file capabilities as ext4 does, where the kernel leaves that to the filesystem.
+
+use super::{Task, processes};
+use crate::client::idempotent;
+use crate::error::Error;
+use crate::mds::record::{DIRECTORY, KIND_MASK};
+use crate::wire::{Attr, MetaVerb, Setattr};
+use rustix::io::Errno;
+
+impl Task {
+    pub(super) fn is_in_group(&self, gid: u32) -> bool {
+        self.caller.gid == gid || processes::has_group(&*self.mount.processes, self.header.pid, gid)
+    }
+
+    /// The bits that go when a process without privileges changes the file. Set-group-id without group execute stays for
+    /// the members of the group.
+    fn set_id_bits(&self, attr: &Attr) -> u32 {
+        let loses_group =
+            attr.mode & libc::S_ISGID != 0 && (attr.mode & libc::S_IXGRP != 0 || !self.is_in_group(attr.gid));
+        attr.mode & libc::S_ISUID | if loses_group { libc::S_ISGID } else { 0 }
+    }
+
+    /// Before a write or an allocation, under its lock.
+    pub(super) async fn drop_privileges(&self, clears_set_id: bool) -> Result<(), Error> {
+        let bits = |attr: &Attr| if clears_set_id { self.set_id_bits(attr) } else { 0 };
+        self.client().drop_privileges(self.header.nodeid, bits).await
+    }
+
+    /// For a truncation or a change of owner, where the kernel clears only the bits that grant something.
+    pub(super) async fn drop_set_group_id(&self, change: &mut Setattr) -> Result<(), Error> {
+        if self.caller.uid != 0 {
+            let attr = self.stored_attributes().await?;
+            if attr.mode & KIND_MASK != DIRECTORY && self.set_id_bits(&attr) & libc::S_ISGID != 0 {
+                change.mode = Some(change.mode.unwrap_or(attr.mode) & !libc::S_ISGID);
+            }
+        }
+        Ok(())
+    }
+
+    /// Before an ACL is set by a process that the kernel has found not to be in the file's group.
+    pub(super) async fn clear_set_group_id(&self) -> Result<(), Error> {
+        let Attr { ino, mode, .. } = self.stored_attributes().await?;
+        if mode & libc::S_ISGID != 0 {
+            let mode = Some(mode & !libc::S_ISGID);
+            self.client().ask(MetaVerb::Setattr(Setattr { ino, mode, ..Setattr::default() })).await?;
+        }
+        Ok(())
+    }
+
+    /// Without the size of a file that is being written.
+    async fn stored_attributes(&self) -> Result<Attr, Error> {
+        let response = self.client().call(idempotent(MetaVerb::Getattr(self.header.nodeid))).await?;
+        Ok(response.reply.attr.ok_or(Errno::IO)?)
+    }
+}

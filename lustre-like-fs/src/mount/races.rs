@@ -1,0 +1,152 @@
+//! A system call is several requests, and another node may remove or rename its file between them. ESTALE makes the kernel
+//! start the call over, but only once, so the second attempt must not fail in the same way.
+
+use super::{Task, processes};
+use crate::cache::now;
+use crate::client::idempotent;
+use crate::error::Error;
+use crate::mds::record::{self, KIND_MASK, REGULAR};
+use crate::rpc::KERNEL_VALID;
+use crate::wire::{Attr, MetaVerb, Place};
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+/// The threads whose system calls start over. Thread 0 stands for all that are outside the mount's pid namespace.
+#[derive(Default)]
+pub struct Retries {
+    threads: Mutex<HashMap<u32, Retry>>,
+    /// Those that have looked a name up just after this daemon's start.
+    early: Mutex<HashSet<u32>>,
+}
+
+struct Retry {
+    until: Duration,
+    cause: Cause,
+}
+
+#[derive(PartialEq)]
+enum Cause {
+    /// This inode was gone; 0: a name was taken.
+    Gone(u64),
+    /// The lookup of this name was refused.
+    Renamed(Place),
+}
+
+impl Retries {
+    /// Returns the cause of an earlier retry.
+    fn begin(&self, thread: u32, cause: Cause) -> Option<Cause> {
+        let (mut retries, now) = (self.threads.lock(), now().steady);
+        retries.retain(|_, retry| now < retry.until);
+        retries.insert(thread, Retry { until: now + KERNEL_VALID, cause }).map(|old| old.cause)
+    }
+
+    fn has(&self, thread: u32, is_meant: impl Fn(&Cause) -> bool) -> bool {
+        self.threads
+            .lock()
+            .get(&thread)
+            .is_some_and(|retry| is_meant(&retry.cause) && now().steady < retry.until)
+    }
+
+    fn end(&self, thread: u32) {
+        self.threads.lock().remove(&thread);
+    }
+
+    /// A path walk is about to enter the directory: it has looked it up, or asked for its attributes.
+    pub fn entered(&self, directory: u64) {
+        self.threads
+            .lock()
+            .retain(|_, retry| !matches!(&retry.cause, Cause::Renamed(place) if place.parent == directory));
+    }
+}
+
+impl Task {
+    /// The error for an inode that was removed after the kernel looked it up. One that comes again was reached by no path.
+    pub(super) fn retry_if_gone(&self, error: Error) -> Error {
+        let (thread, ino) = (self.header.pid, self.header.nodeid);
+        if error.errno() != Errno::NOENT {
+            return error;
+        }
+        match self.mount.retries.begin(thread, Cause::Gone(ino)) {
+            Some(cause) if cause == Cause::Gone(ino) && thread != 0 => error,
+            _ => Errno::STALE.into(),
+        }
+    }
+
+    /// The error for a name that was created after the kernel found it missing.
+    pub(super) fn retry_create(&self) -> Error {
+        self.mount.retries.begin(self.header.pid, Cause::Gone(0));
+        Errno::STALE.into()
+    }
+
+    /// A lookup that the rest of its system call can rely on.
+    pub(super) async fn find(&self, place: &Place) -> Result<Attr, Error> {
+        let (client, retries, thread, began) =
+            (self.client(), &self.mount.retries, self.header.pid, now().steady);
+        let Some(cache) = client.cache() else { return client.lookup(place.clone()).await };
+        let previous = cache.state().sightings.thread_went_on(thread);
+        let is_unknown = cache.may_continue_predecessor(began) && retries.early.lock().insert(thread);
+        // The refused lookup only revalidated a name, and the kernel asks again without starting over.
+        if retries.has(thread, |cause| matches!(cause, Cause::Renamed(refused) if refused == place)) {
+            retries.end(thread);
+            return Err(Errno::STALE.into());
+        }
+        let attr = match retries.has(thread, |cause| matches!(cause, Cause::Gone(_))) {
+            true => Box::pin(self.find_and_keep(place)).await?,
+            false => client.lookup(place.clone()).await?,
+        };
+        retries.entered(attr.ino);
+        let other = cache.state().sightings.other_name(began, attr.ino, place, previous == Some(attr.ino));
+        if (other.is_some() || is_unknown) && Box::pin(self.would_rename_in_vain(other, &attr)).await {
+            cache.state().sightings.remove(began, attr.ino);
+            retries.begin(thread, Cause::Renamed(place.clone()));
+            // So a call that starts over shows by asking for them.
+            let _ = cache.notifier().invalidate_attributes(place.parent);
+            return Err(Errno::STALE.into());
+        }
+        Ok(attr)
+    }
+
+    /// The servers keep a regular file that this finds for a few seconds, even if it is removed.
+    async fn find_and_keep(&self, place: &Place) -> Result<Attr, Error> {
+        loop {
+            let attr = self.client().lookup(place.clone()).await?;
+            if attr.mode & KIND_MASK != REGULAR {
+                return Ok(attr);
+            }
+            let keep = MetaVerb::Open(record::passing_handle(attr.ino, now().wall));
+            match self.client().peers.metadata(idempotent(keep)).await {
+                Err(Error::Errno(Errno::NOENT)) => {}
+                kept => {
+                    if self.header.pid != 0 {
+                        self.mount.retries.end(self.header.pid);
+                    }
+                    return kept.map(|_| attr);
+                }
+            }
+        }
+    }
+
+    /// If rename(2) finds one inode under both its names, the kernel reports success without asking. That is wrong when
+    /// another node has made that very move in between, so that the `source` is gone. `None`: only the last daemon knew that.
+    async fn would_rename_in_vain(&self, source: Option<Place>, target: &Attr) -> bool {
+        match source {
+            _ if !processes::may_be_renaming(&*self.mount.processes, self.header.pid) => false,
+            Some(source) => !self.client().lookup(source).await.is_ok_and(|attr| attr.ino == target.ino),
+            None => true,
+        }
+    }
+
+    /// The attributes of an inode that the servers no longer have. A regular file that may just have been reached by its
+    /// name is looked up again instead, because its last writes are not known here.
+    pub(super) fn removed_attributes(&self) -> Result<Attr, Error> {
+        let ino = self.header.nodeid;
+        let last = self.client().cache().and_then(|cache| {
+            let mut state = cache.state();
+            let had_name = state.sightings.remove(now().steady, ino);
+            state.inodes.removed(ino).filter(|attr| !had_name || attr.mode & KIND_MASK != REGULAR)
+        });
+        last.ok_or_else(|| self.retry_if_gone(Errno::NOENT.into()))
+    }
+}

@@ -1,0 +1,112 @@
+//! Quotas: limits on the bytes and inodes of a user, a group or a directory tree. See [`crate::Client::quotas`].
+
+use serde::Serialize;
+
+/// What a [`Subject`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    /// The files that a user owns.
+    User = 0,
+    /// The files of a group.
+    Group = 1,
+    /// A directory and all below it.
+    Directory = 2,
+}
+
+/// Whose usage is counted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
+pub struct Subject {
+    /// What `id` is.
+    #[prost(enumeration = "Kind", tag = "1")]
+    pub kind: i32,
+    /// A uid, a gid, or the directory's inode number.
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+}
+
+impl Subject {
+    /// The subject of this kind and id.
+    pub fn new(kind: Kind, id: impl Into<u64>) -> Subject {
+        Subject { kind: kind.into(), id: id.into() }
+    }
+}
+
+/// An amount of space.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Usage {
+    /// What one copy of the regular files takes, as `du` counts it.
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    /// Files of all kinds.
+    #[prost(uint64, tag = "2")]
+    pub inodes: u64,
+}
+
+impl Usage {
+    pub(crate) const UNLIMITED: Usage = Usage { bytes: u64::MAX, inodes: u64::MAX };
+
+    /// Applies `operation` to both the bytes and the inodes.
+    pub(crate) fn with(self, other: Usage, operation: impl Fn(u64, u64) -> u64) -> Usage {
+        Usage { bytes: operation(self.bytes, other.bytes), inodes: operation(self.inodes, other.inodes) }
+    }
+
+    pub(crate) fn plus(self, other: Usage) -> Usage {
+        self.with(other, u64::saturating_add)
+    }
+
+    pub(crate) fn minus(self, other: Usage) -> Usage {
+        self.with(other, u64::saturating_sub)
+    }
+
+    pub(crate) fn covers(self, other: Usage) -> bool {
+        self.bytes >= other.bytes && self.inodes >= other.inodes
+    }
+}
+
+/// Absent: no limit. In a change, absent leaves a limit as it is, and 0 removes it.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Limits {
+    /// On [`Usage::bytes`].
+    #[prost(uint64, optional, tag = "1")]
+    pub bytes: Option<u64>,
+    /// On [`Usage::inodes`].
+    #[prost(uint64, optional, tag = "2")]
+    pub inodes: Option<u64>,
+}
+
+impl Limits {
+    pub(crate) fn changed_by(self, change: Limits) -> Limits {
+        let limit = |new: Option<u64>, old| new.or(old).filter(|limit| *limit > 0);
+        Limits { bytes: limit(change.bytes, self.bytes), inodes: limit(change.inodes, self.inodes) }
+    }
+
+    /// What may be added to `used`.
+    pub(crate) fn left(self, used: Usage) -> Usage {
+        let left = |limit: Option<u64>, used| limit.map_or(u64::MAX, |limit| limit.saturating_sub(used));
+        Usage { bytes: left(self.bytes, used.bytes), inodes: left(self.inodes, used.inodes) }
+    }
+}
+
+/// The usage and the limits of one subject.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Quota {
+    /// Whose they are.
+    #[prost(message, required, tag = "1")]
+    pub subject: Subject,
+    /// A directory's includes the directories with quotas below it.
+    #[prost(message, required, tag = "2")]
+    pub usage: Usage,
+    /// Its limits.
+    #[prost(message, required, tag = "3")]
+    pub limits: Limits,
+    /// Of a directory, below the root of the filesystem.
+    #[prost(bytes = "vec", tag = "4")]
+    pub path: Vec<u8>,
+}
+
+impl Quota {
+    pub(crate) fn left(&self) -> Usage {
+        self.limits.left(self.usage)
+    }
+}

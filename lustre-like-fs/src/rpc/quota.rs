@@ -1,0 +1,85 @@
+//! The quota protocol. A client takes credit before it creates or writes, and the leader calls all credit back before it refuses.
+
+use crate::quota::{Limits, Quota, Subject, Usage};
+use std::time::Duration;
+
+/// For how long a client uses credit, from when it asked for it.
+pub const CREDIT_VALID: Duration = Duration::from_secs(10);
+
+/// Names one calling back of all credit.
+pub type Round = u64;
+
+/// What a file counts for.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
+pub struct Owner {
+    #[prost(uint32, tag = "1")]
+    pub uid: u32,
+    #[prost(uint32, tag = "2")]
+    pub gid: u32,
+    /// See [`crate::mds::record::Inode::tree`].
+    #[prost(uint64, tag = "3")]
+    pub tree: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct QuotaRequest {
+    #[prost(oneof = "QuotaCall", tags = "1, 2, 3, 4")]
+    pub call: Option<QuotaCall>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum QuotaCall {
+    /// Returns credit for at least that, or EDQUOT.
+    #[prost(message, tag = "1")]
+    Reserve(Reserve),
+    #[prost(message, tag = "2")]
+    Set(SetQuota),
+    /// Returns their exact usage.
+    #[prost(message, tag = "3")]
+    List(Subjects),
+    /// Returns this tree and those that contain it, innermost first, without what is being written.
+    #[prost(uint64, tag = "4")]
+    Above(u64),
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Reserve {
+    #[prost(message, required, tag = "1")]
+    pub owner: Owner,
+    #[prost(message, required, tag = "2")]
+    pub needed: Usage,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct SetQuota {
+    #[prost(message, required, tag = "1")]
+    pub subject: Subject,
+    /// Absent: remove the quota.
+    #[prost(message, optional, tag = "2")]
+    pub change: Option<Limits>,
+}
+
+/// None: all that have files or limits.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Subjects {
+    #[prost(message, repeated, tag = "1")]
+    pub subjects: Vec<Subject>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct QuotaResponse {
+    /// Absent after `Reserve`: there are no limits at all.
+    #[prost(message, optional, tag = "1")]
+    pub credit: Option<Usage>,
+    /// The latest when the credit was given.
+    #[prost(uint64, tag = "2")]
+    pub round: Round,
+    #[prost(message, repeated, tag = "3")]
+    pub quotas: Vec<Quota>,
+}
+
+impl From<QuotaCall> for super::MetadataCall {
+    fn from(call: QuotaCall) -> super::MetadataCall {
+        super::MetadataCall::Quota(QuotaRequest { call: Some(call) })
+    }
+}
