@@ -2,7 +2,9 @@
 //! reorders and partitions, while daemons restart and nodes die.
 //!
 //! A model applies every change at the moment when a client or the server executes it. Every result, also one that a kernel
-//! has cached, must be what the model had at some moment of its operation.
+//! has cached, must be what the model had at some moment of its operation. `data` does the same for a file's contents.
+
+mod data;
 
 use super::Exchanged;
 use super::state::{Attempt, State, Step};
@@ -513,13 +515,16 @@ fn simulate(seed: u64, skips_a_revocation: bool) -> Result<u64, String> {
 }
 
 /// The seeds of the long run are fresh. `SSI_TEST_FIRST_SEED` replays one.
+fn seeds() -> std::ops::Range<u64> {
+    let first = std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    first..first + if std::env::var_os("SSI_TEST_LONG").is_some() { 2_000 } else { 10 }
+}
+
 #[test]
 fn no_result_is_stale_and_no_change_is_lost() {
-    let first = std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
-    let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 2_000 } else { 10 };
     let run = |seed| simulate(seed, false).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
-    let hits: u64 = (first..first + seeds).map(run).sum();
-    assert!(hits > 20 * seeds, "only {hits} operations ran on a cache");
+    let hits: u64 = seeds().map(run).sum();
+    assert!(hits > 20 * seeds().count() as u64, "only {hits} operations ran on a cache");
 }
 
 #[test]

@@ -1,0 +1,456 @@
+//! Three nodes map, read, write and truncate one file, with a model of each kernel's pages and their locks.
+//!
+//! As in Linux, a page stays locked while it is read or written back, an invalidation waits for every locked page and writes the
+//! dirty ones back, and nothing is written back during a truncation. Every load must see the latest store, and every operation
+//! must end soon.
+
+use super::{CLIENTS, start_server};
+use crate::cache::state::{Admission, Need, State, Step};
+use crate::mds::coordinator::{Coordinator, Now};
+use crate::mds::record::{REGULAR, ROOT};
+use crate::mds::store::Memory;
+use crate::rpc::{
+    Access, Acquire, CACHING_HANDLE, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall,
+    RequestNumber,
+};
+use crate::wire::{Create, Handle, MetaVerb, Place};
+use base::{NodeId, Prng};
+use std::ops::Range;
+use std::time::Duration;
+
+const PAGES: usize = 4;
+const STEPS: u64 = 30_000;
+const TICK: Duration = Duration::from_micros(10);
+const WAIT_MAX: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Canary {
+    /// A request that has asked the server does not look at the lock that is here again.
+    WaitsForTheServer,
+    TruncatesUnderSharedLock,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Page {
+    Absent,
+    Locked,
+    Clean(u64),
+    Dirty(u64),
+}
+
+/// What a thread does. The first two use the mapping.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Operation {
+    Load(usize),
+    Store(usize),
+    Read(usize),
+    Write(usize),
+    Truncate,
+}
+
+/// A request of the kernel.
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Fill(usize),
+    WriteBack(usize, u64),
+    /// Of a truncation: with the page that goes next.
+    Direct(Operation, usize),
+}
+
+struct Request {
+    kind: Kind,
+    need: Need,
+    acquiring: Option<RequestNumber>,
+    /// Since when it uses the lock, and whether it has fetched it for pages.
+    using: Option<(Duration, bool)>,
+}
+
+struct Node {
+    id: ClientId,
+    state: State,
+    pages: [Page; PAGES],
+    /// With their starts, and whether their requests have been sent.
+    threads: Vec<(Operation, Duration, bool)>,
+    requests: Vec<Request>,
+    /// The pages that the invalidation under way has yet to drop.
+    invalidation: Option<Range<u64>>,
+    revocations: Vec<Callback>,
+}
+
+enum Packet {
+    Acquire(CacheRequest, MetadataCall),
+    Grant(RequestNumber, Option<CacheResponse>),
+    Revoke(Callback),
+    Confirm(Callback),
+}
+
+struct World {
+    random: Prng,
+    now: Now,
+    ino: u64,
+    server: Coordinator<Memory>,
+    waiting: Vec<(usize, CacheRequest, MetadataCall)>,
+    nodes: Vec<Node>,
+    network: Vec<(usize, Packet)>,
+    objects: [u64; PAGES],
+    latest: [u64; PAGES],
+    finished: u64,
+    canary: Option<Canary>,
+}
+
+impl Operation {
+    fn overlaps(self, other: Operation) -> bool {
+        let page = |operation| match operation {
+            Operation::Load(page)
+            | Operation::Store(page)
+            | Operation::Read(page)
+            | Operation::Write(page) => Some(page),
+            Operation::Truncate => None,
+        };
+        page(self).zip(page(other)).is_none_or(|(one, other)| one == other)
+    }
+}
+
+impl World {
+    fn new(seed: u64, canary: Option<Canary>) -> World {
+        let (mut server, now) =
+            (start_server(Memory::default()), Now { wall: 1, steady: Duration::from_secs(1) });
+        let ids = (1..=CLIENTS as u32).map(|node| ClientId { node: NodeId(node), incarnation: 1 });
+        let mut serve =
+            |id, call| server.serve(now, id, None, &call).unwrap().unwrap().reply.attr.unwrap().ino;
+        let create = Create {
+            place: Some(Place { parent: ROOT, name: b"f".into() }),
+            mode: REGULAR,
+            ..Create::default()
+        };
+        let ino = serve(ids.clone().next().unwrap(), crate::client::idempotent(MetaVerb::Create(create)));
+        let node = |id: ClientId| {
+            serve(
+                id,
+                MetadataCall::OpenForWriting(Handle {
+                    ino,
+                    node: id.node.0,
+                    incarnation: 1,
+                    handle: CACHING_HANDLE | 1,
+                }),
+            );
+            let state = State::new(id.node, Box::new(vec![0; 256 << 10]));
+            Node {
+                id,
+                state,
+                pages: [Page::Absent; PAGES],
+                threads: vec![],
+                requests: vec![],
+                invalidation: None,
+                revocations: vec![],
+            }
+        };
+        let nodes = ids.map(node).collect();
+        World {
+            random: Prng::new(seed),
+            now,
+            ino,
+            server,
+            waiting: vec![],
+            nodes,
+            network: vec![],
+            objects: [0; PAGES],
+            latest: [0; PAGES],
+            finished: 0,
+            canary,
+        }
+    }
+
+    fn send(&mut self, at: usize, kind: Kind) {
+        let access = match kind {
+            Kind::Fill(_) => Access::Pages,
+            Kind::Direct(Operation::Read(_), _) => Access::Read,
+            Kind::Direct(Operation::Truncate, _) if self.canary != Some(Canary::TruncatesUnderSharedLock) => {
+                Access::Exclusive
+            }
+            _ => Access::Write,
+        };
+        if let Kind::Fill(page) | Kind::WriteBack(page, _) = kind {
+            self.nodes[at].pages[page] = Page::Locked;
+        }
+        let need = Need {
+            ino: self.ino,
+            access,
+            is_urgent: matches!(kind, Kind::WriteBack(..)),
+            since: self.now.steady,
+        };
+        self.nodes[at].requests.push(Request { kind, need, acquiring: None, using: None });
+    }
+
+    fn check(&self, page: usize, value: u64) -> Result<(), String> {
+        if value == self.latest[page] {
+            Ok(())
+        } else {
+            Err(format!("stale page {page}: {value}, not {}", self.latest[page]))
+        }
+    }
+
+    fn end(&mut self, at: usize, operation: Operation) {
+        self.nodes[at].threads.retain(|(other, ..)| *other != operation);
+        self.finished += 1;
+    }
+
+    fn advance_thread(&mut self, at: usize) -> Result<(), String> {
+        let (index, page) = (self.random.below(2) as usize, self.random.below(PAGES as u64) as usize);
+        let Some(&(operation, _, is_sent)) = self.nodes[at].threads.get(index) else {
+            let operation = match self.random.below(20) {
+                0 | 1 => Operation::Truncate,
+                2 | 3 => Operation::Read(page),
+                4 | 5 => Operation::Write(page),
+                6..12 => Operation::Load(page),
+                _ => Operation::Store(page),
+            };
+            let threads = &mut self.nodes[at].threads;
+            if !threads.iter().any(|(other, ..)| other.overlaps(operation)) {
+                threads.push((operation, self.now.steady, false));
+            }
+            return Ok(());
+        };
+        let pages = self.nodes[at].pages;
+        match operation {
+            _ if is_sent => {}
+            Operation::Load(page) | Operation::Store(page) => match pages[page] {
+                Page::Locked => {}
+                // The next page is read ahead, by a request of its own.
+                Page::Absent => (page..PAGES)
+                    .take(2)
+                    .filter(|page| pages[*page] == Page::Absent)
+                    .for_each(|page| self.send(at, Kind::Fill(page))),
+                Page::Clean(value) | Page::Dirty(value) => {
+                    self.check(page, value)?;
+                    if operation == Operation::Store(page) {
+                        self.latest[page] = self.finished + 1;
+                        self.nodes[at].pages[page] = Page::Dirty(self.latest[page]);
+                    }
+                    self.end(at, operation);
+                }
+            },
+            Operation::Read(page) | Operation::Write(page) if let Page::Dirty(value) = pages[page] => {
+                self.send(at, Kind::WriteBack(page, value))
+            }
+            _ if self.nodes[at]
+                .requests
+                .iter()
+                .any(|request| matches!(request.kind, Kind::WriteBack(..))) => {}
+            _ => {
+                self.nodes[at].threads[index].2 = true;
+                self.send(at, Kind::Direct(operation, 0));
+            }
+        }
+        Ok(())
+    }
+
+    /// What `Cache::io` does.
+    fn advance_request(&mut self, at: usize) -> Result<(), String> {
+        let (now, Node { state, requests, .. }) = (self.now.steady, &mut self.nodes[at]);
+        let index = self.random.below(requests.len().max(1) as u64) as usize;
+        let Some(request) = requests.get_mut(index) else { return Ok(()) };
+        if request.using.is_some() {
+            return self.execute(at, index);
+        }
+        match state.admission(now, request.need) {
+            _ if request.acquiring.is_some() && self.canary == Some(Canary::WaitsForTheServer) => {}
+            Admission::Now => {
+                request.acquiring.take().inspect(|number| _ = state.end_request(now, *number, None));
+                state.admit(now, request.need);
+                request.using = Some((now, false));
+            }
+            Admission::Acquire if request.acquiring.is_none() => {
+                let call =
+                    MetadataCall::Acquire(Acquire { ino: self.ino, access: request.need.access.into() });
+                let sent = state.begin_request(now, &call);
+                request.acquiring = Some(sent.number);
+                self.network.push((at, Packet::Acquire(sent, call)));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, at: usize, index: usize) -> Result<(), String> {
+        let (now, ino, Node { state, requests, pages, .. }) =
+            (self.now.steady, self.ino, &mut self.nodes[at]);
+        let Request { kind, using, need, .. } = requests[index];
+        match kind {
+            Kind::Fill(page) => {
+                state.add_pages(ino, page as u64..page as u64 + 1);
+                pages[page] = Page::Clean(self.objects[page]);
+            }
+            Kind::WriteBack(page, value) => (self.objects[page], pages[page]) = (value, Page::Clean(value)),
+            Kind::Direct(Operation::Write(page), _) => {
+                (self.objects[page], self.latest[page]) = (self.finished + 1, self.finished + 1);
+                pages[page] = if pages[page] == Page::Locked { Page::Locked } else { Page::Absent };
+            }
+            Kind::Direct(Operation::Truncate, next) => {
+                state.set_reserved(ino, need.access == Access::Exclusive);
+                if next == 0 && state.users(ino) > 1 {
+                    return Ok(());
+                }
+                (self.objects[next], self.latest) = (0, if next == 0 { [0; PAGES] } else { self.latest });
+                if next + 1 < PAGES {
+                    requests[index].kind = Kind::Direct(Operation::Truncate, next + 1);
+                    return Ok(());
+                }
+                pages.iter_mut().filter(|page| **page != Page::Locked).for_each(|page| *page = Page::Absent);
+                state.set_reserved(ino, false);
+            }
+            Kind::Direct(..) => {}
+        }
+        if let Some((began, true)) = using {
+            state.end_turn(now, ino, began);
+        }
+        state.end_use(ino);
+        requests.remove(index);
+        if let Kind::Direct(operation, _) = kind {
+            self.end(at, operation);
+        }
+        if let Kind::Direct(Operation::Read(page), _) = kind {
+            self.check(page, self.objects[page])
+        } else {
+            Ok(())
+        }
+    }
+
+    /// What `Cache::give_up` and the kernel do.
+    fn advance_revocation(&mut self, at: usize) {
+        let Node { state, pages, requests, invalidation, revocations, .. } = &mut self.nodes[at];
+        if let Some(range) = invalidation {
+            let is_truncating =
+                requests.iter().any(|request| matches!(request.kind, Kind::Direct(Operation::Truncate, _)));
+            match pages.get(range.start as usize).filter(|_| !range.is_empty()) {
+                None => {
+                    *invalidation = None;
+                    state.pages_invalidated(self.ino);
+                }
+                Some(Page::Locked) => {}
+                Some(Page::Dirty(_)) if is_truncating => {}
+                Some(&Page::Dirty(value)) => {
+                    let page = range.start as usize;
+                    self.send(at, Kind::WriteBack(page, value))
+                }
+                Some(_) => {
+                    pages[range.start as usize] = Page::Absent;
+                    range.start += 1;
+                }
+            }
+        } else if !revocations.is_empty() {
+            match state.revocation_step(self.now.steady, self.ino, false) {
+                Step::Wait | Step::Hold(_) => {}
+                Step::InvalidatePages { range, .. } => *invalidation = Some(range),
+                Step::Done => {
+                    self.network.extend(revocations.drain(..).map(|callback| (at, Packet::Confirm(callback))))
+                }
+                step => panic!("{step:?} without attributes or changes"),
+            }
+        }
+    }
+
+    fn serve(&mut self, at: usize, request: CacheRequest, call: MetadataCall) {
+        match self.server.serve(self.now, self.nodes[at].id, Some(&request), &call).unwrap() {
+            Some(response) => self.network.push((at, Packet::Grant(request.number, response.cache))),
+            None => self.waiting.push((at, request, call)),
+        }
+        let callbacks = self.server.take_callbacks().into_iter();
+        self.network.extend(
+            callbacks.map(|(client, callback)| (client.node.0 as usize - 1, Packet::Revoke(callback))),
+        );
+    }
+
+    fn deliver(&mut self) {
+        if self.network.is_empty() {
+            return;
+        }
+        let (at, packet) = self.network.swap_remove(self.random.below(self.network.len() as u64) as usize);
+        let (now, Node { id, state, requests, revocations, .. }) = (self.now.steady, &mut self.nodes[at]);
+        match packet {
+            Packet::Acquire(request, call) => self.serve(at, request, call),
+            Packet::Grant(number, response) => {
+                let is_granted =
+                    state.end_request(now, number, response).is_empty() && !state.is_reserved(self.ino);
+                let Some(request) = requests.iter_mut().find(|request| request.acquiring == Some(number))
+                else {
+                    return;
+                };
+                request.acquiring = None;
+                if is_granted {
+                    state.admit(now, request.need);
+                    request.using = Some((now, request.need.access == Access::Pages));
+                    if request.need.access == Access::Pages {
+                        state.begin_turn(self.ino);
+                    }
+                }
+            }
+            Packet::Revoke(callback) => {
+                let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
+                // It mostly waits for the reply that it has overtaken.
+                if state.is_under_way(revoke.locks[0].number) && !self.random.one_in(20) {
+                    return self.network.push((at, Packet::Revoke(callback)));
+                }
+                state.begin_revocation(revoke.locks[0]);
+                revocations.push(callback);
+            }
+            Packet::Confirm(callback) => {
+                self.server.confirmed(*id, &callback);
+                std::mem::take(&mut self.waiting)
+                    .into_iter()
+                    .for_each(|(at, request, call)| self.serve(at, request, call));
+            }
+        }
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        self.now = Now { wall: self.now.wall + 1, steady: self.now.steady + TICK };
+        let at = self.random.below(CLIENTS as u64) as usize;
+        match self.random.below(4) {
+            0 => self.advance_thread(at)?,
+            1 => self.advance_request(at)?,
+            2 => self.advance_revocation(at),
+            _ => self.deliver(),
+        }
+        match self.nodes[at].threads.iter().find(|(_, began, _)| self.now.steady > *began + WAIT_MAX) {
+            Some((operation, ..)) => {
+                let describe = |node: &Node| {
+                    let lock = node
+                        .state
+                        .records
+                        .entries
+                        .get(&self.ino)
+                        .map(|entry| (entry.mode, entry.users, entry.invalidations));
+                    format!("{lock:?} {:?} {:?}", node.pages, node.threads)
+                };
+                let nodes: Vec<String> = self.nodes.iter().map(describe).collect();
+                Err(format!("{operation:?} on node {} makes no progress: {nodes:#?}", at + 1))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns how many operations have ended.
+fn simulate(seed: u64, canary: Option<Canary>) -> Result<u64, String> {
+    let mut world = World::new(seed, canary);
+    (0..STEPS).try_for_each(|_| world.step()).map(|()| world.finished)
+}
+
+#[test]
+fn no_page_is_stale_and_every_node_gets_its_turn() {
+    for seed in super::seeds() {
+        let finished = simulate(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
+        assert!(finished > 100, "seed {seed}: only {finished} operations");
+    }
+}
+
+#[test]
+fn the_canaries_are_caught() {
+    for (canary, sign) in
+        [(Canary::WaitsForTheServer, "no progress"), (Canary::TruncatesUnderSharedLock, "stale")]
+    {
+        let mut faults = (0..40).filter_map(|seed| simulate(seed, Some(canary)).err());
+        assert!(faults.any(|fault| fault.contains(sign)), "{sign}");
+    }
+}
