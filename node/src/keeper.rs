@@ -18,6 +18,7 @@
 //!      '-----(SIGTERM, SIGINT, SIGHUP)----> end the life, leave
 //! ```
 
+pub(crate) mod connection;
 mod daemon;
 mod lease;
 mod life;
@@ -36,6 +37,7 @@ use crate::note;
 use crate::sys::{self, Signals};
 use crate::watchdog::Watchdog;
 use base::Time;
+use connection::Connection;
 use daemon::{Daemon, QUICK};
 use fabric::Role;
 use lease::Leases;
@@ -411,10 +413,14 @@ impl Keeper {
 
     /// Ends everything, the daemons first: their FUSE descriptors close, then the view's last copy goes with ssi-init.
     fn end_life(&mut self) {
+        let init = self.init.map(|init| PathBuf::from(format!("/proc/{init}")));
+        let connection =
+            init.and_then(|init| Connection::of(&init, "/proc/self".as_ref(), &self.config.mount));
         let pids = self.daemons.iter_mut().filter_map(|daemon| daemon.pid.take()).chain(self.init.take());
         let pids: Vec<_> = pids.collect();
         // All are killed first: a daemon may be blocked in the kernel until ssi-init has closed the FUSE devices.
         pids.iter().for_each(|&pid| _ = kill_process(pid, Signal::KILL));
+        connection.inspect(Connection::abort);
         pids.iter().for_each(|&pid| _ = waitpid(Some(pid), WaitOptions::empty()));
         let state = &self.state;
         for socket in [state.admin_socket(), state.data_socket(), state.init_socket(), state.lock_socket()] {

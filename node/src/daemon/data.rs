@@ -111,7 +111,8 @@ fn serve_mount(
         }
     };
     let init = super::init_pid(state).map_err(Error::step("find ssi-init"))?;
-    let processes = Arc::new(ViewProcesses { init, admin_socket: state.admin_socket() });
+    let processes =
+        Arc::new(ViewProcesses { init, admin_socket: state.admin_socket(), mount: config.mount.clone() });
     let runtime = tokio::runtime::Handle::current();
     let filesystem =
         Arc::new(lustre_like_fs::mount::Mount::with_processes(client.clone(), runtime, processes));
@@ -130,11 +131,7 @@ async fn raise_read_ahead(
     point: PathBuf,
 ) {
     mount.in_use().await;
-    let mounts =
-        std::fs::read_to_string(format!("/proc/{}/mountinfo", init.as_raw_pid())).unwrap_or_default();
-    let is_ours = |mount: &&str| mount.split(' ').nth(4) == point.to_str() && mount.contains(" - fuse ssi ");
-    let device = mounts.lines().rfind(is_ours).and_then(|mount| mount.split(' ').nth(2));
-    if let Some(device) = device
+    if let Some(device) = crate::keeper::connection::device_at(format!("/proc/{init}").as_ref(), &point)
         && let Err(error) = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB)
     {
         tracing::debug!(%error, "the filesystem keeps the kernel's default read-ahead");

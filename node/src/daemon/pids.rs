@@ -23,6 +23,8 @@ pub struct ViewProcesses {
     /// ssi-init, in the daemon's pid namespace.
     pub init: rustix::process::Pid,
     pub admin_socket: PathBuf,
+    /// In the view.
+    pub mount: PathBuf,
 }
 
 impl ViewProcesses {
@@ -36,6 +38,10 @@ impl ViewProcesses {
 impl lustre_like_fs::mount::Processes for ViewProcesses {
     fn procfs(&self) -> PathBuf {
         format!("/proc/{}/root/run/ssi/localproc", self.init).into()
+    }
+
+    fn mount_point(&self) -> Option<PathBuf> {
+        Some(format!("/proc/{}/root{}", self.init, self.mount.to_str()?).into())
     }
 
     fn make_visible(&self, pid: Pid) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {

@@ -49,6 +49,11 @@ impl Life {
         std::fs::write(&path, boot() + &text).map_err(|source| Error::File { path, source })
     }
 
+    /// The pid of ssi-init, if it ran.
+    pub(super) fn first(&self) -> Option<i32> {
+        self.processes.first().map(|(pid, _)| *pid)
+    }
+
     /// Keeps the processes that ps(1) calls `name`.
     pub(super) fn named(mut self, name: &str) -> Life {
         let comm = |pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();

@@ -5,6 +5,7 @@ use super::{
 };
 use crate::config::StateDir;
 use crate::error::Error;
+use crate::keeper::connection::Connection;
 use crate::sys::{self, Fork, Signals};
 use admin::Client;
 use admin::wire::Ask;
@@ -26,6 +27,8 @@ const UP_WITHIN: Duration = Duration::from_secs(30);
 const UP_WITHIN_EACH: Duration = Duration::from_secs(2);
 /// How long ssi-local may take to end everything when asked.
 const DOWN_WITHIN: Duration = Duration::from_secs(20);
+/// What has not ended by then may be waiting for a mount.
+const ABORT_AFTER: Duration = Duration::from_secs(3);
 
 const OWN_PROC: &str = "mount the cluster's own /proc (a container runtime that hides parts of /proc forbids it: start \
                         the container with --privileged, or with an unmasked /proc)";
@@ -446,6 +449,10 @@ fn end_by(running: &Running, signals: &[Signal]) -> Result<(), Error> {
     if start_time(running.pid) != Some(running.start_time) {
         return Ok(());
     }
+    let procfs = format!("/proc/{pid}/root/proc");
+    let states = (1..=running.plan.nodes).map(|k| running.plan.state(k));
+    let connections: Vec<_> =
+        states.filter_map(|state| Connection::of_node(&state, procfs.as_ref())).collect();
     for &signal in signals {
         match pidfd_send_signal(&fd, signal) {
             Ok(()) | Err(Errno::SRCH) => {}
@@ -457,10 +464,12 @@ fn end_by(running: &Running, signals: &[Signal]) -> Result<(), Error> {
                 return Err(Error::step(what)(errno));
             }
         }
-        let limit = Timespec { tv_sec: DOWN_WITHIN.as_secs() as i64, tv_nsec: 0 };
-        let mut fds = [PollFd::new(&fd, PollFlags::IN)];
-        if poll(&mut fds, Some(&limit)).is_ok_and(|n| n > 0) {
-            return Ok(());
+        for wait in [ABORT_AFTER, DOWN_WITHIN] {
+            let limit = Timespec { tv_sec: wait.as_secs() as i64, tv_nsec: 0 };
+            if poll(&mut [PollFd::new(&fd, PollFlags::IN)], Some(&limit)).is_ok_and(|n| n > 0) {
+                return Ok(());
+            }
+            connections.iter().for_each(Connection::abort);
         }
     }
     Err(Error::Said(format!("ssi-local (pid {}) did not stop", running.pid)))

@@ -1,0 +1,55 @@
+//! Aborts the FUSE connection of a node that is being ended.
+//!
+//! Closing the device is not enough. A child of the data daemon may be invalidating a page whose read will never be answered.
+//! It cannot be killed, and it keeps the device open.
+
+use rustix::fd::OwnedFd;
+use rustix::fs::{Mode, OFlags};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use std::path::Path;
+
+const CONNECTIONS: &str = "/sys/fs/fuse/connections";
+
+/// The connection's file `abort`, which stays bound to it.
+pub(crate) struct Connection(OwnedFd);
+
+/// `MAJOR:MINOR` of the filesystem at `point`, as the process with this directory in procfs sees it.
+pub(crate) fn device_at(process: &Path, point: &Path) -> Option<String> {
+    let mounts = std::fs::read_to_string(process.join("mountinfo")).ok()?;
+    let is_ours = |mount: &&str| mount.split(' ').nth(4) == point.to_str() && mount.contains(" - fuse ssi ");
+    Some(mounts.lines().rfind(is_ours)?.split(' ').nth(2)?.to_owned())
+}
+
+impl Connection {
+    /// That of the mount at `point` which `init` has, unless it has only inherited that from `parent`. An ordinary user needs
+    /// the machine's fusectl to be mounted.
+    pub(crate) fn of(init: &Path, parent: &Path, point: &Path) -> Option<Connection> {
+        let device =
+            device_at(init, point).filter(|device| Some(device) != device_at(parent, point).as_ref())?;
+        let abort = Path::new(device.strip_prefix("0:")?).join("abort");
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        let in_own_mount = |_| {
+            let fusectl = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
+            fsconfig_create(&fusectl)?;
+            let mount = fsmount(&fusectl, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+            rustix::fs::openat(mount, &abort, flags, Mode::empty())
+        };
+        rustix::fs::open(Path::new(CONNECTIONS).join(&abort), flags, Mode::empty())
+            .or_else(in_own_mount)
+            .ok()
+            .map(Connection)
+    }
+
+    /// Of the node with this state directory, whose supervisor's pids are those of `procfs`.
+    pub(crate) fn of_node(state: &crate::config::StateDir, procfs: &Path) -> Option<Connection> {
+        let init = procfs.join(super::life::Life::load(state).first()?.to_string());
+        let is_init =
+            std::fs::read_to_string(init.join("comm")).is_ok_and(|name| name.trim_end() == "ssi-init");
+        Connection::of(&init, &procfs.join("1"), &state.load().ok()?.mount).filter(|_| is_init)
+    }
+
+    /// Fails all requests. Kill the node's processes first, so that none acts on those errors.
+    pub(crate) fn abort(&self) {
+        let _ = rustix::io::write(&self.0, b"1");
+    }
+}
