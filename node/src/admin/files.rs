@@ -5,6 +5,7 @@ use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
 use lustre_like_fs::admin as filesystem;
 use lustre_like_fs::health::{Health, Rebalanced};
+use lustre_like_fs::quota::{Limits, Quota, Subject};
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ const STOP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub call: Option<Call>,
 }
 
@@ -51,6 +52,24 @@ pub enum Call {
     /// In seconds.
     #[prost(uint64, tag = "12")]
     SetScrubInterval(u64),
+    /// Without a subject: all that the caller may see.
+    #[prost(message, tag = "13")]
+    Quotas(QuotaOf),
+    #[prost(message, tag = "14")]
+    SetQuota(QuotaOf),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct QuotaOf {
+    /// A user or a group.
+    #[prost(message, optional, tag = "1")]
+    pub subject: Option<Subject>,
+    /// Or a directory below the mount.
+    #[prost(string, optional, tag = "2")]
+    pub path: Option<String>,
+    /// See [`lustre_like_fs::Client::set_quota`].
+    #[prost(message, optional, tag = "3")]
+    pub change: Option<Limits>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -107,6 +126,8 @@ pub struct Response {
     pub health: Health,
     #[prost(message, required, tag = "107")]
     pub rebalanced: Rebalanced,
+    #[prost(message, repeated, tag = "108")]
+    pub quotas: Vec<Quota>,
 }
 
 /// See [`lustre_like_fs::Traffic`] and [`lustre_like_fs::CacheStats`].

@@ -1,13 +1,15 @@
 //! The data daemon's end of the service `files` ([`crate::admin::files`]).
 
-use crate::admin::files::{Call, Migrate, Nodes, Request, Response, Stats};
+use crate::admin::files::{Call, Migrate, Nodes, QuotaOf, Request, Response, Stats};
 use crate::admin::server::{Connection, is_owner, next_frame};
 use base::{NodeId, encode_frame};
 use lustre_like_fs::admin::{self, Depth};
 use lustre_like_fs::mount::Mount;
+use lustre_like_fs::quota::{Kind, Quota, Subject};
 use lustre_like_fs::wire::{MetaVerb, SetPattern};
 use lustre_like_fs::{Client, Error, Servers};
 use rustix::io::Errno;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
@@ -82,7 +84,12 @@ impl Files {
             Call::SetScrubInterval(seconds) if is_owner => {
                 self.client.set_scrub_interval(Duration::from_secs(seconds)).await?
             }
+            Call::Quotas(of) => response.quotas = self.quotas(&of, peer).await?,
+            Call::SetQuota(of) if is_owner => {
+                self.client.set_quota(self.subject(&of, peer).await?.ok_or(Errno::INVAL)?, of.change).await?
+            }
             Call::Admin(_)
+            | Call::SetQuota(_)
             | Call::Rebalance(_)
             | Call::SetScrubInterval(_)
             | Call::Migrate(_)
@@ -116,6 +123,27 @@ impl Files {
         Ok(response)
     }
 
+    async fn subject(&self, of: &QuotaOf, peer: UCred) -> Result<Option<Subject>, Error> {
+        let Some(path) = &of.path else { return Ok(of.subject) };
+        let attr = self.client.resolve(path, peer.uid(), peer.gid()).await?.attr.ok_or(Errno::IO)?;
+        Ok(Some(Subject::new(Kind::Directory, attr.ino)))
+    }
+
+    /// A user sees its own usage, that of its groups, and that of the directories that it can reach.
+    async fn quotas(&self, of: &QuotaOf, peer: UCred) -> Result<Vec<Quota>, Error> {
+        let mut groups = peer.pid().map(supplementary_groups).unwrap_or_default();
+        groups.insert(peer.gid());
+        let mut own = vec![Subject::new(Kind::User, peer.uid())];
+        own.extend(groups.into_iter().map(|gid| Subject::new(Kind::Group, gid)));
+        let subjects = match self.subject(of, peer).await? {
+            Some(subject) if is_owner(peer) || of.path.is_some() || own.contains(&subject) => vec![subject],
+            Some(_) => return Err(Errno::PERM.into()),
+            None if is_owner(peer) => Vec::new(),
+            None => own,
+        };
+        self.client.quotas(subjects).await
+    }
+
     async fn migrate(&self, Migrate { ino, place, copies, pattern }: Migrate) -> Result<(), Error> {
         let client = &self.client;
         if let Some(copies) = copies {
@@ -130,6 +158,12 @@ impl Files {
                 .map(drop),
         }
     }
+}
+
+fn supplementary_groups(pid: i32) -> BTreeSet<u32> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
+    groups.split_whitespace().filter_map(|gid| gid.parse().ok()).collect()
 }
 
 /// Whether any user may send it.

@@ -4,6 +4,7 @@ mod check;
 mod config;
 mod health;
 mod migrate;
+mod quota;
 mod rebalance;
 mod servers;
 mod stats;
@@ -68,6 +69,10 @@ pub enum Fs {
         #[arg(long)]
         json: bool,
     },
+    /// Show usage and quotas of users, groups and directories, or set them.
+    Quota(quota::Quota),
+    /// Show the usage of directories that have a quota, without walking them.
+    Du(quota::Du),
     /// Write all file data and metadata to disk on every node, and wait for it.
     ///
     /// `sync` and `sync -f` do not reach a FUSE filesystem. Without this command or fsync, writing to disk starts within two seconds.
@@ -138,6 +143,8 @@ impl Fs {
                 Ok(0)
             }
             Fs::Df { json } => df(&place, json),
+            Fs::Quota(quota) => quota.run(&place),
+            Fs::Du(du) => du.run(&place),
             Fs::Sync => call(&place, Call::SyncCluster(()), "waiting for the disks").map(|_| 0),
             Fs::Stats { interval, json } => stats::show(&place, interval.map(Duration::from_secs), json),
             Fs::Status(status) => status.run(&place),
@@ -203,13 +210,17 @@ fn getstripe(place: &Place, paths: Vec<PathBuf>, json: bool) -> Outcome {
 
 /// Calls the data daemon. On a terminal it shows what it is `waiting` for and for how long.
 fn call(place: &Place, call: Call, waiting: &str) -> Result<files::Response, Error> {
-    try_call(place, call, waiting)?.map_err(|error| match error {
+    try_call(place, call, waiting)?.map_err(explained)
+}
+
+fn explained(error: CallError) -> Error {
+    match error {
         CallError::Failed { errno: libc::EPERM, .. } => Error::Said(NOT_OWNER.into()),
         CallError::Failed { errno: libc::ENOSYS, .. } => Error::Said(
             "a daemon runs an older build; upgrade all nodes, and run `ssi node reload` on each".into(),
         ),
         error => Error::said(error),
-    })
+    }
 }
 
 /// The same with the daemon's error apart.
