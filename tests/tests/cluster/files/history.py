@@ -1,6 +1,7 @@
 """One node's part in the history test: random operations on shared files, one line of output for each.
 
 Every register has one writer, which stores growing numbers. A line is `write|read|sync|found REGISTER VALUE BEGIN END`.
+All nodes also race on the same names and files, and fail at any result or errno that a local disk would not give.
 
     run DIRECTORY INDEX NODES SEED   operates until the file `stop` appears in the directory
     sync                             makes all registers durable
@@ -9,6 +10,7 @@ Every register has one writer, which stores growing numbers. A line is `write|re
 """
 import bisect
 import collections
+import contextlib
 import mmap
 import os
 import random
@@ -20,6 +22,8 @@ import time
 KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link"]
 LARGE_OFFSET = (1 << 20) - 4096
 SLOT = 512
+LISTED = [f"{number:0200}" for number in range(30)]
+RECORD = 10_000
 
 
 def number(data: bytes) -> int:
@@ -105,11 +109,67 @@ class Registers:
         return value
 
 
+class Races:
+    def __init__(self, own: int, chance: random.Random) -> None:
+        self.own, self.chance, self.tasks = own, chance, 0
+        if own == 0:
+            for name in ["todo", "taken", "listed"]:
+                os.mkdir(name)
+            for name in LISTED:
+                open(f"listed/{name}", "w").close()
+            subprocess.run(["ssi", "fs", "setstripe", "-c", "3", "-S", "64K", "journal"], check=True)
+
+    def claim(self) -> None:
+        """Of the renames of one name, exactly one succeeds."""
+        names = os.listdir("todo")
+        if not names:
+            self.tasks += 1
+            open(f"todo/{self.tasks * 10 + self.own}", "w").close()
+            return
+        with contextlib.suppress(FileNotFoundError):
+            os.rename(f"todo/{min(names)}", f"taken/{min(names)}")
+            print("claim tasks", min(names), 0, 0)
+
+    def replace(self) -> None:
+        open(f"listed/new{self.own}", "w").close()
+        os.rename(f"listed/new{self.own}", f"listed/{self.chance.choice(LISTED)}")
+
+    def list(self) -> None:
+        names = sorted(name for name in os.listdir("listed") if not name.startswith("new"))
+        assert names == LISTED, f"listed {[int(name) for name in names]}"
+
+    def journal(self) -> None:
+        """Appends and truncations leave whole records."""
+        file = os.open("journal", os.O_RDWR | os.O_APPEND)
+        for _ in range(3):
+            os.write(file, bytes([self.own + 1]) * RECORD)
+        data = os.pread(file, 100 * RECORD, 0)
+        records = [data[at : at + RECORD] for at in range(0, len(data), RECORD)]
+        assert all(record[0] and record == record[:1] * RECORD for record in records), "a record is torn or zero"
+        if len(records) > 20:
+            os.ftruncate(file, 0)
+        os.close(file)
+
+    def churn(self) -> None:
+        with open("passing", self.chance.choice("aw")) as file:
+            file.write("x")
+        for use in [os.stat, lambda name: open(name).close(), lambda name: os.chmod(name, 0o644), os.unlink]:
+            with contextlib.suppress(FileNotFoundError):
+                use("passing")
+
+    def any(self) -> None:
+        # Nodes are likelier to meet if they do the same at the same time.
+        kinds = [[self.claim], [self.replace, self.list], [self.journal], [self.churn]]
+        for _ in range(3):
+            self.chance.choice(kinds[int(time.monotonic()) % len(kinds)])()
+
+
 def run(directory: str, own: int, nodes: int, seed: int) -> None:
     os.chdir(directory)
     chance = random.Random(seed * nodes + own)
     registers, written = Registers(nodes, own, chance), dict.fromkeys(KINDS, 0)
     registers.create()
+    races = Races(own, chance)
     open(f"ready{own}", "w").close()
     while not all(os.path.exists(f"ready{node}") for node in range(nodes)):
         time.sleep(0.01)
@@ -124,6 +184,8 @@ def run(directory: str, own: int, nodes: int, seed: int) -> None:
                 print("write", f"{kind}{own}", written[kind], begin, time.monotonic_ns(), flush=True)
             else:
                 print("read", f"{kind}{node}", registers.read(kind, node), begin, time.monotonic_ns())
+        if chance.random() < 0.4:
+            races.any()
         time.sleep(chance.choice([0] * 30 + [0.01] * 9 + [0.4]))
         print(end="", flush=True)
     with open(f"log{own}", "rb") as log:
@@ -155,6 +217,8 @@ def check() -> None:
     events: dict[str, dict[str, list[list[int]]]] = collections.defaultdict(lambda: collections.defaultdict(list))
     for what, register, *numbers in map(str.split, sys.stdin):
         events[register][what].append(list(map(int, numbers)))
+    claims = [task for task, _, _ in events["tasks"]["claim"]]
+    assert len(claims) == len(set(claims)), f"a task was claimed twice: {sorted(claims)}"
     synced = max((begin for _, begin, _ in events["all"]["sync"]), default=0)
     for register, history in events.items():
         begins, ends = ([write[at] for write in history["write"]] for at in (1, 2))

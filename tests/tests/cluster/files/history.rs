@@ -73,6 +73,15 @@ fn check(cluster: &Cluster, seed: u64, lines: &[String], reads_min: usize) {
     );
 }
 
+#[test]
+fn nodes_that_race_get_only_results_of_a_local_disk() {
+    let (cluster, seed) = (cluster!(NODES), first_seed());
+    let (lines, ended_well) =
+        record(&cluster, 1, "/ssi/history", seed, |progress| (0..scaled(2, 100)).for_each(|_| progress()));
+    assert!(ended_well, "seed {seed}: a program failed");
+    check(&cluster, seed, &lines, OPERATIONS);
+}
+
 /// A fourth node, which has copies and at first leads the metadata, dies or is cut off.
 #[test]
 fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {

@@ -1,0 +1,100 @@
+//! Shared mappings of one file on several nodes.
+
+use super::python::Python;
+use super::{PATIENCE, keep_one_copy};
+use rustix::process::Signal;
+use ssi_tests::faults::signal;
+use ssi_tests::{cluster, run, scaled, wait_until};
+
+/// Stores into every third kilobyte, and keeps setting the size, which makes the kernel hold its write-back.
+const STORES: &str = r#"
+import mmap, os, sys, time
+own, size = int(sys.argv[1]), int(sys.argv[2])
+file = os.open("/ssi/f", os.O_RDWR)
+mapping = mmap.mmap(file, size)
+open(f"/ssi/ready{own}", "w").close()
+while not all(os.path.exists(f"/ssi/ready{node}") for node in (1, 2, 3)):
+    time.sleep(0.01)
+for count, at in enumerate(range(1000 * own - 1000, size, 3000)):
+    mapping[at : at + 1000] = bytes([own]) * 1000
+    if count % 7 == own:
+        os.ftruncate(file, size)
+    time.sleep(0.001)
+mapping.flush()
+"#;
+
+#[test]
+fn stores_and_truncations_of_three_nodes_into_the_same_pages_all_end() {
+    let (cluster, size) = (cluster!(3), scaled(300_000, 6_000_000).to_string());
+    cluster.ok(1, &format!("truncate -s {size} /ssi/f"));
+    std::thread::scope(|scope| {
+        let store = |node: u32| {
+            let (cluster, size) = (&cluster, &size);
+            scope.spawn(move || cluster.on(node, &["python3", "-c", STORES, &node.to_string(), size]))
+        };
+        for ran in [1, 2, 3].map(store).map(|thread| thread.join().unwrap()) {
+            assert_eq!(ran.code, 0, "{ran:?}");
+        }
+    });
+    let expected = format!("(bytes([1]) * 1000 + bytes([2]) * 1000 + bytes([3]) * 1000) * ({size} // 3000)");
+    assert_eq!(
+        Python::on(&cluster, 2, "f").eval(&format!("open('/ssi/f', 'rb').read() == {expected}")),
+        "True"
+    );
+}
+
+#[test]
+fn a_node_that_keeps_dirtying_pages_gives_the_file_up() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "truncate -s 4M /ssi/f");
+    let [mut busy, mut other] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    busy.eval("len(m := mmap.mmap(f, 0)), m.write(bytes([1]) * len(m))");
+    busy.start("any(m.__setitem__(i % 1024 * 4096 + 1, 2) or __import__('time').sleep(0.001) or m[0] == 9 for i in range(60000))");
+    other.eval("mmap.mmap(f, 0).write_byte(9)");
+    assert_eq!(busy.result(), "True");
+}
+
+#[test]
+fn mapping_a_file_leaves_the_pages_of_other_processes() {
+    let cluster = cluster!(1);
+    let program = r#"
+import mmap, os, resource, sys
+def mapped():
+    return mmap.mmap(os.open(sys.argv[1], int(sys.argv[2])), 0, prot=mmap.PROT_READ)
+first = mapped()
+# Until the servers have recorded the new file, they may still revoke its lock.
+for _ in range(50):
+    first[::4096]
+    second, before = mapped(), resource.getrusage(0).ru_majflt
+    first[::4096]
+    if resource.getrusage(0).ru_majflt == before:
+        sys.exit(0)
+sys.exit("the pages were dropped every time")
+"#;
+    cluster.ok(1, "head -c 17M /dev/zero > /ssi/large; head -c 1M /dev/zero > /ssi/written; ssi fs sync");
+    for (path, flags) in [("/ssi/large", libc::O_RDONLY), ("/ssi/written", libc::O_RDWR)] {
+        let ran = cluster.on(1, &["python3", "-c", program, path, &flags.to_string()]);
+        assert_eq!(ran.code, 0, "{path}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_node_stops_although_a_page_can_never_be_written_back() {
+    let cluster = cluster!(2, "--lease=2s", "--failure-timeout=60s");
+    if !super::is_root() {
+        return println!("skipped: aborting a FUSE connection needs root here");
+    }
+    keep_one_copy(&cluster);
+    cluster.ok(2, "ssi fs setstripe -c 1 -i 1 /ssi/f; head -c 1M /dev/zero > /ssi/f; sync /ssi/f");
+    let mut python = Python::on(&cluster, 2, "f");
+    python.eval("(m := __import__('mmap').mmap(f, 0)).write(b'x' * (1 << 20))");
+    let store = cluster.process(1, "ssid-data");
+    signal(&store, Signal::STOP);
+    let keeper = cluster.process(2, "ssi-keeper");
+    signal(&keeper, Signal::TERM);
+    wait_until("no process of the node is left", PATIENCE, || cluster.pids(2).is_empty());
+    signal(&store, Signal::CONT);
+    let mut down = cluster.ssi();
+    down.args(["cluster", "down"]);
+    assert_eq!(run(down).code, 0);
+}

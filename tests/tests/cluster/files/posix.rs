@@ -1,0 +1,173 @@
+//! What a local filesystem does, when the other program runs on another node. The history test has the races.
+
+use super::python::Python;
+use super::{PATIENCE, is_root};
+use ssi_tests::{cluster, scaled, wait_until};
+
+#[test]
+fn a_listing_has_a_replaced_name_once_and_ends_whatever_is_created() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; cd /ssi/d; for i in $(seq 600); do : > a-name-that-fills-a-page-of-the-listing-soon-$i; done");
+    let program = r#"
+import os, subprocess
+os.chdir("/ssi/d")
+names = []
+for entry in os.scandir():
+    names.append(entry.name)
+    if len(names) == 1:
+        subprocess.run(["onnode", "2", "sh", "-c", f": > new; mv new {entry.name}"], check=True)
+    else:
+        os.rename(entry.name, "away")
+        os.rename("away", entry.name)
+    assert len(names) <= 600
+print(len(set(names)), len(os.listdir()))
+"#;
+    let ran = cluster.on(1, &["python3", "-c", program]);
+    assert_eq!(ran.out, "600 600\n", "{ran:?}");
+}
+
+#[test]
+fn the_working_directory_follows_a_rename_on_another_node() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir -p /ssi/a/run/below /ssi/b");
+    let mut python = Python::on(&cluster, 2, "f");
+    python.eval("os.chdir('/ssi/a/run/below')");
+    cluster.ok(1, "mv /ssi/a/run /ssi/b/moved");
+    wait_until("getcwd has the new path", PATIENCE, || {
+        python.eval("os.readlink('/proc/self/cwd')").contains("/b/")
+    });
+    assert_eq!(
+        python.eval("os.getcwd() == '/ssi/b/moved/below', os.listdir('../..') == ['moved']"),
+        "(True, True)"
+    );
+}
+
+#[test]
+fn what_is_open_stays_usable_after_its_removal() {
+    let cluster = cluster!(2);
+    let mut python = Python::on(&cluster, 2, "f");
+    for remover in [1, 2] {
+        cluster.ok(remover, "cd /ssi; mkfifo -m 640 pipe; mkdir directory");
+        python.eval("(pipe := os.open('/ssi/pipe', os.O_RDWR)), (directory := os.open('/ssi/directory', os.O_RDONLY))");
+        cluster.ok(remover, "cd /ssi; rm pipe; rmdir directory");
+        assert_eq!(
+            python.eval("[(s.st_nlink, s.st_mode >> 12) for s in map(os.fstat, (pipe, directory))]"),
+            "[(0, 1), (0, 4)]"
+        );
+        let used = "os.write(pipe, b'x'), len(os.read(pipe, 9)), os.fchmod(pipe, 0o600), os.fstat(pipe).st_mode & 0o777, os.listdir(directory)";
+        assert_eq!(python.eval(used), "(1, 1, None, 384, [])");
+    }
+}
+
+#[test]
+fn a_program_is_busy_for_writers_on_other_nodes_and_the_other_way_round() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "cp /bin/cat /ssi/program");
+    let mut python = Python::on(&cluster, 2, "f");
+    python.eval("(child := __import__('subprocess').Popen('/ssi/program', stdin=-1))");
+    for write in ["echo >> /ssi/program", "python3 -c 'import os; os.truncate(\"/ssi/program\", 0)'"] {
+        assert!(cluster.sh(1, write).err.contains("Text file busy"), "{write}");
+    }
+    python.eval("child.communicate()");
+    cluster.ok(1, "cp /bin/true /ssi/program");
+    python.eval("(writer := os.open('/ssi/program', os.O_WRONLY))");
+    assert!(cluster.sh(1, "/ssi/program").err.contains("Text file busy"));
+    python.eval("os.close(writer)");
+    cluster.ok(1, "/ssi/program");
+}
+
+#[test]
+fn changes_clear_set_group_id_and_capabilities_as_ext4_does() {
+    if !is_root() {
+        return println!("skipped: it needs root, to act as other users");
+    }
+    let cluster = cluster!(2);
+    let acl = "python3 -c 'import os, struct; os.setxattr(\"f\", \"system.posix_acl_access\", struct.pack(\"<I\" + \"HHi\" * 3, 2, 1, 6, -1, 4, 6, -1, 32, 6, -1))'";
+    for change in ["echo >> f", "truncate -s 9 f", "fallocate -l 9 f", acl] {
+        for (groups, mode) in [("--groups 5", "2666"), ("--clear-groups", "666")] {
+            std::fs::write(cluster.dir.join("change"), change).unwrap();
+            let script = format!(
+                "cd /ssi; rm -f f; : > f; chown 4001:5 f; chmod 2666 f; setpriv --reuid 4001 --regid 4001 {groups} sh < {}/change; onnode 2 stat -c %a f",
+                cluster.dir.display()
+            );
+            assert_eq!(cluster.ok(1, &script), mode, "{change} with {groups}");
+        }
+    }
+    let mut python = Python::on(&cluster, 2, "program");
+    python.eval("os.setxattr(f, 'security.capability', bytes([1, 0, 0, 2, 0, 32] + [0] * 14)), os.setxattr(f, 'user.a/b', b'')");
+    cluster.ok(1, "echo >> /ssi/program");
+    assert_eq!(python.eval("os.listxattr(f) == ['user.a/b']"), "True");
+}
+
+#[test]
+fn a_directory_is_an_upper_layer_and_its_file_handles_last() {
+    if !is_root() {
+        return println!("skipped: overlay mounts and file handles need root");
+    }
+    let cluster = cluster!(2);
+    let mount =
+        "cd /ssi; mount -t overlay -o lowerdir=low,upperdir=up,workdir=work overlay merged; cd merged";
+    cluster.ok(1, "cd /ssi; mkdir -p low/d up work merged; echo a > low/a; : > low/b; : > low/d/c");
+    if cluster.sh(1, "grep -qw overlay /proc/filesystems").code == 0 {
+        cluster.ok(1, &format!("unshare -m sh -ec '{mount}; echo more >> a; rm b; mv d/c c'"));
+        assert_eq!(
+            cluster.ok(2, &format!("unshare -m sh -ec '{mount}; find . -type f | sort; cat a'")),
+            "./a\n./c\na\nmore"
+        );
+    }
+    // Node 2's kernel has never seen the file.
+    let libc = "import ctypes, os, sys; c = ctypes.CDLL(None, use_errno=True); top = os.open('/ssi', 0)";
+    let name = format!(
+        "{libc}; h = ctypes.create_string_buffer(bytes([128]), 136); c.name_to_handle_at(top, b'lasting', h, ctypes.byref(ctypes.c_int()), 0); print(h.raw.hex())"
+    );
+    let open = format!(
+        "{libc}; f = c.open_by_handle_at(top, bytes.fromhex(sys.argv[1]), 0); print(os.read(f, 4).decode() if f >= 0 else ctypes.get_errno())"
+    );
+    cluster.ok(1, "echo data > /ssi/lasting");
+    let handle = cluster.on(1, &["python3", "-c", &name]).out;
+    cluster.ok(1, "mv /ssi/lasting /ssi/low/moved");
+    assert_eq!(cluster.on(2, &["python3", "-c", &open, handle.trim()]).out, "data\n");
+    cluster.ok(1, "rm /ssi/low/moved");
+    wait_until("the handle of a removed file is stale", PATIENCE, || {
+        cluster.on(1, &["python3", "-c", &open, handle.trim()]).out == format!("{}\n", libc::ESTALE)
+    });
+}
+
+#[test]
+fn a_reader_that_follows_a_growing_file_sees_no_zeros() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "ssi fs setstripe -c 3 -S 64K /ssi/f");
+    let program = r#"
+import os, subprocess, sys
+file = os.open("/ssi/f", os.O_RDONLY)
+write = f"import os; f = os.open('/ssi/f', os.O_WRONLY); [os.write(f, b'x' * 300000) for _ in range({sys.argv[1]})]"
+writer = subprocess.Popen(["onnode", "2", "python3", "-c", write])
+while writer.poll() is None:
+    assert b"\0" not in os.pread(file, 300000, max(0, os.fstat(file).st_size - 300000))
+print(os.fstat(file).st_size // 300000)
+"#;
+    let writes = scaled(40, 1_000).to_string();
+    let ran = cluster.on(1, &["python3", "-c", program, &writes]);
+    assert_eq!(ran.out.trim(), writes, "{ran:?}");
+}
+
+#[test]
+fn a_truncation_gets_its_turn_among_appenders_and_leaves_no_zeros() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "ssi fs setstripe -c 3 -S 64K /ssi/log");
+    let program = r#"
+import os, subprocess, time
+append = "import os; f = os.open('/ssi/log', os.O_WRONLY | os.O_APPEND)\nwhile os.write(f, b'x' * 20000): pass"
+appenders = [subprocess.Popen(["onnode", node, "python3", "-c", append]) for node in "23"]
+file = os.open("/ssi/log", os.O_RDWR)
+for _ in range(8):
+    while os.fstat(file).st_size < 300000:
+        time.sleep(0.01)
+    assert b"\0" not in os.pread(file, 1000000, 0)
+    os.ftruncate(file, 0)
+for appender in appenders:
+    appender.terminate()
+"#;
+    let ran = cluster.on(1, &["python3", "-c", program]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+}

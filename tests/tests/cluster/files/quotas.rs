@@ -1,0 +1,102 @@
+//! Quotas of users, groups and directory trees.
+
+use super::python::Python;
+use super::{is_root, leader, restart_daemon};
+use ssi_tests::{Cluster, cluster};
+
+const MIB: u64 = 1 << 20;
+
+/// Bytes and inodes.
+fn usage(cluster: &Cluster, node: u32, arguments: &str) -> (u64, u64) {
+    let rows: serde_json::Value =
+        serde_json::from_str(&cluster.ok(node, &format!("ssi fs {arguments} --json"))).unwrap();
+    (rows[0]["bytes"].as_u64().unwrap(), rows[0]["inodes"].as_u64().unwrap())
+}
+
+/// The same by a walk.
+fn walked(cluster: &Cluster, path: &str) -> (u64, u64) {
+    let sums = cluster.ok(
+        1,
+        &format!(
+            "find {path} -printf '%y %b\\n' | awk '$1 == \"f\" {{ sum += $2 }} END {{ print sum + 0, NR }}'"
+        ),
+    );
+    sums.split_once(' ')
+        .map(|(blocks, inodes)| (blocks.parse::<u64>().unwrap() * 512, inodes.parse().unwrap()))
+        .unwrap()
+}
+
+fn assert_refused(cluster: &Cluster, node: u32, script: &str) {
+    let ran = cluster.sh(node, script);
+    assert!(ran.code != 0 && ran.err.contains("Disk quota exceeded"), "{script}: {ran:?}");
+}
+
+#[test]
+fn a_directory_counts_old_files_and_inner_trees_and_stops_all_writers() {
+    let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
+    cluster.ok(2, "cd /ssi; mkdir -p p/inner p/old; head -c 3M /dev/zero > p/old/f; echo small > p/inner/g; : > outside");
+    assert!(cluster.sh(1, "ssi fs du /ssi/p").err.contains("ssi fs quota set --dir /ssi/p"));
+    cluster
+        .ok(1, "ssi fs quota set --dir /ssi/p/inner; ssi fs quota set --dir /ssi/p --bytes 24M --inodes 20");
+    assert_eq!(usage(&cluster, 3, "du /ssi/p"), walked(&cluster, "/ssi/p"));
+    assert_eq!(usage(&cluster, 3, "quota --dir /ssi/p/inner"), (512, 2));
+    assert_eq!(cluster.ok(3, "df --output=size,itotal,iused /ssi/p/inner | tail -n 1 | xargs"), "24576 20 5");
+    assert!(cluster.sh(1, "ln /ssi/outside /ssi/p").err.contains("cross-device"));
+
+    assert_refused(
+        &cluster,
+        1,
+        "cd /ssi/p; for k in 2 3; do onnode $k dd if=/dev/zero of=inner/$k bs=256K count=400 & done; dd if=/dev/zero of=1 bs=256K count=400; s=$?; wait; exit $s",
+    );
+    let (bytes, _) = usage(&cluster, 2, "du /ssi/p");
+    assert!((23 * MIB..25 * MIB).contains(&bytes), "{bytes}");
+    cluster.ok(2, "dd if=/dev/zero of=/ssi/p/old/f bs=1M count=3 conv=notrunc");
+    assert_refused(&cluster, 2, "fallocate -l 2M /ssi/p/inner/g");
+    assert_refused(&cluster, 3, "cd /ssi/p; for i in $(seq 20); do mkdir d$i || exit; done");
+    assert_eq!(usage(&cluster, 1, "du /ssi/p").1, 20);
+
+    cluster.ok(3, "cd /ssi/p; rm -r d* 1 inner/[23]; mv ../outside .; head -c 8M /dev/zero > again");
+    let mut writer = Python::on(&cluster, 2, "p/open");
+    writer.eval("os.write(f, bytes(5 << 20)), os.fsync(f)");
+    restart_daemon(&cluster, leader(&cluster, 1), "ssid-data");
+    assert_refused(&cluster, 3, "dd if=/dev/zero of=/ssi/p/more bs=1M count=9");
+    assert_eq!(usage(&cluster, 1, "du /ssi/p"), walked(&cluster, "/ssi/p"));
+
+    cluster
+        .ok(1, "ssi fs quota remove --dir /ssi/p/inner; ln /ssi/p/inner/g /ssi/p/linked; rm /ssi/p/linked");
+    assert_eq!(usage(&cluster, 1, "du /ssi/p"), walked(&cluster, "/ssi/p"));
+    cluster.ok(
+        1,
+        "ssi fs quota set --dir /ssi/p --bytes 0; onnode 3 dd if=/dev/zero of=/ssi/p/more bs=1M count=9",
+    );
+}
+
+#[test]
+fn users_and_groups_are_limited_and_see_only_their_own_usage() {
+    if !is_root() {
+        return println!("skipped: it needs root, to act as other users");
+    }
+    let cluster = cluster!(2);
+    let user =
+        |uid, script| format!("cd /ssi; setpriv --reuid {uid} --regid {uid} --groups 5 sh -ec '{script}'");
+    cluster.ok(2, &user(4001, "echo one > before"));
+    cluster.ok(1, "ssi fs quota set --user 4001 --inodes 3; ssi fs quota set --group 5 --bytes 1M");
+    assert_refused(&cluster, 2, &user(4001, "touch a b c"));
+    assert_refused(&cluster, 1, &user(4001, "ssi fs setstripe -c 1 /ssi/d"));
+    assert_eq!(usage(&cluster, 1, "quota --user 4001"), (512, 3));
+    cluster.ok(2, &user(4002, "head -c 2M /dev/zero > large; touch shared; chgrp 5 shared"));
+    assert_refused(&cluster, 2, &user(4002, "chgrp 5 large"));
+    assert_refused(&cluster, 1, &user(4002, "cat large >> shared"));
+    cluster.ok(1, "chown 4002 /ssi/a");
+    cluster.ok(2, &user(4001, "touch c"));
+
+    let kinds = cluster.ok(2, &user(4001, "ssi fs quota | cut -d\" \" -f1 | xargs"));
+    assert_eq!(kinds, "KIND user group group");
+    for forbidden in [
+        "ssi fs quota --user 4002",
+        "ssi fs quota set --user 4001 --inodes 9",
+        "ssi fs quota remove --group 5",
+    ] {
+        assert!(cluster.sh(2, &user(4001, forbidden)).err.contains("only root"), "{forbidden}");
+    }
+}
