@@ -4,8 +4,10 @@
 mod client;
 mod copies;
 mod faults;
+mod mappings;
 mod moosefs;
 mod passthrough;
+mod quotas;
 mod scaling;
 mod small;
 pub mod worker;
@@ -81,8 +83,19 @@ const ROWS: [Row; 6] = [
     },
 ];
 /// `encrypted` repeats the chosen rows above on an encrypted cluster, and `passthrough` on a bare FUSE mount.
-const OTHER_ROWS: [&str; 9] =
-    ["encrypted", "passthrough", "copies", "failover", "hang", "repair", "scaling", "memory", "million"];
+const OTHER_ROWS: [&str; 11] = [
+    "encrypted",
+    "passthrough",
+    "copies",
+    "failover",
+    "hang",
+    "repair",
+    "mapped",
+    "quota",
+    "scaling",
+    "memory",
+    "million",
+];
 
 /// Measures and prints the named rows, or all.
 pub fn run(names: &[&str]) -> Result<(), Error> {
@@ -93,7 +106,7 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     let chosen = |name| names.is_empty() || names.contains(&name);
     tempfile::env::override_temp_dir(Path::new("/dev/shm")).map_err(|_| "cannot put the stores on tmpfs")?;
     println!(
-        "# TCP, stores on tmpfs, one copy except in fs.copies, .failover, .hang and .repair; ours is authenticated unless a line says encrypted"
+        "# TCP, stores on tmpfs, one copy except in fs.copies, .failover, .hang, .repair, .mapped and .quota; ours is authenticated unless a line says encrypted"
     );
     let rows: Vec<&Row> = ROWS
         .iter()
@@ -113,6 +126,12 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     }
     if chosen("repair") {
         faults::repair()?;
+    }
+    if chosen("mapped") {
+        mappings::run()?;
+    }
+    if chosen("quota") {
+        quotas::run()?;
     }
     if chosen("scaling") {
         scaling::run()?;

@@ -13,8 +13,7 @@ use crate::run::{self, Run};
 use crate::tally::Tally;
 
 /// Prefixes of `PACKAGE TEST` for tests that saturate the machine or need it idle.
-const ALONE: &[&str] =
-    &["ssi-tests storms::on_a_machine_with_every_core_busy", "ssi-tests midway::whatever_is_under_way"];
+const ALONE: &[&str] = &["ssi-tests storms::on_a_machine_with_every_core_busy"];
 /// The same at full length, where clusters are large and latency limits exact.
 const ALONE_IF_LONG: &[&str] = &["ssi-tests ", "fabric load::", "fabric storm::"];
 /// The same for tests in virtual time, which no delay can disturb.
