@@ -41,10 +41,6 @@ struct Held {
 }
 
 impl Credits {
-    fn is_unlimited(&self) -> bool {
-        self.held.lock().unlimited_at.is_some_and(|asked| asked.elapsed() < CREDIT_VALID)
-    }
-
     fn take(&self, owner: Owner, needed: Usage) -> Option<Charge> {
         let held = &mut *self.held.lock();
         let (credit, asked) = held.by_owner.get_mut(&owner)?;
@@ -86,13 +82,33 @@ impl Client {
         Ok(*self.peers.metadata(call.into()).await?.quota.unwrap_or_default())
     }
 
+    /// Whether there are no quotas at all. A call back may have been missed, so that is checked now and then; but in the
+    /// background, since work under a delegation waits for no server.
+    fn is_unlimited(&self) -> bool {
+        let mut held = self.credits.held.lock();
+        let Some(asked) = &mut held.unlimited_at else { return false };
+        if asked.elapsed() >= CREDIT_VALID {
+            *asked = Instant::now();
+            let client = self.clone();
+            self.peers.transport.spawn(async move {
+                let owner = Owner { uid: NO_USER, gid: NO_USER, tree: 0 };
+                let reply =
+                    client.call_quota(QuotaCall::Reserve(Reserve { owner, needed: Usage::default() })).await;
+                if reply.is_ok_and(|reply| reply.credit.is_some()) {
+                    client.credits.held.lock().unlimited_at = None;
+                }
+            });
+        }
+        true
+    }
+
     async fn charge(&self, owner: Owner, needed: Usage) -> Result<Option<Charge>, Error> {
         if let Some(charge) = self.credits.take(owner, needed) {
             return Ok(Some(charge));
         }
         let (_turn, reserve, mut has_flushed) =
             (self.credits.asking.lock(owner.uid.into()).await, Reserve { owner, needed }, false);
-        while !self.credits.is_unlimited() {
+        while !self.is_unlimited() {
             if let Some(charge) = self.credits.take(owner, needed) {
                 return Ok(Some(charge));
             }
@@ -127,7 +143,7 @@ impl Client {
         directory: u64,
         caller: Caller,
     ) -> Result<Option<Charge>, Error> {
-        if self.credits.is_unlimited() {
+        if self.is_unlimited() {
             return Ok(None);
         }
         let MetadataResponse { reply, tree, .. } = self.inode_of(directory).await?;
@@ -142,7 +158,7 @@ impl Client {
         offset: Option<u64>,
         length: u64,
     ) -> Result<Option<Charge>, Error> {
-        if length == 0 || self.credits.is_unlimited() {
+        if length == 0 || self.is_unlimited() {
             return Ok(None);
         }
         let file = self.file(ino).await?;
@@ -159,7 +175,7 @@ impl Client {
 
     /// For giving a file to the group `gid`.
     pub(crate) async fn charge_group(&self, ino: u64, gid: u32) -> Result<Option<Charge>, Error> {
-        if self.credits.is_unlimited() {
+        if self.is_unlimited() {
             return Ok(None);
         }
         let response = self.inode_of(ino).await?;
