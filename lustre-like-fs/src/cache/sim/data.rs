@@ -19,9 +19,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 const PAGES: usize = 4;
-const STEPS: u64 = 30_000;
+const STEPS: u64 = 150_000;
 const TICK: Duration = Duration::from_micros(10);
-const WAIT_MAX: Duration = Duration::from_millis(200);
+/// A holder that keeps faulting can cause further passes of the invalidation, each by chance, so most waits are far shorter.
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Canary {
@@ -441,7 +442,7 @@ fn simulate(seed: u64, canary: Option<Canary>) -> Result<u64, String> {
 fn no_page_is_stale_and_every_node_gets_its_turn() {
     for seed in super::seeds() {
         let finished = simulate(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
-        assert!(finished > 100, "seed {seed}: only {finished} operations");
+        assert!(finished > 400, "seed {seed}: only {finished} operations");
     }
 }
 
