@@ -173,6 +173,16 @@ impl Client {
         self.charge(Owner { uid: attr.uid, gid: attr.gid, tree: file.tree }, Usage { bytes, inodes: 0 }).await
     }
 
+    /// For an extended attribute of this size.
+    pub(crate) async fn charge_xattr(&self, ino: u64, bytes: u64) -> Result<Option<Charge>, Error> {
+        if self.is_unlimited() {
+            return Ok(None);
+        }
+        let MetadataResponse { reply, tree, .. } = self.inode_of(ino).await?;
+        let attr = reply.attr.ok_or(Errno::IO)?;
+        self.charge(Owner { uid: attr.uid, gid: attr.gid, tree }, Usage { bytes, inodes: 0 }).await
+    }
+
     /// For giving a file to the group `gid`.
     pub(crate) async fn charge_group(&self, ino: u64, gid: u32) -> Result<Option<Charge>, Error> {
         if self.is_unlimited() {

@@ -51,7 +51,14 @@ struct Room {
 impl MetadataServer {
     pub(super) async fn quota(&self, client: ClientId, call: QuotaCall) -> Result<QuotaResponse, Error> {
         let quotas = match call {
-            QuotaCall::Reserve(reserve) => return self.reserve(client, reserve).await,
+            QuotaCall::Reserve(reserve) => {
+                return match self.reserve(client, reserve).await {
+                    Err(Error::Errno(Errno::DQUOT)) if self.outlast_replaced_files(reserve).await? => {
+                        self.reserve(client, reserve).await
+                    }
+                    reply => reply,
+                };
+            }
             QuotaCall::Set(set) => self.set_quota(set).await.map(|()| Vec::new())?,
             QuotaCall::List(wanted) => self.list_quotas(wanted.subjects).await?,
             QuotaCall::Above(tree) => {
@@ -98,6 +105,25 @@ impl MetadataServer {
             self.settle(&mut ledger).await?;
             has_settled = true;
         }
+    }
+
+    /// A file that a rename has replaced is kept for some seconds, and must not cause a refusal. Waits until those of this
+    /// owner have gone; false if there are none.
+    async fn outlast_replaced_files(&self, reserve: Reserve) -> Result<bool, Error> {
+        let kept = self.namespace(|namespace| {
+            let mut subjects = namespace.subjects_of(reserve.owner);
+            subjects.retain(|subject| namespace.index.quotas.contains_key(subject));
+            namespace.replaced_files_of(&subjects)
+        })?;
+        let deadline = steady_now() + ANSWER_WAIT;
+        for file in &kept {
+            while steady_now() < deadline
+                && self.namespace(|namespace| Ok(namespace.index.replaced.contains(file)))?
+            {
+                sleep(SETTLE_PAUSE).await;
+            }
+        }
+        Ok(!kept.is_empty())
     }
 
     fn room(&self, ledger: &Ledger, reserve: Reserve) -> Result<Room, Error> {

@@ -117,6 +117,9 @@ pub struct Inode {
     /// The nearest directory with a quota that contains it, or is it; 0: none.
     #[prost(uint64, tag = "23")]
     pub(crate) tree: u64,
+    /// The size of its extended attributes when one was last set or removed.
+    #[prost(uint64, tag = "24")]
+    pub(crate) xattr_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -186,6 +186,11 @@ impl Task {
         let ino = self.header.nodeid;
         let (value, size) = match operation {
             Operation::SetXattr { name, value, flags } => {
+                // Permissions can be changed beyond a limit too.
+                let _charge = match name.as_encoded_bytes().starts_with(b"system.") {
+                    true => None,
+                    false => self.client().charge_xattr(ino, (name.len() + value.len()) as u64).await?,
+                };
                 let set = Setxattr { place: Some(self.place(name)), value: value.to_vec(), flags };
                 if self.clears_set_id {
                     Box::pin(self.clear_set_group_id()).await?;

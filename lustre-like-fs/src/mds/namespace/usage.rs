@@ -10,13 +10,17 @@ use crate::rpc::Owner;
 use prost::Message;
 use std::collections::BTreeMap;
 
+/// Extended attributes up to this size count as a part of their inode.
+const FREE_XATTR_BYTES: u64 = 4_096;
+
 impl Inode {
     pub(crate) fn owner(&self) -> Owner {
         Owner { uid: self.uid, gid: self.gid, tree: self.tree }
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        Usage { bytes: self.objects.as_ref().map_or(0, |map| map.blocks() * 512), inodes: 1 }
+        let data = self.objects.as_ref().map_or(0, |map| map.blocks() * 512);
+        Usage { bytes: data + self.xattr_bytes.saturating_sub(FREE_XATTR_BYTES), inodes: 1 }
     }
 }
 
@@ -98,6 +102,18 @@ impl<S: Store> Namespace<S> {
     /// All that a file of this owner counts for.
     pub(crate) fn subjects_of(&self, owner: Owner) -> Vec<Subject> {
         own_subjects(Owner { tree: 0, ..owner }).chain(self.trees_from(owner.tree)).collect()
+    }
+
+    /// The handles that keep replaced files which count for one of the `subjects`.
+    pub(crate) fn replaced_files_of(&self, subjects: &[Subject]) -> Result<Vec<(u64, u64)>, Error> {
+        let mut found = Vec::new();
+        for &(handle, ino) in &self.index.replaced {
+            let owner = self.inode(ino)?.map(|inode| self.subjects_of(inode.owner())).unwrap_or_default();
+            if owner.iter().any(|subject| subjects.contains(subject)) {
+                found.push((handle, ino));
+            }
+        }
+        Ok(found)
     }
 
     pub(crate) fn put_quota(&mut self, subject: Subject, quota: Option<QuotaRecord>) -> Result<(), Error> {

@@ -45,6 +45,7 @@ impl<S: Store> Change<'_, S> {
             true => self.set_acl(&mut inode, &place.name, set.value.clone())?,
             false => self.put_xattr(&mut inode, &place.name, set.value.clone()),
         }
+        self.measure_xattrs(&mut inode)?;
         inode.ctime = self.now;
         self.put(&inode);
         Ok(MetaReply::default())
@@ -75,6 +76,9 @@ impl<S: Store> Change<'_, S> {
             return Err(Errno::NODATA.into());
         }
         self.erase(record::xattr_key(inode.ino, &place.name));
+        if inode.xattr_bytes > 0 {
+            self.measure_xattrs(&mut inode)?;
+        }
         inode.ctime = self.now;
         self.put(&inode);
         Ok(MetaReply::default())
@@ -93,6 +97,12 @@ impl<S: Store> Change<'_, S> {
     pub(crate) fn put_xattr(&mut self, inode: &mut Inode, name: &[u8], value: Vec<u8>) {
         inode.never_had_xattrs = false;
         self.write(record::xattr_key(inode.ino, name), value);
+    }
+
+    fn measure_xattrs(&self, inode: &mut Inode) -> Result<(), Error> {
+        let rows = self.xattrs(inode)?;
+        inode.xattr_bytes = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+        Ok(())
     }
 
     fn names(&self, inode: &Inode) -> Result<Vec<u8>, Error> {

@@ -100,3 +100,17 @@ fn users_and_groups_are_limited_and_see_only_their_own_usage() {
         assert!(cluster.sh(2, &user(4001, forbidden)).err.contains("only root"), "{forbidden}");
     }
 }
+
+#[test]
+fn extended_attributes_count_and_replaced_files_do_not() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 8M; touch /ssi/d/f");
+    let each = |call| format!("python3 -c 'import os\nfor name in {call}'");
+    assert_refused(&cluster, 2, &each(r#"range(200): os.setxattr("/ssi/d/f", f"user.{name}", bytes(60000))"#));
+    let (bytes, _) = usage(&cluster, 1, "du /ssi/d");
+    assert!((7 * MIB..=8 * MIB).contains(&bytes), "{bytes}");
+    cluster.ok(1, &each(r#"os.listxattr("/ssi/d/f"): os.removexattr("/ssi/d/f", name)"#));
+    assert_eq!(usage(&cluster, 1, "du /ssi/d"), (0, 2));
+
+    cluster.ok(2, "cd /ssi/d; for _ in 1 2 3; do head -c 3M /dev/zero > new && mv new f || exit; done");
+}
