@@ -1,6 +1,6 @@
 //! Reading and changing attributes, truncation, and the figures of `df`.
 
-use super::{Answer, NANOS, Task, fuse_attr};
+use super::{Answer, NANOS, Task, fuse_attr, processes};
 use crate::cache::now;
 use crate::client::idempotent;
 use crate::error::Error;
@@ -19,7 +19,10 @@ impl Task {
             Some(attr) => (attr, KERNEL_VALID),
             None => {
                 let attr = match Box::pin(self.fetch_attributes()).await {
-                    Err(Error::Errno(Errno::NOENT)) => self.removed_attributes()?,
+                    Err(Error::Errno(Errno::NOENT)) => {
+                        self.recall_inherited().await;
+                        self.removed_attributes()?
+                    }
                     fetched => fetched?,
                 };
                 given().map_or((attr, Duration::ZERO), |attr| (attr, KERNEL_VALID))
@@ -63,7 +66,10 @@ impl Task {
         let attr = match set.size {
             Some(size) => self.unless_busy(|| self.truncate(change.clone(), size)).await?,
             None => match self.change_attributes(change.clone()).await {
-                Err(Error::Errno(Errno::NOENT)) => self.change_removed(&change).ok_or(Errno::NOENT)?,
+                Err(Error::Errno(Errno::NOENT)) => {
+                    self.recall_inherited().await;
+                    self.change_removed(&change).ok_or(Errno::NOENT)?
+                }
                 changed => changed?,
             },
         };
@@ -94,6 +100,16 @@ impl Task {
             client.cache().inspect(|cache| cache.state().set_failure(ino, None));
         }
         Ok(attr)
+    }
+
+    /// Takes the attributes of a removed inode from the kernel, if only an earlier daemon knew them.
+    async fn recall_inherited(&self) {
+        let (processes, thread, ino) = (self.mount.processes.clone(), self.header.pid, self.header.nodeid);
+        let Some(cache) = self.client().cache().filter(|cache| !cache.state().inodes.contains(ino)) else { return };
+        let held = tokio::task::spawn_blocking(move || processes::held_attributes(&*processes, thread, ino));
+        if let Ok(Some(attr)) = held.await {
+            cache.state().inodes.count_lookup(&attr);
+        }
     }
 
     /// For a FIFO or a directory that a program holds after its removal.

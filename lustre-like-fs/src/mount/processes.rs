@@ -1,7 +1,9 @@
 //! What a mount needs to know about the processes that use it.
 
+use crate::wire::Attr;
 use base::Pid;
-use std::path::PathBuf;
+use rustix::fs::{AtFlags, CWD, StatxFlags, StatxTimestamp, statx};
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
 /// The pid namespace in which the filesystem was mounted.
@@ -84,4 +86,27 @@ pub(super) fn has_group(processes: &dyn Processes, thread: u32, gid: u32) -> boo
     let status = String::from_utf8_lossy(&status);
     let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
     groups.split_whitespace().any(|group| group.parse() == Ok(gid))
+}
+
+/// The kernel's cached attributes of an inode that the thread has open, or as its working directory. Blocks, but sends no
+/// request to the mount.
+pub(super) fn held_attributes(processes: &dyn Processes, thread: u32, ino: u64) -> Option<Attr> {
+    let cached = |path: &Path| statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS).ok();
+    let (root, task) = (cached(&processes.mount_point()?)?, processes.procfs().join(thread.to_string()));
+    let descriptors = std::fs::read_dir(task.join("fd")).ok()?.flatten().map(|entry| entry.path());
+    let stat = descriptors.chain([task.join("cwd")]).filter_map(|path| cached(&path)).find(|stat| {
+        (stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino) == (root.stx_dev_major, root.stx_dev_minor, ino)
+    })?;
+    let nanos = |time: StatxTimestamp| time.tv_sec.saturating_mul(super::NANOS).saturating_add(time.tv_nsec.into());
+    Some(Attr {
+        ino,
+        mode: stat.stx_mode.into(),
+        uid: stat.stx_uid,
+        gid: stat.stx_gid,
+        rdev: rustix::fs::makedev(stat.stx_rdev_major, stat.stx_rdev_minor) as u32,
+        size: stat.stx_size,
+        atime: nanos(stat.stx_atime),
+        mtime: nanos(stat.stx_mtime),
+        ..Attr::default()
+    })
 }

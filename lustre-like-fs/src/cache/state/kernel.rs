@@ -218,10 +218,11 @@ impl State {
 
     /// This node has written up to `end` at `time`.
     pub fn note_write(&mut self, ino: u64, range: &Range<u64>, time: i64) {
-        let extent = self.attributes(ino).map(|attr| Extent {
-            size: attr.size.max(range.end),
-            blocks: attr.blocks + range.end.saturating_sub(attr.size.max(range.start)).div_ceil(512),
-            mtime: time,
+        let extent = self.attributes(ino).map(|attr| {
+            let size = attr.size.max(range.end);
+            let blocks = attr.blocks + range.end.saturating_sub(attr.size.max(range.start)).div_ceil(512);
+            self.inodes.update(&Attr { size, mtime: time, ..attr });
+            Extent { size, blocks, mtime: time }
         });
         self.set_extent(ino, extent);
     }

@@ -1,7 +1,7 @@
 //! What a local filesystem does, when the other program runs on another node. The history test has the races.
 
 use super::python::Python;
-use super::{PATIENCE, is_root};
+use super::{PATIENCE, is_root, restart_daemon};
 use ssi_tests::{cluster, scaled, wait_until};
 
 #[test]
@@ -170,4 +170,19 @@ for appender in appenders:
 "#;
     let ran = cluster.on(1, &["python3", "-c", program]);
     assert_eq!(ran.code, 0, "{ran:?}");
+}
+
+#[test]
+fn removed_inodes_that_a_program_holds_outlast_the_daemon() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "cd /ssi; mkfifo -m 640 fifo; mkdir -m 750 cwd");
+    let mut python = Python::on(&cluster, 2, "file");
+    python.eval("os.write(f, b'four'), (p := os.open('/ssi/file', os.O_PATH)), os.close(f)");
+    python.eval("(fifo := opened('fifo')), os.chdir('/ssi/cwd')");
+    cluster.ok(1, "cd /ssi; rm -r fifo cwd file");
+    assert_eq!(python.eval("os.fstat(p).st_size"), "4");
+    restart_daemon(&cluster, 2, "ssid-data");
+    let modes = "[f'{stat.st_mode:o} {stat.st_nlink}' for stat in (os.fstat(fifo), os.stat('.'))]";
+    assert_eq!(python.eval(modes), "['10640 0', '40750 0']");
+    assert_eq!(python.eval("os.fstat(p).st_size"), "4");
 }
