@@ -379,8 +379,8 @@ impl Task {
     fn start(&self, operation: Operation) -> BoxFuture<'_, Answer> {
         match operation {
             // Only direct reads and writes name their process.
-            Operation::Read { offset, size, lock_owner, .. } => {
-                Box::pin(self.read(offset, size, lock_owner.is_none()))
+            Operation::Read { fh, offset, size, lock_owner, .. } => {
+                Box::pin(self.read(fh, offset, size, lock_owner.is_none()))
             }
             Operation::Write { fh, offset, data, flags, cached, lock_owner } => {
                 let flags = (!cached).then_some(flags.cast_signed());

@@ -25,10 +25,12 @@ impl Task {
     }
 
     /// `paged`: it fills the page cache.
-    pub(super) async fn read(&self, offset: u64, mut size: u32, paged: bool) -> Answer {
+    pub(super) async fn read(&self, handle: u64, offset: u64, mut size: u32, paged: bool) -> Answer {
         let (client, ino) = (self.client(), self.header.nodeid);
         let lock = self.lock(if paged { Access::Pages } else { Access::Read }, false).await?;
         if let Some(lock) = lock.as_ref().filter(|_| paged) {
+            // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
+            self.mount.write_error(ino, handle)?;
             lock.add_pages(offset..offset + u64::from(size));
         }
         client.drain(ino).await;
@@ -61,8 +63,10 @@ impl Task {
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
         let attempt = || self.write_locked(handle, offset, &data, flags, is_write_back);
         // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
-        let (lock, written) =
-            if is_write_back { attempt().await? } else { client.making_room(ino, attempt).await? };
+        let (lock, written) = match is_write_back {
+            true => attempt().await.inspect_err(|error| self.record_lost_pages(error))?,
+            false => client.making_room(ino, attempt).await?,
+        };
         if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
             update_pages(cache, lock, written.clone(), is_paged).await;
         }
@@ -71,6 +75,17 @@ impl Task {
             Box::pin(self.sync(handle)).await?;
         }
         Ok(Box::new(move |reply| reply.written((written.end - written.start) as u32)))
+    }
+
+    /// The kernel drops the pages of a failed write-back, and no program may be waiting for the result.
+    fn record_lost_pages(&self, error: &Error) {
+        let (ino, errno) = (self.header.nodeid, error.errno());
+        let Some(cache) = self.client().cache().filter(|_| !matches!(error, Error::Stopped)) else { return };
+        let mut state = cache.state();
+        if state.failure(ino, u64::MAX).is_none() {
+            tracing::error!(ino, %errno, "stores into a mapping are lost; the next msync, fsync or close of the file reports it");
+        }
+        state.set_failure(ino, Some(errno));
     }
 
     /// Returns the lock, and where the data went.
