@@ -8,6 +8,9 @@ use crate::rpc::{KERNEL_DELAY, NamesVersion};
 use std::collections::HashMap;
 use std::time::Duration;
 
+/// How long a directory stays contended after other nodes were last seen to change its names.
+const CONTENDED_FOR: Duration = Duration::from_secs(10);
+
 /// A name that the kernel was given.
 #[derive(Clone, Copy)]
 pub struct Given {
@@ -24,6 +27,8 @@ struct Directory {
     missed: HashMap<Vec<u8>, Duration>,
     /// Set when the lock is lost: the latest version at which the names are known to be right.
     right_at: Option<NamesVersion>,
+    /// Until then no name is given: other nodes keep changing them.
+    contended_until: Duration,
 }
 
 #[derive(Default)]
@@ -88,10 +93,22 @@ impl Names {
         doubtful.map(|(name, given)| (name.clone(), *given)).collect()
     }
 
-    pub fn checked(&mut self, directory: u64, version: NamesVersion) {
-        if let Some(right_at) = self.0.get_mut(&directory).and_then(|directory| directory.right_at.as_mut()) {
+    pub fn checked(&mut self, directory: u64, version: NamesVersion, now: Duration) {
+        if let Some(Directory { right_at: Some(right_at), contended_until, .. }) = self.0.get_mut(&directory) {
+            if now < *contended_until && right_at.removed != version.removed {
+                *contended_until = now + CONTENDED_FOR;
+            }
             *right_at = version;
         }
+    }
+
+    /// Another node has changed a name that the kernel has. Dropping it may take until it expires, so none are given for a while.
+    pub fn set_contended(&mut self, directory: u64, now: Duration) {
+        self.0.entry(directory).or_default().contended_until = now + CONTENDED_FOR;
+    }
+
+    pub fn is_contended(&self, directory: u64, now: Duration) -> bool {
+        self.0.get(&directory).is_some_and(|directory| now < directory.contended_until)
     }
 
     /// The directory is held at this version. True if the kernel's names agree with it.
@@ -103,11 +120,28 @@ impl Names {
 
     /// Forgets what has expired. True if something is left.
     pub fn sweep(&mut self, now: Duration) -> bool {
-        self.0.retain(|_, Directory { names, missed, .. }| {
+        self.0.retain(|_, Directory { names, missed, contended_until, .. }| {
             names.retain(|_, given| given.until > now);
             missed.retain(|_, until| *until > now);
-            !(names.is_empty() && missed.is_empty())
+            !(names.is_empty() && missed.is_empty()) || now < *contended_until
         });
         !self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_contended_for_as_long_as_other_nodes_remove_its_names() {
+        let (mut names, at) = (Names::default(), Duration::from_secs);
+        let version = |removed| NamesVersion { added: 0, removed };
+        names.set_contended(7, at(1));
+        names.lock_lost(7, version(1));
+        names.checked(7, version(2), at(9));
+        names.checked(7, version(2), at(15));
+        assert!(names.sweep(at(18)) && names.is_contended(7, at(18)) && !names.is_contended(8, at(18)));
+        assert!(!names.is_contended(7, at(19)) && !names.sweep(at(19)));
     }
 }

@@ -253,6 +253,7 @@ impl Cache {
                 found => found?.reply.attr.map_or(0, |attr| attr.ino),
             };
             if current != ino {
+                self.state().names.set_contended(parent, now().steady);
                 let dropped = name.clone();
                 // The caller may hold the directory's kernel lock. Then the name has to expire.
                 let _ = timeout(
@@ -263,7 +264,7 @@ impl Cache {
                 self.state().names.dropped(parent, &name, until);
             }
         }
-        self.state().names.checked(parent, version);
+        self.state().names.checked(parent, version, now().steady);
         Ok(())
     }
 }

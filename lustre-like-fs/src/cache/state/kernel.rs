@@ -72,7 +72,8 @@ impl State {
     pub fn give_name(&mut self, now: Now, place: &Place, ino: u64) -> Duration {
         let Place { parent, name } = place;
         let key = record::name_key(*parent, name);
-        let valid = match self.lasting(*parent) {
+        let is_contended = self.names.is_contended(*parent, now.steady);
+        let valid = match self.lasting(*parent).filter(|_| !is_contended) {
             Some(entry) if ino != 0 && entry.decoded::<Link>(&key).is_some_and(|link| link.ino == ino) => {
                 KERNEL_VALID
             }
