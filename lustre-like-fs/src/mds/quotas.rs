@@ -232,13 +232,19 @@ impl MetadataServer {
             namespace.put_quota(subject, new)
         })?;
         self.quotas.tree_changing.notify_one();
+        self.until_walked(|tree| *tree == subject).await?;
+        self.settle(&mut *self.quotas.ledger.lock().await).await
+    }
+
+    /// Returns when the walks of these trees have ended. Until then their usage is partial.
+    async fn until_walked(&self, is_wanted: impl Fn(&Subject) -> bool) -> Result<(), Error> {
         loop {
             let mut finished = pin!(self.quotas.tree_finished.notified());
             finished.as_mut().enable();
             if !self.namespace(|namespace| {
-                Ok(namespace.index.quotas.get(&subject).is_some_and(|quota| quota.is_changing))
+                Ok(namespace.index.quotas.iter().any(|(tree, quota)| quota.is_changing && is_wanted(tree)))
             })? {
-                return self.settle(&mut *self.quotas.ledger.lock().await).await;
+                return Ok(());
             }
             // This leader may have stopped.
             let _ = timeout(ANSWER_WAIT, finished).await;
@@ -247,6 +253,7 @@ impl MetadataServer {
 
     async fn list_quotas(&self, mut subjects: Vec<Subject>) -> Result<Vec<Quota>, Error> {
         self.count_usage().await?;
+        self.until_walked(|tree| subjects.is_empty() || subjects.contains(tree)).await?;
         let mut ledger = self.quotas.ledger.lock().await;
         self.settle(&mut ledger).await?;
         self.namespace(|namespace| {

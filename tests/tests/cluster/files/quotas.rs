@@ -102,6 +102,15 @@ fn users_and_groups_are_limited_and_see_only_their_own_usage() {
 }
 
 #[test]
+fn usage_is_never_reported_from_an_unfinished_walk() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; cd /ssi/d; seq 1000 | xargs touch");
+    let first = "ssi fs quota set --dir /ssi/d --bytes 1G & until ssi fs du /ssi/d --json; do :; done; wait";
+    let rows: serde_json::Value = serde_json::from_str(&cluster.ok(2, &format!("exec 2> /dev/null; {{ {first}; }} | sed -n '/^\\[/,/^]/p'"))).unwrap();
+    assert_eq!(rows[0]["inodes"], 1001);
+}
+
+#[test]
 fn extended_attributes_count_and_replaced_files_do_not() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 8M; touch /ssi/d/f");
