@@ -169,8 +169,12 @@ impl Client {
         if offset >= size {
             return Err(Errno::NXIO.into());
         }
-        if offset < file.map.inline.length && !hole {
-            return Ok(offset);
+        if offset < file.map.inline.length {
+            let read = InlineIo { ino, length: file.map.inline.length, ..InlineIo::default() };
+            let head = self.call(MetadataCall::ReadInline(read)).await?.reply.data;
+            if let Some(found) = seek_inline(&head, offset, hole) {
+                return Ok(found);
+            }
         }
         let offset = offset.max(file.map.inline.length);
         let call = if hole { ObjectCall::SeekHole } else { ObjectCall::SeekData };
@@ -187,6 +191,13 @@ impl Client {
             .filter_map(|(stripe, at)| Some(layout.file_end(stripe, at?.saturating_add(1)) - 1));
         Ok(in_file.min().ok_or(Errno::NXIO)?.min(size))
     }
+}
+
+/// In inline data, a whole block of zeros is a hole.
+fn seek_inline(data: &[u8], offset: u64, hole: bool) -> Option<u64> {
+    let mut blocks = (0..).zip(data.chunks(checksum::BLOCK as usize)).skip((offset / checksum::BLOCK) as usize);
+    let (index, _) = blocks.find(|(_, block)| (**block == checksum::ZEROS) == hole)?;
+    Some(offset.max(index * checksum::BLOCK))
 }
 
 /// `None` for a hole.

@@ -186,3 +186,13 @@ fn removed_inodes_that_a_program_holds_outlast_the_daemon() {
     assert_eq!(python.eval(modes), "['10640 0', '40750 0']");
     assert_eq!(python.eval("os.fstat(p).st_size"), "4");
 }
+
+#[test]
+fn a_small_file_has_holes_too() {
+    let cluster = cluster!(1);
+    let mut python = Python::on(&cluster, 1, "f");
+    python.eval("os.pwrite(f, b'a', 8192), os.pwrite(f, b'b', 16384)");
+    let seeks = |whence| format!("[os.lseek(f, at, os.{whence}) for at in (0, 8200, 12288, 16384)]");
+    assert_eq!(python.eval(&seeks("SEEK_DATA")), "[8192, 8200, 16384, 16384]");
+    assert_eq!(python.eval(&seeks("SEEK_HOLE")), "[0, 12288, 12288, 16385]");
+}
