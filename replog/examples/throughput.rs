@@ -1,7 +1,7 @@
-//! How many commands a log agrees on a second: `cargo run --release -p replog --example throughput [DIR]`.
+//! Measures commits per second: `cargo run --release -p replog --example throughput [DIR]`.
 //!
-//! Core and store of one voter alone, then three members over the loopback address, each in memory (/dev/shm) and in DIR
-//! (default: the temporary directory); 64 commands of 100 bytes outstanding.
+//! Runs the core and store of a single voter, then three members over loopback, each in memory (/dev/shm) and in DIR (default:
+//! the temporary directory), with 64 commands of 100 bytes outstanding.
 
 use base::{NodeId, Time};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ impl StateMachine for Counter {
     }
 }
 
-/// One core and its store, driven by hand: what the log itself costs.
+/// Drives one core and its store directly, to measure the cost of the log alone.
 fn alone(dir: &Path) -> Result<f64, Box<dyn Error>> {
     let me = replog::create(dir, NodeId(1), |me| Some(Voters::of([me])))?;
     let (mut store, recovered) = Store::open(Directory::at(dir)?)?;
@@ -97,7 +97,7 @@ async fn member(id: u32, dir: &Path) -> Result<(Endpoint, Handle<Counter>), Box<
     Ok((endpoint, handle))
 }
 
-/// Three members with everything that belongs to them; commands a second, and the median of how long one takes.
+/// Runs three complete members. Returns commands per second and the median latency.
 async fn three(dir: &Path) -> Result<(f64, Duration), Box<dyn Error>> {
     let mut members = Vec::new();
     for id in 1..=3 {

@@ -1,47 +1,47 @@
-//! What one member's part is set to.
+//! The settings of a Raft member.
 
 use crate::ids::Member;
 use std::time::Duration;
 
-/// The settings of one [`Core`](crate::Core). All members of a log have the same times.
+/// The settings of one [`Core`](crate::Core). All members of a log must use the same timeouts.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Who it is.
+    /// This member's identity.
     pub me: Member,
-    /// A leader lets itself be heard so often.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// A member that has heard a leader elects no other for so long, and none at all so soon after its own start.
+    /// The minimum election timeout. A member grants no vote for this long after a leader's message or its own start.
     pub election_min: Duration,
-    /// To this a random part of `election_spread` is added before it stands itself.
+    /// A member campaigns after `election_min` plus a random fraction of this.
     pub election_spread: Duration,
-    /// So long after a majority's answers were asked for a leader is sure of being the only one. Shorter than
-    /// `election_min` by more than clocks can drift apart in that time.
+    /// The length of the leader lease, counted from sending a message that a quorum acknowledged. Must be shorter than
+    /// `election_min` by more than the clock drift over that time.
     pub lease: Duration,
-    /// Where the random parts begin: different for each member.
+    /// The seed of the randomized timeouts; must differ between members.
     pub seed: u64,
-    /// The most bytes of entries in one message.
+    /// The maximum bytes of entries in one message.
     pub append_bytes_max: usize,
-    /// The most bytes of entries on the way to one follower.
+    /// The maximum bytes of entries in flight to one follower.
     pub inflight_bytes_max: usize,
-    /// The most messages with entries on the way to one follower.
+    /// The maximum number of messages with entries in flight to one follower.
     pub inflight_max: usize,
-    /// The most bytes of one proposal.
+    /// The maximum size of one proposal, in bytes.
     pub proposal_bytes_max: usize,
-    /// The most bytes that are proposed and not yet agreed.
+    /// The maximum bytes proposed but not yet committed.
     pub pending_bytes_max: usize,
-    /// A snapshot is asked for when the log weighs so many bytes.
+    /// The log size, in bytes, that triggers a snapshot.
     pub snapshot_after_bytes: usize,
-    /// So many bytes before a snapshot stay, for followers that are a little behind.
+    /// Bytes of log kept before a snapshot, for followers that lag slightly.
     pub keep_bytes: usize,
-    /// A new voter must have caught up within this time, or the change is given up.
+    /// A new voter must catch up within this time, or the reconfiguration fails.
     pub catch_up: Duration,
-    /// A member whose disk completes no write for so long stands for no election. A leader resigns then, if the others
-    /// have committed what it lacks.
+    /// A member whose disk completes no write for this long does not campaign. A leader resigns, if the others have committed
+    /// entries that its own disk lacks.
     pub disk_timeout: Duration,
 }
 
 impl Config {
-    /// The settings that suit nodes of one cluster: a lost leader is replaced within a second.
+    /// Defaults for the nodes of one cluster: a failed leader is replaced within a second.
     pub fn new(me: Member, seed: u64) -> Config {
         Config {
             me,

@@ -1,11 +1,11 @@
-//! One member's part in the log: Raft (Ongaro 2014) with trial votes, leases, joint changes of voters and handover, as a
-//! pure state machine. See docs/design/raft.md.
+//! Raft (Ongaro 2014) as a pure state machine, with PreVote, leader leases, joint consensus and leadership transfer. See
+//! docs/design/raft.md.
 //!
-//! Each event is applied, then [`Core::settle`] restores what must always hold, cheaply and unconditionally: it
-//! counts what is agreed, hands it out, sends what may be sent, and orders what must be on disk.
+//! After each event `Core::finish_event` runs, cheaply and unconditionally: it advances the commit index, delivers committed
+//! entries, sends messages and issues disk writes.
 //!
-//! Invariants, checked in simulation: one leader a term; two logs with the same stamp are the same up to it; what is agreed
-//! is in the log of every later leader; what is promised is on disk before it is said.
+//! Invariants, checked in simulation: at most one leader per term; two logs that share a `LogId` are identical up to it; a
+//! committed entry is in every later leader's log; votes and acknowledgements are durable before they are sent.
 
 mod canary;
 mod changing;
@@ -34,7 +34,7 @@ use following::Incoming;
 use leading::Reign;
 use outgoing::Unsaved;
 
-/// After a snapshot that could not be made: so many patiences until the next.
+/// The delay before a failed snapshot is retried, in multiples of `election_min`.
 const SNAPSHOT_PAUSE: u32 = 10;
 
 #[derive(Clone, Debug)]
@@ -44,11 +44,11 @@ enum Part {
     Leader(Box<Reign>),
 }
 
-/// One member's part.
+/// The Raft state machine of one member.
 #[derive(Clone, Debug)]
 pub struct Core {
     config: Config,
-    /// Between the leader's heartbeats. Elections keep to `config.heartbeat`.
+    /// The interval between the leader's heartbeats. Election timing always uses `config.heartbeat`.
     heartbeat_interval: std::time::Duration,
     prng: Prng,
     hard: HardState,
@@ -56,27 +56,27 @@ pub struct Core {
     snapshot: SnapshotMeta,
     part: Part,
     leader: Option<Member>,
-    /// The time of the event that is being handled.
+    /// The time of the current event.
     now: Time,
-    /// When a leader was last heard, or this core was started: no other is elected for `election_min`.
+    /// The time of the last leader message, or of this core's start. No vote is granted for `election_min` after it.
     heard: Time,
     election_at: Time,
-    /// When this member's connection to its leader was closed, and that leader's term, if no leader was heard since.
+    /// When the connection to the leader closed, and that leader's term. Cleared by a later message from a leader.
     abandoned: Option<(Time, Term)>,
     commit: Index,
-    /// Up to here agreed entries were handed out.
+    /// The last committed index delivered to the state machine.
     delivered: Index,
-    /// As a follower: up to here the log is the leader's; and the newest message of that leader.
+    /// Follower only: the last index known to match the leader's log. `mark` is from that leader's newest message.
     agreed: Index,
     mark: Mark,
     incoming: Option<Incoming>,
-    /// A snapshot that is being installed: nothing is handed out before.
+    /// The snapshot being installed. No entry is delivered until it is durable.
     restoring: Option<(Ticket, SnapshotMeta)>,
     making_snapshot: bool,
-    /// After a failure: not before then.
+    /// The earliest time to retry a failed snapshot.
     snapshot_again: Time,
     writes: Writes,
-    /// Since when the disk has had work without completing any, and the last write that it completed.
+    /// Since when the disk has had pending writes without completing any, and the last write that it completed.
     disk_busy: Option<(Time, Ticket)>,
     unsaved: Unsaved,
     holding: Vec<Envelope>,
@@ -89,7 +89,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// The part of `config.me`, whose store holds `recovered`. The first effects come with the first event: give it
+    /// Creates the core of `config.me` from the state recovered from its store. Effects come only with an event, so pass
     /// [`Event::Tick`] at once.
     pub fn new(now: Time, config: Config, recovered: Recovered) -> Core {
         let log = Log::new(&recovered.snapshot, recovered.entries);
@@ -136,7 +136,7 @@ impl Core {
         core
     }
 
-    /// Takes in one event and says what must be done about it.
+    /// Handles one event and appends the resulting effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         if self.halted.is_some() {
             return self.refuse_halted(event, effects);
@@ -170,7 +170,7 @@ impl Core {
         self.heartbeat_interval = interval;
     }
 
-    /// When [`Event::Tick`] is wanted at the latest; `None`: nothing is waited for.
+    /// The latest time for the next [`Event::Tick`], or `None` if no timer is pending.
     pub fn next_deadline(&self) -> Option<Time> {
         if self.halted.is_some() {
             return None;
@@ -217,7 +217,7 @@ impl Core {
         match &self.part {
             Part::Leader(_) => self.tick_leader(now),
             _ if now < self.election_at || !self.may_stand() => {}
-            // It could not store its own vote, and its higher term would depose the next leader.
+            // This member could not store its own vote, and its higher term would depose the next leader.
             _ if self.disk_hangs(now) => self.election_at = now + self.config.heartbeat,
             _ => self.canvass(now, true, false),
         }
@@ -234,13 +234,13 @@ impl Core {
         self.disk_busy = (done < self.writes.last()).then(|| unchanged.unwrap_or((now, done)));
     }
 
-    /// Enters a later term as a follower of nobody yet.
+    /// Moves to a later term, as a follower with no known leader.
     fn enter(&mut self, term: Term) {
         self.resign();
         self.begin_term(term, None);
     }
 
-    /// What belongs to the term before is forgotten.
+    /// Starts `term` and resets all per-term state.
     fn begin_term(&mut self, term: Term, vote: Option<Member>) {
         debug_assert!(term > self.hard.term);
         self.hard.term = term;
@@ -252,7 +252,7 @@ impl Core {
         self.incoming = None;
     }
 
-    /// What must always hold after an event.
+    /// Restores the invariants after an event.
     fn settle(&mut self, now: Time) {
         if matches!(self.part, Part::Leader(_)) {
             self.count_matches();
@@ -275,7 +275,7 @@ impl Core {
         self.tell();
     }
 
-    /// Hands out what is agreed and safe on this disk.
+    /// Delivers the entries that are both committed and durable locally.
     fn deliver(&mut self) {
         let upto = self.commit.min(self.writes.safe());
         if self.restoring.is_some() || upto <= self.delivered {
@@ -314,7 +314,7 @@ impl Core {
         const PATIENCE: usize = 4;
         let due = self.config.snapshot_after_bytes;
         let weight = self.log.weight();
-        // A follower that gets the present one would have to begin anew with the next.
+        // A new snapshot would restart the transfer to any follower that is receiving the current one.
         let patient = self.is_sending_snapshot() && weight < due.saturating_mul(PATIENCE);
         let new = self.delivered > self.snapshot.stamp.index;
         let early = self.now < self.snapshot_again;
@@ -328,7 +328,7 @@ impl Core {
         }
     }
 
-    /// Puts something to the end of the leader's log.
+    /// Appends an entry to the leader's log.
     fn push(&mut self, payload: Payload) -> Stamp {
         let stamp = Stamp { term: self.hard.term, index: self.log.last().index.next() };
         self.log.append(Entry { stamp, payload });
@@ -340,16 +340,16 @@ impl Core {
         self.log.voters().is_voter(self.config.me)
     }
 
-    /// A voter, or one that was voted out as far as it knows, but not yet for sure: it may be the only one that has the
-    /// entry which says so, and then nobody else can be elected.
+    /// True for a voter, and for a member whose removal is not yet committed: it may hold the only copy of that entry, and then
+    /// no other member can be elected.
     fn may_stand(&self) -> bool {
         let since = self.log.voters_index();
         let before = self.log.voters_at(since.before());
         self.is_voter() || (since > self.commit && before.is_voter(self.config.me))
     }
 
-    /// The only voter, and bound to no other leader. A leader that removed itself may hold a lease on this member's
-    /// acknowledgements until this member has stood in a later term than that change.
+    /// True if this is the only voter and no other leader's lease depends on it. A leader that removed itself may hold a lease on
+    /// this member's acknowledgements until this member has campaigned in a later term than that change.
     fn decides_alone(&self) -> bool {
         let me = self.config.me;
         let changed = self.log.term(self.log.voters_index()).unwrap_or(self.log.base().term);
@@ -357,7 +357,7 @@ impl Core {
         self.log.voters().is_quorum(|member| member == me) && (has_stood || self.hard.term == Term(0))
     }
 
-    /// Stops for good: the disk fails, or somebody breaks the rules in a way that no message can mend.
+    /// Stops permanently, after a disk failure or an unrecoverable protocol violation.
     fn halt(&mut self, why: &str) {
         self.resign();
         self.leader = None;
@@ -379,7 +379,7 @@ impl Core {
     }
 }
 
-/// What a candidate asks with.
+/// The arguments of a RequestVote.
 #[derive(Clone, Copy, Debug)]
 struct Ballot {
     trial: bool,

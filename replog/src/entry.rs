@@ -1,48 +1,47 @@
-//! What the log holds, and what a store must remember beside it.
+//! Log entries, and the other state that a store persists.
 
 use crate::ids::{Index, Member, RequestId, Stamp, Term, Ticket};
 use crate::voters::Voters;
 use bytes::Bytes;
 
-/// Which request of whom an entry is, so that a resend after a failure can be told from a new request:
-/// see [`Sessions`](crate::Sessions).
+/// Identifies a client's request, to distinguish a retry from a new request: see [`Sessions`](crate::Sessions).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Origin {
-    /// The client's session: unique for ever.
+    /// The client's session id; never reused.
     pub session: u64,
-    /// Which of its slots: a slot has one request at a time.
+    /// The slot within the session. A slot has one outstanding request at a time.
     pub slot: u32,
-    /// Grows with each new request of the slot; a resend bears the same.
+    /// Increases with each new request in the slot; a retry keeps it.
     pub sequence: u64,
 }
 
-/// What an entry says.
+/// The content of a log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Payload {
-    /// Nothing: a new leader's first, so that what came before it can be agreed.
+    /// The no-op that a new leader appends first, so that earlier entries can commit.
     Blank,
-    /// Something for the state machine.
+    /// A command for the state machine.
     Command {
-        /// Whose request it is; `None`: it is never sent twice.
+        /// The id for deduplication; `None` if the command is never retried.
         origin: Option<Origin>,
-        /// The request.
+        /// The encoded command.
         bytes: Bytes,
     },
-    /// Who decides from here on.
+    /// A new configuration, effective from this entry.
     Voters(Voters),
 }
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// Its term and place.
+    /// The entry's term and index.
     pub stamp: Stamp,
-    /// What it says.
+    /// The entry's content.
     pub payload: Payload,
 }
 
 impl Entry {
-    /// What it weighs in a message, in memory and on disk, roughly; bytes.
+    /// The approximate size in bytes, in a message, in memory and on disk.
     pub fn weight(&self) -> usize {
         const FRAME_BYTES: usize = 48;
         const MEMBER_BYTES: usize = 24;
@@ -57,56 +56,56 @@ impl Entry {
     }
 }
 
-/// An agreed entry, as it is given to the state machine.
+/// A committed entry, as delivered to the state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Committed {
-    /// The entry.
+    /// The log entry.
     pub entry: Entry,
-    /// The request that it answers, if it was made here and in this reign.
+    /// The request that proposed it, if it was proposed on this member in the current term.
     pub request: Option<RequestId>,
 }
 
-/// A member's promises. They are on disk before anybody hears of them.
+/// Raft's persistent state. It is durable before any message that depends on it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct HardState {
-    /// The term it is in.
+    /// The current term.
     pub term: Term,
-    /// For whom it voted in that term.
+    /// The candidate voted for in that term.
     pub vote: Option<Member>,
-    /// A place up to which the log is known to be agreed; there may be more.
+    /// A lower bound of the commit index.
     pub commit: Index,
 }
 
-/// What a snapshot stands for.
+/// The log position and configuration of a snapshot.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct SnapshotMeta {
-    /// The last entry that it holds.
+    /// The last entry that the snapshot includes.
     pub stamp: Stamp,
-    /// Who decided at that entry.
+    /// The configuration at that entry.
     pub voters: Voters,
 }
 
-/// What shall be on disk, and nothing of it before all that was ordered earlier. The order within: promises, truncation,
-/// entries; each may be missing at the end after a crash.
+/// One disk write. No part becomes durable before earlier writes. The parts are stored in the order hard state, truncation,
+/// entries; a crash may lose a suffix of them.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Write {
-    /// The number under which its end is told: [`Event::Persisted`](crate::Event::Persisted).
+    /// The id that [`Event::Persisted`](crate::Event::Persisted) reports on completion.
     pub ticket: Ticket,
-    /// The promises, if they changed.
+    /// The hard state, if it changed.
     pub hard: Option<HardState>,
-    /// Everything from here on is taken out of the log first.
+    /// Entries from this index on are removed first.
     pub truncate: Option<Index>,
-    /// These are put to its end.
+    /// The entries to append.
     pub entries: Vec<Entry>,
 }
 
-/// What a store holds when it is opened.
+/// The state read from a store when it is opened.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Recovered {
-    /// The promises.
+    /// The term, vote and commit index.
     pub hard: HardState,
-    /// The newest snapshot; of a fresh log: stamp 0 and the first voters, if this member is one of them.
+    /// The newest snapshot. A new log has index 0 and, on a founding member, the initial voters.
     pub snapshot: SnapshotMeta,
-    /// The entries behind it, without a gap.
+    /// The entries after the snapshot, without a gap.
     pub entries: Vec<Entry>,
 }

@@ -1,32 +1,32 @@
-//! Everything that can go wrong with a log, in words for the one who reads them in a log file or on a terminal.
+//! The crate's error type.
 
 use crate::event::Refusal;
 
-/// What failed, where, why.
+/// An error of a replicated log.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Bytes of a peer or of a disk are not what they should be.
+    /// A message or stored record cannot be decoded.
     #[error("malformed message or record in the replicated log: {0}")]
     Malformed(String),
-    /// The disk does not do what it is told.
+    /// A disk operation failed.
     #[error("cannot {action} {file} of the replicated log: {source}")]
     Disk {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// With which file.
+        /// The file concerned.
         file: String,
-        /// Why not.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// What is on the disk is damaged in a place where no crash can have done it.
+    /// Stored data is corrupt in a way that a crash cannot cause.
     #[error(
         "{file} of the replicated log is damaged at byte {at} ({why}); this member cannot vote any more: remove its \
          directory and let it be replaced by a new one"
     )]
     Damaged {
-        /// Which file.
+        /// The corrupt file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         at: u64,
         /// What is wrong.
         why: String,
@@ -37,10 +37,10 @@ pub enum Error {
     /// There is a log in this directory already.
     #[error("there is a replicated log here already; it is not overwritten")]
     StoreExists,
-    /// The log did not take a request.
+    /// The log refused a request.
     #[error("{0}")]
     Refused(#[from] Refusal),
-    /// This member has ended.
+    /// This member has stopped.
     #[error("this member of the replicated log has ended: {0}")]
     Ended(String),
 }

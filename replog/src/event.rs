@@ -1,4 +1,4 @@
-//! What a [`Core`](crate::Core) is told, and what it wants done.
+//! The inputs and outputs of a [`Core`](crate::Core).
 
 use crate::entry::{Committed, Origin, SnapshotMeta};
 use crate::ids::{Index, Member, RequestId, Stamp, Term, Ticket};
@@ -8,73 +8,72 @@ use crate::voters::Voters;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// Something for the state machine.
+/// A command proposed for the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposal {
-    /// The caller's number for it.
+    /// The caller's id for the proposal.
     pub request: RequestId,
-    /// Whose request it is, if it may be sent again.
+    /// The id for deduplication, if the command may be retried.
     pub origin: Option<Origin>,
-    /// The request.
+    /// The encoded command.
     pub bytes: Bytes,
 }
 
-/// What a core is told.
+/// An input to the core.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// Time has passed: [`Core::next_deadline`](crate::Core::next_deadline) is due.
     Tick,
-    /// A member says something.
+    /// A message from another member.
     Message(Envelope),
-    /// These shall be in the log; together they cost one write and one message a follower.
+    /// Appends proposals to the log. A batch costs one write, and one message per follower.
     Propose(Vec<Proposal>),
-    /// From when on does a read of the state machine see everything that was acknowledged before this?
+    /// Requests a linearizable read; [`Effect::ReadReady`] completes it.
     Read(RequestId),
-    /// From now on these shall decide. A new voter first catches up as a learner.
+    /// Requests a reconfiguration. A new voter first catches up as a learner.
     ChangeVoters {
-        /// The caller's number for it.
+        /// The caller's id for the request.
         request: RequestId,
-        /// The voters.
+        /// The new voters.
         voters: BTreeSet<Member>,
-        /// The learners.
+        /// The new learners.
         learners: BTreeSet<Member>,
     },
-    /// Another shall lead: this one, or the one that has most.
+    /// Transfers leadership to the given member, or to the most up-to-date voter.
     Transfer(Option<Member>),
-    /// The connection to the leader that this member follows was closed: most likely the leader's process has ended. A quorum of
-    /// those whose connections were closed elects another at once. Should the leader live after all, nothing is lost:
+    /// The connection to this member's leader closed, most likely because the leader's process exited. A quorum of members whose
+    /// connections closed elects a successor at once. That is safe even if the leader is alive: see
     /// [`Core::reigns_early`](crate::Core::reigns_early).
     LeaderUnlinked,
-    /// The write with this ticket, and all before it, are on disk.
+    /// This write and all earlier ones are durable.
     Persisted(Ticket),
-    /// Nothing can be written any more, and why.
+    /// The store has failed permanently, for the given reason.
     StoreFailed(String),
-    /// The snapshot that was asked for is on disk.
+    /// The requested snapshot is durable.
     SnapshotMade(SnapshotMeta),
-    /// The snapshot that was asked for could not be made; it is asked for again later.
+    /// The requested snapshot failed; the core retries later.
     SnapshotFailed,
 }
 
-/// Why something asked for will not be done, or may not have been done.
+/// Why a request was rejected, or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Only the leader can.
+    /// Only the leader accepts this request. Carries the leader, if known.
     #[error("this member is not the leader{}", .0.map_or(String::new(), |leader| format!("; {leader} does")))]
     NotLeader(Option<Member>),
-    /// Too much is waiting to be agreed.
+    /// Too many requests are pending.
     #[error("too many uncommitted entries; retry later")]
     Busy,
-    /// Leadership is being handed over.
+    /// Leadership is being transferred.
     #[error("leadership is being transferred; retry with the next leader")]
     HandingOver,
-    /// Leadership was lost before the entry was agreed. Whether it will be, nobody can say: send it again with the same
-    /// [`Origin`].
+    /// Leadership was lost before the entry committed, so the outcome is unknown. Retry with the same `ClientRequestId`.
     #[error("leadership was lost and the entry may or may not commit: resend it with the same origin")]
     Unknown,
-    /// The request itself cannot be.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(&'static str),
-    /// The voters are changing already, or this leader has agreed nothing yet.
+    /// A reconfiguration is in progress, or this leader has committed nothing yet.
     #[error("the voters cannot be changed now: {0}")]
     ChangeUnderWay(&'static str),
     /// New voters did not catch up in time; they stay learners.
@@ -85,50 +84,50 @@ pub enum Refusal {
     Halted(String),
 }
 
-/// What must be done. The order counts: do it in this one.
+/// An output of the core. Effects must be executed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Give this to the disk. What follows need not wait for it.
+    /// Queue this disk operation. Later effects need not wait for it.
     Disk(Order),
-    /// Say this.
+    /// Send this message.
     Send(Envelope),
-    /// The state machine begins again with the newest snapshot. Also at the very start.
+    /// Restore the state machine from the newest snapshot. Also emitted at start-up.
     Restore(SnapshotMeta),
-    /// These are agreed: apply them, in this order.
+    /// Apply these committed entries, in order.
     Commit(Vec<Committed>),
-    /// Make a snapshot of the state machine as it is after all that was committed; then tell
-    /// [`Event::SnapshotMade`] or [`Event::SnapshotFailed`].
+    /// Snapshot the state machine after all entries delivered so far, then report [`Event::SnapshotMade`] or
+    /// [`Event::SnapshotFailed`].
     MakeSnapshot(SnapshotMeta),
-    /// The proposal is in the leader's log; when it is agreed it comes with [`Effect::Commit`].
+    /// The proposal is in the leader's log. [`Effect::Commit`] delivers it once it commits.
     Accepted {
-        /// The caller's number.
+        /// The caller's request id.
         request: RequestId,
-        /// Where it stands.
+        /// The entry's term and index.
         stamp: Stamp,
     },
-    /// It is not done, or nobody knows.
+    /// The request failed, or its outcome is unknown.
     Rejected {
-        /// The caller's number.
+        /// The caller's request id.
         request: RequestId,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
-    /// A read of the state machine is good now: everything agreed before the question has been applied.
+    /// The state machine may be read now: everything committed before the request has been delivered.
     ReadReady {
-        /// The caller's number.
+        /// The caller's request id.
         request: RequestId,
-        /// What was agreed when it was asked.
+        /// The read index: the commit index when the read started.
         index: Index,
     },
-    /// Who leads, as far as is known here, has changed.
+    /// The known leader or the term has changed.
     Leadership {
-        /// Who.
+        /// The leader, if known.
         leader: Option<Member>,
-        /// In which term.
+        /// The current term.
         term: Term,
     },
-    /// Who decides has changed, or is new to this member.
+    /// The configuration has changed, or is reported for the first time.
     Voters(Voters),
-    /// This member takes no part any more, and why. What it has promised stands on its disk.
+    /// This member has stopped permanently, for the given reason. Its votes and acknowledged entries remain on disk.
     Halted(String),
 }

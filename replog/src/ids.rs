@@ -1,47 +1,47 @@
-//! Who takes part, and where in the log something stands.
+//! Identifiers of members, log positions, requests and writes.
 //!
-//! Invariant: a [`Member`] names a node *and* the disk that holds its votes: a node whose disk was wiped is another
-//! member, so it cannot vote a second time in a term in which it has voted.
+//! Invariant: a [`Member`] names a node *and* the disk that holds its votes. A node whose disk was wiped is a different member,
+//! so it cannot vote twice in one term.
 
 use base::NodeId;
 use std::fmt;
 
-/// The number of a reign: grows with each election, at most one leader each. 0: before the first.
+/// A Raft term. It increases with each election and has at most one leader. 0 precedes the first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Term(pub u64);
 
-/// The place of an entry in the log, from 1. 0: before the first.
+/// The position of an entry in the log, from 1. 0 precedes the first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Index(pub u64);
 
-/// The identity of one disk's contents: drawn at random when a store is created, gone when the disk is wiped.
+/// The identity of a store: random, chosen at creation, and lost when the disk is wiped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct DiskId(pub u128);
 
-/// One that takes part in a log: a node with the disk on which it keeps its promises.
+/// A member of a Raft group: a node and the store that holds its persistent state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Member {
-    /// Where it is reached.
+    /// The node that runs the member.
     pub node: NodeId,
-    /// Which contents of that node's disk.
+    /// The identity of its store.
     pub disk: DiskId,
 }
 
-/// An entry's term and index. Two logs that hold the same stamp are the same up to it. The order is that of "who has
-/// more": later term first, then longer.
+/// An entry's term and index. Two logs that share a `LogId` are identical up to it. Ordered by Raft's "more up to date": by term,
+/// then by index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Stamp {
     /// The term in which the entry was proposed.
     pub term: Term,
-    /// Its place.
+    /// The entry's position in the log.
     pub index: Index,
 }
 
-/// A caller's number for something that it asked of a [`Core`](crate::Core); the answer bears it.
+/// The caller's id for a request to a [`Core`](crate::Core); the resulting effect carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct RequestId(pub u64);
 
-/// The number of a write that was ordered; writes are done in the order of their tickets.
+/// The sequence number of a disk write. Writes complete in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Ticket(pub u64);
 
@@ -53,11 +53,11 @@ impl Term {
 }
 
 impl Index {
-    /// The place after this one.
+    /// The next index.
     pub fn next(self) -> Index {
         Index(self.0.saturating_add(1))
     }
-    /// The place before this one; of 0 it is 0.
+    /// The previous index, saturating at 0.
     pub fn before(self) -> Index {
         Index(self.0.saturating_sub(1))
     }

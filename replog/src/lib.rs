@@ -1,10 +1,9 @@
-//! One replicated log: consensus among 1 to 7 voters, its crash-safe store, snapshots, changes of voters.
+//! A Raft replicated log: consensus among 1 to 7 voters, a crash-safe store, snapshots and reconfiguration.
 //!
-//! Owns the order of entries that all members agree on, and what each has promised about it. The table of the cluster and
-//! each metadata shard are one such log.
+//! The cluster table, the job queue and the filesystem's metadata each use one such log.
 //!
-//! Invariant: what was acknowledged is in the log of every later leader, at the same place; all members hand the same
-//! entries, in the same order, to their state machines.
+//! Invariant: an acknowledged entry is in every later leader's log, at the same index; all members deliver the same entries, in
+//! the same order, to their state machines.
 //!
 //! [`Core`] is the pure state machine (`handle(now, event) -> effects`); see docs/design/raft.md.
 

@@ -1,29 +1,29 @@
-//! The part of the log that is in memory: everything behind the last compaction.
+//! The in-memory log: all entries after the last compaction.
 //!
 //! ```text
 //!   | in the snapshot ... | base | entries ...                          last |
 //!                                 ^ commit somewhere here ^ persisted, too
 //! ```
 //!
-//! Invariant: the entries follow one another without a gap, and their terms never fall.
+//! Invariant: the entries have no gaps, and their terms never decrease.
 
 use crate::entry::{Entry, Payload, SnapshotMeta};
 use crate::ids::{Index, Stamp, Term};
 use crate::voters::Voters;
 use std::collections::VecDeque;
 
-/// A window of the log.
+/// The uncompacted suffix of the log.
 #[derive(Clone, Debug)]
 pub struct Log {
     base: Stamp,
     entries: VecDeque<Entry>,
     weight: usize,
-    /// Every setting in the window by its place; the first is the one that held at `base`.
+    /// Every configuration in memory, by index. The first is the one in effect at `base`.
     settings: Vec<(Index, Voters)>,
 }
 
 impl Log {
-    /// The log behind a snapshot. Entries that the snapshot holds are left out.
+    /// Creates the log that follows a snapshot, skipping entries that the snapshot includes.
     pub fn new(snapshot: &SnapshotMeta, entries: Vec<Entry>) -> Log {
         let mut log = Log {
             base: snapshot.stamp,
@@ -36,17 +36,17 @@ impl Log {
         log
     }
 
-    /// The entry before the first that is here.
+    /// The id of the entry before the first one in memory.
     pub fn base(&self) -> Stamp {
         self.base
     }
 
-    /// The last entry.
+    /// The id of the last entry.
     pub fn last(&self) -> Stamp {
         self.entries.back().map_or(self.base, |entry| entry.stamp)
     }
 
-    /// The stamp at a place; `None` before the base and behind the end.
+    /// The id of the entry at `index`; `None` before the base or past the end.
     pub fn stamp(&self, index: Index) -> Option<Stamp> {
         if index == self.base.index {
             return Some(self.base);
@@ -54,7 +54,7 @@ impl Log {
         self.entry(index).map(|entry| entry.stamp)
     }
 
-    /// The term at a place, as [`Log::stamp`].
+    /// The term of the entry at `index`; `None` before the base or past the end.
     pub fn term(&self, index: Index) -> Option<Term> {
         self.stamp(index).map(|stamp| stamp.term)
     }
@@ -64,23 +64,23 @@ impl Log {
         self.entries.get(usize::try_from(place).ok()?)
     }
 
-    /// Who decides now.
+    /// The latest configuration.
     pub fn voters(&self) -> &Voters {
         &self.settings[self.settings.len() - 1].1
     }
 
-    /// Where the setting that holds now stands.
+    /// The index of the latest configuration.
     pub fn voters_index(&self) -> Index {
         self.settings[self.settings.len() - 1].0
     }
 
-    /// Who decided at a place in the window.
+    /// The configuration in effect at `index`.
     pub fn voters_at(&self, index: Index) -> &Voters {
         let until = self.settings.partition_point(|(place, _)| *place <= index).max(1);
         &self.settings[until - 1].1
     }
 
-    /// The entries from `from` to `to`, both included, as many as weigh at most `weight_max`, but at least one.
+    /// The entries `from..=to`, limited to `weight_max` bytes, but at least one.
     pub fn slice(&self, from: Index, to: Index, weight_max: usize) -> Vec<Entry> {
         let mut weight = 0;
         let mut found = Vec::new();
@@ -96,7 +96,7 @@ impl Log {
         found
     }
 
-    /// Puts an entry to the end; it must be the next.
+    /// Appends an entry, which must have the next index.
     pub fn append(&mut self, entry: Entry) {
         let last = self.last();
         assert!(
@@ -110,7 +110,7 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Takes out everything from `from` on.
+    /// Removes the entries from `from` on.
     pub fn truncate(&mut self, from: Index) {
         assert!(from > self.base.index, "what a snapshot holds is not taken back");
         while self.last().index >= from {
@@ -122,7 +122,7 @@ impl Log {
         }
     }
 
-    /// Lets go of everything up to `to`, which is in the window.
+    /// Drops the entries up to `to`, which must be in memory.
     pub fn compact(&mut self, to: Index) {
         while self.base.index < to {
             let Some(entry) = self.entries.pop_front() else { break };
@@ -133,12 +133,12 @@ impl Log {
         self.settings.drain(..until.saturating_sub(1));
     }
 
-    /// How many bytes the window weighs.
+    /// The approximate size of the entries in memory, in bytes.
     pub fn weight(&self) -> usize {
         self.weight
     }
 
-    /// The first place up to which all may go if about `keep` bytes before `upto` shall stay.
+    /// The index to compact to, so that about `keep` bytes before `upto` remain.
     pub fn compaction(&self, upto: Index, keep: usize) -> Index {
         let mut kept = 0;
         let mut index = upto;
@@ -152,7 +152,7 @@ impl Log {
         index
     }
 
-    /// The largest place up to `index` whose term is at most `term`: where two logs may still agree.
+    /// The last entry up to `index` whose term is at most `term`: the latest point at which two logs may match.
     pub fn agreement_before(&self, index: Index, term: Term) -> Stamp {
         let mut at = index.min(self.last().index);
         while let Some(stamp) = self.stamp(at) {

@@ -1,104 +1,104 @@
-//! What members say to one another. How it looks on the wire is in `wire.rs`.
+//! Raft messages. `wire.rs` encodes them.
 //!
-//! Invariant: an answer repeats what it answers (`sent`, `round`, `prev`), so a late or doubled one does no harm.
+//! Invariant: a reply echoes its request (`sent`, `round`, `prev`), so a late or duplicate reply is harmless.
 
 use crate::entry::{Entry, SnapshotMeta};
 use crate::ids::{Index, Member, Stamp, Term};
 use base::Time;
 use bytes::Bytes;
 
-/// A message with its address.
+/// A message with its sender, receiver and term.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Envelope {
-    /// Who speaks.
+    /// The sender.
     pub from: Member,
-    /// To whom. Another member on the same node (its disk was wiped) must not take it.
+    /// The receiver. A different member on the same node (after a disk wipe) must ignore the message.
     pub to: Member,
-    /// The speaker's term; of a trial canvass the one that it would stand in.
+    /// The sender's term; in a PreVote, the term that it would campaign in.
     pub term: Term,
-    /// What is said.
+    /// The message itself.
     pub body: Message,
 }
 
-/// When and in which round a leader sent what is answered. The time is the leader's own clock.
+/// The send time and read round of a leader's message, which the reply echoes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Mark {
-    /// When it was sent.
+    /// The send time, on the leader's clock.
     pub sent: Time,
-    /// The newest round of reads that had begun by then.
+    /// The latest ReadIndex round started by then.
     pub round: u64,
 }
 
-/// What is said.
+/// A Raft request or reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
-    /// Vote for me.
+    /// RequestVote.
     Canvass {
-        /// Only asking whether it could win; nobody's promises change.
+        /// PreVote: only checks whether the candidate could win, and changes no term or vote.
         trial: bool,
-        /// The last entry that the candidate has.
+        /// The candidate's last log entry.
         last: Stamp,
-        /// The leader itself wants this: that it is heard is no reason to refuse.
+        /// The leader requested this election, so its recent messages are no reason to refuse.
         handover: bool,
-        /// The candidate's connection to its leader was closed. One whose connection was closed too need not keep its promise.
+        /// The candidate's connection to its leader closed. A voter whose connection also closed may vote at once.
         early: bool,
     },
-    /// The answer to a canvass.
+    /// The reply to RequestVote.
     Vote {
-        /// To a trial.
+        /// The reply is to a PreVote.
         trial: bool,
-        /// Yes or no.
+        /// Whether the vote is granted.
         granted: bool,
     },
-    /// The leader is there; its log goes on so.
+    /// AppendEntries; a heartbeat if it has no entries.
     Append {
         /// The entry before the first of `entries`.
         prev: Stamp,
-        /// What follows it.
+        /// The entries to append.
         entries: Vec<Entry>,
-        /// Up to here the log is agreed.
+        /// The leader's commit index.
         commit: Index,
-        /// Comes back with the answer.
+        /// Echoed in the reply.
         mark: Mark,
     },
-    /// The follower has the log up to here on its disk.
+    /// The reply to a successful AppendEntries.
     Appended {
-        /// Up to here it is the leader's.
+        /// The follower's log is durable and matches the leader's up to this index.
         matched: Index,
-        /// Of the newest message that it has seen.
+        /// Echoed from the newest message that the follower has received.
         mark: Mark,
     },
-    /// The follower's log does not go on where the leader thinks.
+    /// The reply to an AppendEntries whose `prev` does not match the follower's log.
     Mismatch {
-        /// `prev` of what is refused.
+        /// The `prev` index of the rejected message.
         prev: Index,
-        /// Where the two logs may still agree.
+        /// The latest entry at which the two logs may match.
         hint: Stamp,
-        /// Of the message that is refused.
+        /// Echoed from the rejected message.
         mark: Mark,
     },
-    /// A piece of a snapshot.
+    /// InstallSnapshot: one chunk of a snapshot.
     Chunk {
-        /// Which snapshot.
+        /// The snapshot that the chunk belongs to.
         meta: SnapshotMeta,
-        /// Where the piece stands in it, bytes.
+        /// The chunk's byte offset in the snapshot.
         offset: u64,
-        /// The piece.
+        /// The chunk's data.
         bytes: Bytes,
-        /// How many bytes the whole snapshot has.
+        /// The snapshot's total size in bytes.
         size: u64,
-        /// Comes back with the answer.
+        /// Echoed in the reply.
         mark: Mark,
     },
-    /// The follower wants the snapshot on from here.
+    /// The reply to InstallSnapshot, which requests the next chunk.
     ChunkTaken {
-        /// Which snapshot.
+        /// The last entry of the snapshot.
         stamp: Stamp,
-        /// The place of the next piece.
+        /// The byte offset of the next chunk.
         offset: u64,
-        /// Of the piece.
+        /// Echoed from the chunk.
         mark: Mark,
     },
-    /// Stand for election now, I give way.
+    /// TimeoutNow: the leader transfers leadership, and the receiver campaigns at once.
     TakeOver,
 }

@@ -1,57 +1,56 @@
-//! What is wanted of a log's disk.
+//! Operations on a log's store.
 
 use crate::entry::{SnapshotMeta, Write};
 use crate::ids::{Index, Member, Term, Ticket};
 use crate::message::Mark;
 use bytes::Bytes;
 
-/// What shall be done with the log's disk, in the order given.
+/// A disk operation. Operations must be executed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Order {
-    /// Put this on disk, and then tell [`Event::Persisted`](crate::Event::Persisted). What follows need not wait for it.
+    /// Make this durable, then report [`Event::Persisted`](crate::Event::Persisted). Later effects need not wait for it.
     Write(Write),
-    /// The snapshot that came in is whole: make it the newest, and the log empty behind it; then tell
-    /// [`Event::Persisted`](crate::Event::Persisted).
+    /// Make the fully received snapshot the newest and empty the log, then report [`Event::Persisted`](crate::Event::Persisted).
     Install {
-        /// The number under which its end is told.
+        /// The id to report on completion.
         ticket: Ticket,
-        /// Which snapshot.
+        /// The snapshot to install.
         meta: SnapshotMeta,
     },
-    /// Write down a piece of a snapshot that is coming in; at offset 0 a new one begins.
+    /// Store a chunk of an incoming snapshot. Offset 0 starts a new snapshot.
     TakeChunk {
-        /// Which snapshot.
+        /// The snapshot that the chunk belongs to.
         meta: SnapshotMeta,
-        /// Where the piece stands.
+        /// The chunk's byte offset.
         offset: u64,
-        /// The piece.
+        /// The chunk's data.
         bytes: Bytes,
-        /// How many bytes the whole snapshot has.
+        /// The snapshot's total size in bytes.
         size: u64,
     },
-    /// Say [`Message::Chunk`](crate::Message::Chunk): a piece of the newest snapshot, from this place on. Nothing if
-    /// there is no such snapshot any more.
+    /// Read a chunk of the newest snapshot and send it as [`Message::Chunk`](crate::Message::Chunk). Do nothing if that snapshot
+    /// has been replaced.
     SendChunk {
-        /// To whom.
+        /// The receiver.
         to: Member,
         /// The leader's term.
         term: Term,
-        /// Which snapshot.
+        /// The snapshot to read.
         meta: SnapshotMeta,
-        /// From which byte on.
+        /// The chunk's byte offset.
         offset: u64,
-        /// Goes with it.
+        /// Copied into the message.
         mark: Mark,
     },
-    /// Write down the snapshot that [`Effect::MakeSnapshot`](crate::Effect::MakeSnapshot) wants. Not the core's: a shell adds it.
+    /// Store the snapshot for [`Effect::MakeSnapshot`](crate::Effect::MakeSnapshot). Issued by the runtime, not the core.
     SaveSnapshot {
-        /// Which.
+        /// The snapshot's position and configuration.
         meta: SnapshotMeta,
-        /// All of it.
+        /// The snapshot's data.
         bytes: Bytes,
     },
-    /// Read the newest snapshot, for [`Effect::Restore`](crate::Effect::Restore). Not the core's: a shell adds it.
+    /// Read the newest snapshot, for [`Effect::Restore`](crate::Effect::Restore). Issued by the runtime, not the core.
     ReadSnapshot,
-    /// The store may drop what it holds of the log up to here: a snapshot has it.
+    /// The store may drop the log up to this index, which a snapshot covers.
     Trim(Index),
 }

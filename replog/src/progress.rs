@@ -1,14 +1,14 @@
-//! How far one follower is, as its leader sees it.
+//! The leader's record of one follower's replication progress.
 //!
 //! ```text
-//!            refused, or nothing known             answered
-//!     Probe <---------------------------- Pipeline <-------- Probe (one message, its answer decides)
-//!       | it lacks what is compacted          ^
-//!       v                                     | it has the snapshot
-//!    Snapshot (one piece at a time) ----------+
+//!            rejected, or match unknown            acknowledged
+//!     Probe <---------------------------- Pipeline <-------- Probe (one message at a time)
+//!       | needs compacted entries             ^
+//!       v                                     | snapshot installed
+//!    Snapshot (one chunk at a time) ----------+
 //! ```
 //!
-//! Invariant: `matched < next`; what is up to `matched` is on that follower's disk.
+//! Invariant: `matched < next`, and the entries up to `matched` are durable on the follower.
 
 use crate::config::Config;
 use crate::ids::{Index, Stamp};
@@ -16,46 +16,45 @@ use crate::message::Mark;
 use base::Time;
 use std::collections::VecDeque;
 
-/// What is sent to a follower, and how.
+/// How the leader replicates to a follower.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Mode {
-    /// Where the logs agree is not known: one message at a time.
+    /// The point where the logs match is unknown: one message at a time.
     Probe {
-        /// It is on its way.
+        /// A probe is in flight.
         waiting: bool,
     },
-    /// Entries are sent without waiting for answers.
+    /// Entries are sent without waiting for replies.
     Pipeline,
-    /// It gets the snapshot.
+    /// The follower is receiving a snapshot.
     Snapshot {
-        /// Which.
+        /// The last entry of the snapshot.
         stamp: Stamp,
-        /// The next piece.
+        /// The byte offset of the next chunk.
         offset: u64,
-        /// When that piece was sent; `None`: it is not on its way.
+        /// When that chunk was sent; `None` if it is not in flight.
         sent: Option<Time>,
     },
 }
 
-/// One follower.
+/// The replication state of one follower.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// It has the log up to here on its disk.
+    /// The last index known to be durable on the follower.
     pub matched: Index,
-    /// What is sent next.
+    /// The next index to send.
     pub next: Index,
-    /// How it is sent.
     pub mode: Mode,
-    /// When the newest message that it has answered was sent, and its round of reads.
+    /// The send time and read round of the newest acknowledged message.
     pub acked: Option<Mark>,
-    /// The newest commit place it was told.
+    /// The latest commit index sent to the follower.
     pub told: Index,
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
 }
 
 impl Progress {
-    /// A follower of whom nothing is known.
+    /// Starts by probing at `next`.
     pub fn new(next: Index) -> Progress {
         Progress {
             matched: Index(0),
@@ -68,13 +67,13 @@ impl Progress {
         }
     }
 
-    /// It has answered.
+    /// Records a reply from the follower.
     pub fn heard(&mut self, mark: Mark) {
         let before = self.acked.unwrap_or_default();
         self.acked = Some(Mark { sent: before.sent.max(mark.sent), round: before.round.max(mark.round) });
     }
 
-    /// It has the log up to `matched`.
+    /// Records that the follower has the log up to `matched`.
     pub fn matched(&mut self, matched: Index) {
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
@@ -90,7 +89,7 @@ impl Progress {
         }
     }
 
-    /// It has refused what follows `prev`; the logs may agree at `agreement`. False if that is old news.
+    /// Records a rejection at `prev`; the logs may match at `agreement`. Returns false if the rejection is stale.
     pub fn mismatched(&mut self, prev: Index, agreement: Index) -> bool {
         let fresh = match self.mode {
             Mode::Probe { .. } => prev == self.next.before(),
@@ -104,7 +103,7 @@ impl Progress {
         false
     }
 
-    /// Starts anew at `next`.
+    /// Restarts probing at `next`.
     pub fn probe(&mut self, next: Index) {
         self.next = next;
         self.mode = Mode::Probe { waiting: false };
@@ -123,12 +122,12 @@ impl Progress {
         }
     }
 
-    /// True if nothing with entries is on its way.
+    /// True if the follower is in pipeline mode with no entries in flight.
     pub fn is_idle(&self) -> bool {
         self.inflight.is_empty() && self.mode == Mode::Pipeline
     }
 
-    /// Entries up to `last` are on their way.
+    /// Records that the entries up to `last` are in flight.
     pub fn sent(&mut self, last: Index, bytes: usize) {
         match &mut self.mode {
             Mode::Probe { waiting } => *waiting = true,

@@ -1,11 +1,11 @@
-//! Exactly once: the last outcome of every slot of every client, kept by the state machine's shell as part of its state.
+//! Exactly-once requests: the last result of each client slot, replicated along with the state machine.
 //!
-//! The log itself may hold a request twice (a client that heard nothing sends it again, to another leader). Every entry
-//! bears its [`Origin`], and whoever applies entries asks here first; the table is the same on all members
-//! because it is changed by agreed entries only, and it travels in snapshots.
+//! The log may hold a request twice, because a client that got no reply retries at another leader. Each entry carries its
+//! `ClientRequestId`, which the applier looks up here first. The table is identical on all members, because only committed
+//! entries change it and snapshots include it.
 //!
-//! Invariant: a request whose outcome is here is never carried out again. Outcomes are forgotten, the oldest first, when
-//! there are more than [`SLOTS_MAX`] slots: a client must not resend what lies so far back.
+//! Invariant: a request whose result is stored is never executed again. Beyond [`SLOTS_MAX`] slots the oldest results are
+//! evicted, so a client must not retry a request that old.
 
 use crate::entry::Origin;
 use crate::error::Error;
@@ -14,17 +14,17 @@ use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// How many slots are remembered.
+/// The maximum number of slots in the table.
 pub const SLOTS_MAX: usize = 65_536;
 
-/// What is to be done with a request.
+/// The result of looking up a request in the session table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Carry it out.
+    /// A new request: execute it.
     New,
-    /// It was carried out: this came of it.
+    /// A duplicate, with the stored result.
     Repeat(Bytes),
-    /// A later request of the slot was carried out: nobody waits for this one any more.
+    /// A later request of the same slot was executed, so no client waits for this one.
     Stale,
 }
 
@@ -48,7 +48,7 @@ struct Table {
     slots: Vec<Slot>,
 }
 
-/// The outcomes.
+/// The last result of each client slot.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Sessions {
     slots: BTreeMap<(u64, u32), Slot>,
@@ -56,7 +56,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// What is to be done with the request `origin`.
+    /// Looks up the request `origin`.
     pub fn turn(&self, origin: Origin) -> Turn {
         match self.slots.get(&(origin.session, origin.slot)) {
             Some(slot) if slot.sequence == origin.sequence => Turn::Repeat(slot.outcome.clone()),
@@ -65,7 +65,7 @@ impl Sessions {
         }
     }
 
-    /// The request `origin`, agreed at `index`, was carried out; this came of it.
+    /// Stores the result of the request `origin`, which was committed at `index`.
     pub fn done(&mut self, origin: Origin, index: Index, outcome: Bytes) {
         let Origin { session, slot, sequence } = origin;
         let key = (session, slot);
@@ -80,15 +80,15 @@ impl Sessions {
         }
     }
 
-    /// The table as bytes, for a snapshot.
+    /// Encodes the table for a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         Table { slots: self.slots.values().cloned().collect() }.encode_to_vec()
     }
 
-    /// The table from a snapshot.
+    /// Decodes the table from a snapshot.
     ///
     /// # Errors
-    /// [`Error::Malformed`]: these bytes are no table.
+    /// [`Error::Malformed`] if the bytes are not a valid table.
     pub fn decode(bytes: Bytes) -> Result<Sessions, Error> {
         let table = Table::decode(bytes).map_err(|error| Error::Malformed(error.to_string()))?;
         if table.slots.len() > SLOTS_MAX {

@@ -1,13 +1,13 @@
-//! The shell: runs a core with a real clock, disk and fabric, on three threads of its own.
+//! The runtime: drives a core with a real clock, disk and fabric, on three threads.
 //!
 //! ```text
-//!   handles --+                         +--> replog-disk   writes, one sync for all that waits; sends snapshots
+//!   handles --+                         +--> replog-disk   writes with group commit; sends snapshots
 //!   fabric  --+--> inbox --> replog ----+--> fabric        messages
-//!   disk    --+      core, clock        +--> replog-apply  state machine, reads, answers
+//!   disk    --+      core, clock        +--> replog-apply  state machine, reads, replies
 //! ```
 //!
-//! Invariant: the core's effects are carried out in its order, each kind by one thread; the core's thread waits for nothing
-//! but its inbox. Queues to the other two are bounded by what the core lets be under way.
+//! Invariant: effects are executed in the core's order, each kind by one thread, and the core's thread blocks only on its inbox.
+//! The core's flow control bounds the queues to the other two threads.
 
 mod applying;
 mod clock;
@@ -41,67 +41,67 @@ use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 use tokio::sync::{oneshot, watch};
 
-/// Inputs that wait for the core.
+/// The maximum number of inputs queued for the core.
 pub const INBOX_MAX: usize = 8_192;
 
-/// What is replicated. All members' machines must do the same with the same commands: no clock, no chance, no order of
-/// a hash map.
+/// The replicated state machine. It must be deterministic: no clock, no randomness, no hash map iteration order.
 pub trait StateMachine: Send + 'static {
-    /// Carries out an agreed command; what it gives goes to whoever asked for it.
+    /// Executes a committed command. The result is returned to the proposer.
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes;
 
-    /// The whole state.
+    /// Serializes the whole state.
     fn snapshot(&mut self) -> Bytes;
 
-    /// What the log calls. A machine with a disk of its own implements this too.
+    /// The fallible form of `apply`, which the log calls. A machine with its own storage overrides it.
     ///
     /// # Errors
-    /// Why the command could not be stored: this member ends.
+    /// Why the command could not be stored. The member then stops.
     fn try_apply(&mut self, index: Index, command: &[u8]) -> Result<Bytes, String> {
         Ok(self.apply(index, command))
     }
 
-    /// What the log calls. A machine with a disk of its own syncs it, and returns only a reference to its state.
+    /// The fallible form of `snapshot`, which the log calls. A machine with its own storage syncs it, and returns only a
+    /// reference to its state.
     ///
     /// # Errors
-    /// Why the state is not durable: this member ends, and its log is not shortened.
+    /// Why the state is not durable. The member then stops, and its log is not compacted.
     fn try_snapshot(&mut self) -> Result<Bytes, String> {
         Ok(self.snapshot())
     }
 
-    /// Takes a state over, in place of its own.
+    /// Replaces the state by a snapshot.
     ///
     /// # Errors
-    /// Why it cannot: this member ends.
+    /// Why the snapshot cannot be loaded. The member then stops.
     fn restore(&mut self, snapshot: Bytes) -> Result<(), String>;
 
-    /// Others decide from this place on; it is agreed.
+    /// Called for each committed configuration, with its index.
     fn voters(&mut self, _index: Index, _voters: &Voters) {}
 }
 
-/// What a log is told when it starts.
+/// The options for starting a member.
 #[derive(Clone)]
 pub struct Start {
-    /// Which of the endpoint's logs it is.
+    /// The log's id, unique on its endpoint.
     pub log: u64,
     /// This node.
     pub node: NodeId,
-    /// Its directory: made by [`create`].
+    /// The store's directory, initialized by [`create`].
     pub dir: PathBuf,
-    /// Changes the core's settings from [`Config::new`].
+    /// Adjusts the defaults from [`Config::new`].
     pub tune: fn(&mut Config),
-    /// Called first by each thread, to ask the kernel for a better place.
+    /// Called first on each thread, to raise its scheduling priority.
     pub on_thread_start: fn(),
 }
 
-/// What the core's thread is told.
+/// An input to the core's thread.
 pub(crate) enum Input {
     Event(Event),
     Ask(Ask),
     Wake,
 }
 
-/// What handles want.
+/// A request from a handle.
 pub(crate) enum Ask {
     Propose { origin: Option<Origin>, bytes: Bytes, waiter: Waiter },
     ChangeVoters { voters: BTreeSet<Member>, learners: BTreeSet<Member>, waiter: Waiter },
@@ -115,9 +115,8 @@ fn disk_error(action: &'static str, dir: &std::path::Path) -> impl FnOnce(std::i
     move |source| Error::Disk { action, file, source }
 }
 
-/// Makes the store of one member in `dir`, and gives its identity. `first` says with which others it founds a log, given
-/// its own identity; a member that joins a log later founds none: it is made a voter by
-/// [`Handle::change_voters`] at the leader.
+/// Creates a member's store in `dir` and returns its identity. Given that identity, `first` returns the initial voters of a new
+/// log. It returns `None` for a member that joins later, by [`Handle::change_voters`] on the leader.
 ///
 /// # Errors
 /// [`Error::StoreExists`], [`Error::Disk`].
@@ -136,16 +135,16 @@ pub fn create(
     Ok(member)
 }
 
-/// Opens the store and takes part in the log.
+/// Opens the store and starts the member's threads.
 ///
 /// # Errors
-/// What is wrong with the store ([`Error::NoStore`], [`Error::Damaged`], [`Error::Disk`]); a thread cannot be started.
+/// The store cannot be opened ([`Error::NoStore`], [`Error::Damaged`], [`Error::Disk`]), or a thread cannot be started.
 pub fn start<S: StateMachine>(start: Start, exchange: Arc<Exchange>, machine: S) -> Result<Handle<S>, Error> {
     let Start { log, node, dir, tune, on_thread_start } = start;
     let disk = Directory::at(&dir).map_err(disk_error("open", &dir))?;
     let (store, recovered) = Store::open(disk)?;
     let me = Member { node, disk: store.id() };
-    // Members must not draw the same patience.
+    // Members must draw different election timeouts.
     let seed = getrandom::u64().unwrap_or(u64::from(node.0) ^ me.disk.0 as u64);
     let mut config = Config::new(me, seed);
     tune(&mut config);
@@ -187,7 +186,7 @@ pub fn start<S: StateMachine>(start: Start, exchange: Arc<Exchange>, machine: S)
         voters: voters_out,
         ended: ended_out,
     };
-    // Should this fail, the other two end with their channels.
+    // If this fails, the other two threads exit when their channels close.
     running::launch(runner, on_thread_start, inputs)?;
     Ok(handle)
 }

@@ -1,15 +1,15 @@
-//! The store: the log in segment files, the promises in it, and the newest snapshot.
+//! The store: segment files with the entries and the hard state, and the newest snapshot.
 //!
 //! ```text
-//!   identity             which disk this is
-//!   log-0000000000000007 segments: frames, one a group commit, each all or nothing
+//!   identity                    the disk id
+//!   log-0000000000000007        segments of atomic frames, one frame per group commit
 //!   log-0000000000000008
 //!   snapshot-000000000000a120   the state after that entry
-//!   incoming, making     half a snapshot; worth nothing
+//!   incoming, making            partial snapshots; discarded on opening
 //! ```
 //!
-//! Invariant: what [`Store::commit`] has returned from survives a crash, in that order and whole. After an error nothing
-//! more is written: what a failed sync has left nobody knows.
+//! Invariant: writes survive a crash, whole and in order, once [`Store::commit`] has returned. After an error nothing more is
+//! written, because a failed sync leaves the file in an unknown state.
 
 pub mod disk;
 mod frame;
@@ -30,7 +30,7 @@ use snapshot::{Incoming, SnapshotFile};
 use std::collections::VecDeque;
 use std::io;
 
-/// A segment that has so many bytes is not written on.
+/// The size at which the store starts a new segment.
 pub const SEGMENT_BYTES_MAX: u64 = 8 << 20;
 
 const IDENTITY: &str = "identity";
@@ -42,7 +42,7 @@ const TEMPORARY: [&str; 3] = [INCOMING, MAKING, "identity.new"];
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     number: u64,
-    /// The largest place of an entry in it.
+    /// The highest entry index in the segment.
     last: Index,
 }
 
@@ -56,13 +56,13 @@ impl Segment {
     }
 }
 
-/// A member's disk.
+/// A member's persistent storage.
 #[derive(Debug)]
 pub struct Store<D> {
     disk: D,
     id: DiskId,
     segments: VecDeque<Segment>,
-    /// Bytes of the last segment.
+    /// The length of the last segment, in bytes.
     length: u64,
     /// The number of the next frame.
     frame: u64,
@@ -79,7 +79,7 @@ fn failed(action: &'static str, file: &str, source: io::Error) -> Error {
     Error::Disk { action, file: file.to_owned(), source }
 }
 
-/// Makes an empty segment, safely; gives its length.
+/// Durably creates an empty segment, and returns its length.
 fn begin_segment<D: Disk>(disk: &mut D, id: DiskId, number: u64) -> Result<u64, Error> {
     let name = Segment::name_of(number);
     let header = open::segment_header(id, number);
@@ -89,8 +89,8 @@ fn begin_segment<D: Disk>(disk: &mut D, id: DiskId, number: u64) -> Result<u64, 
 }
 
 impl<D: Disk> Store<D> {
-    /// Makes a store in an empty directory. `first` are the first voters, if this member is one of them; a member that
-    /// joins a log later knows none.
+    /// Creates a store in an empty directory. `first` is the initial configuration for a founding member, and `None` for a member
+    /// that joins later.
     ///
     /// # Errors
     /// [`Error::StoreExists`], [`Error::Disk`].
@@ -109,17 +109,17 @@ impl<D: Disk> Store<D> {
         made.and_then(|()| disk.sync_dir()).map_err(|source| failed("create", IDENTITY, source))
     }
 
-    /// Which disk this is.
+    /// The store's identity.
     pub fn id(&self) -> DiskId {
         self.id
     }
 
-    /// What the newest snapshot stands for.
+    /// The position and configuration of the newest snapshot.
     pub fn snapshot(&self) -> &SnapshotMeta {
         &self.snapshot.meta
     }
 
-    /// Notes a write; it is safe after the next [`Store::commit`].
+    /// Buffers a write, which is durable after the next [`Store::commit`].
     pub fn write(&mut self, write: &Write) {
         if let Some(hard) = write.hard {
             self.hard = hard;
@@ -138,19 +138,19 @@ impl<D: Disk> Store<D> {
         put_record(record, &mut self.body);
     }
 
-    /// Makes everything noted so far safe, by one write and one sync.
+    /// Makes all buffered writes durable, with one write and one sync.
     ///
     /// # Errors
-    /// [`Error::Disk`]: this store is at its end.
+    /// [`Error::Disk`]; the store is then unusable.
     pub fn commit(&mut self) -> Result<(), Error> {
         self.flush()?;
         self.sync()
     }
 
-    /// Writes what was noted, and does not wait until it is safe.
+    /// Writes the buffered records without syncing them.
     ///
     /// # Errors
-    /// [`Error::Disk`]: this store is at its end.
+    /// [`Error::Disk`]; the store is then unusable.
     pub fn flush(&mut self) -> Result<(), Error> {
         self.unbroken()?;
         let outcome = self.flush_frame();
@@ -161,7 +161,7 @@ impl<D: Disk> Store<D> {
         if self.body.is_empty() {
             return Ok(());
         }
-        // A frame follows only one that is safe, and so does a segment.
+        // A new frame or segment may follow only a durable frame.
         self.sync_last()?;
         if self.length >= SEGMENT_BYTES_MAX {
             self.rotate()?;
@@ -179,7 +179,7 @@ impl<D: Disk> Store<D> {
         Ok(())
     }
 
-    /// A new segment begins with the promises, so that those before it can go.
+    /// Starts a new segment. It begins with the hard state, so that older segments can be deleted.
     fn rotate(&mut self) -> Result<(), Error> {
         let number = self.segments.back().map_or(1, |last| last.number + 1);
         self.length = begin_segment(&mut self.disk, self.id, number)?;
@@ -206,8 +206,7 @@ impl<D: Disk> Store<D> {
         Ok(())
     }
 
-    /// A piece of a snapshot that is coming in. At offset 0 a new one begins; a piece that does not follow the one before it
-    /// is left out.
+    /// Stores a chunk of an incoming snapshot. Offset 0 starts a new snapshot; an out-of-order chunk is ignored.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -234,10 +233,10 @@ impl<D: Disk> Store<D> {
         Ok(())
     }
 
-    /// Makes the snapshot that came in the newest one, and the log empty behind it.
+    /// Makes the received snapshot the newest, and empties the log.
     ///
     /// # Errors
-    /// [`Error::Malformed`]: it is not whole; [`Error::Disk`].
+    /// [`Error::Malformed`] if the snapshot is incomplete; [`Error::Disk`].
     pub fn install(&mut self, meta: &SnapshotMeta) -> Result<(), Error> {
         self.commit()?;
         let whole = |incoming: &Incoming| incoming.stamp == meta.stamp && incoming.length == incoming.size;
@@ -252,10 +251,10 @@ impl<D: Disk> Store<D> {
         self.commit()
     }
 
-    /// Writes down a snapshot of this member's own making. An older one than is there is left out.
+    /// Stores a locally made snapshot, unless the current one is at least as new.
     ///
     /// # Errors
-    /// [`Error::Disk`]: there is the one before, still.
+    /// [`Error::Disk`]; the previous snapshot remains.
     pub fn save_snapshot(&mut self, meta: &SnapshotMeta, data: &[u8]) -> Result<(), Error> {
         self.unbroken()?;
         if meta.stamp.index <= self.snapshot.meta.stamp.index {
@@ -267,7 +266,7 @@ impl<D: Disk> Store<D> {
         self.adopt(MAKING, SnapshotFile::written(meta.clone(), data.len() as u64))
     }
 
-    /// A file becomes the newest snapshot.
+    /// Renames a temporary file to be the newest snapshot, and deletes the previous one.
     fn adopt(&mut self, temporary: &str, file: SnapshotFile) -> Result<(), Error> {
         let (name, old) = (file.name(), self.snapshot.name());
         let named = self.disk.rename(temporary, &name).and_then(|()| self.disk.sync_dir());
@@ -279,7 +278,7 @@ impl<D: Disk> Store<D> {
         Ok(())
     }
 
-    /// Removes segments that hold nothing behind `upto`, which a snapshot has.
+    /// Deletes the segments that hold no entry after `upto`, which a snapshot must cover.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -288,14 +287,14 @@ impl<D: Disk> Store<D> {
         while self.segments.len() > 1 && self.segments.front().is_some_and(|first| first.last <= upto) {
             let Some(first) = self.segments.pop_front() else { break };
             let name = Segment::name_of(first.number);
-            // One by one: after a crash there must be no gap.
+            // Sync after each removal, so that a crash leaves no gap.
             let removed = self.disk.remove(&name).and_then(|()| self.disk.sync_dir());
             removed.map_err(|source| failed("remove", &name, source))?;
         }
         Ok(())
     }
 
-    /// All bytes of the newest snapshot.
+    /// Reads the data of the newest snapshot.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -305,7 +304,7 @@ impl<D: Disk> Store<D> {
         whole.map_err(|source| failed("read", &self.snapshot.name(), source))
     }
 
-    /// A piece of the snapshot with this stamp, and how many bytes it has in all; `None`: it is not the newest any more.
+    /// Reads a chunk of the snapshot that ends at `stamp`, and its total size. `None` if that snapshot has been replaced.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -323,7 +322,7 @@ impl<D: Disk> Store<D> {
         Ok(Some((piece, self.snapshot.size)))
     }
 
-    /// The disk, given back.
+    /// Closes the store and returns its disk.
     pub fn into_disk(self) -> D {
         self.disk
     }
@@ -343,7 +342,7 @@ impl<D: Disk> Store<D> {
     }
 }
 
-/// Writes a whole snapshot under its name.
+/// Durably writes a complete snapshot file.
 fn write_snapshot<D: Disk>(disk: &mut D, meta: &SnapshotMeta, data: &[u8]) -> Result<(), Error> {
     let name = snapshot::name_of(meta.stamp.index);
     let made = disk.create(MAKING).and_then(|()| disk.append(MAKING, &snapshot::file(meta, data)));

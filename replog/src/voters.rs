@@ -1,38 +1,38 @@
-//! Who decides: the voters, while they change also the outgoing ones, and the learners who only listen.
+//! The Raft configuration: voters, the outgoing voters during joint consensus, and learners.
 //!
 //! ```text
 //!   {A B C} --ChangeVoters{B C D}--> learner D catches up --> joint {A B C}+{B C D} --> {B C D}
 //!            majority of ABC          majority of ABC           majority of each          majority of BCD
 //! ```
 //!
-//! Invariant: two quorums of neighbouring settings always share a member.
+//! Invariant: any two quorums of consecutive configurations intersect.
 
 use crate::ids::Member;
 use std::collections::BTreeSet;
 
-/// How many voters there may be.
+/// The maximum number of voters.
 pub const VOTERS_MAX: usize = 7;
-/// How many learners there may be.
+/// The maximum number of learners.
 pub const LEARNERS_MAX: usize = 16;
 
-/// One setting of who decides. It holds from the moment it is in a member's log, agreed or not.
+/// A Raft configuration. It takes effect as soon as it is in a member's log, committed or not.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Voters {
-    /// The voters.
+    /// The voters; in a joint configuration, the new ones.
     pub voters: BTreeSet<Member>,
-    /// While the voters change: those before. A majority of both is needed then. Otherwise empty.
+    /// The old voters of a joint configuration, which needs a majority of both sets. Otherwise empty.
     pub outgoing: BTreeSet<Member>,
-    /// They get the log, and decide nothing.
+    /// Members that receive the log but do not vote.
     pub learners: BTreeSet<Member>,
 }
 
 impl Voters {
-    /// A setting of plain voters.
+    /// A configuration with only these voters.
     pub fn of(voters: impl IntoIterator<Item = Member>) -> Voters {
         Voters { voters: voters.into_iter().collect(), ..Voters::default() }
     }
 
-    /// True while two sets decide together.
+    /// True for a joint configuration.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
@@ -42,18 +42,18 @@ impl Voters {
         self.voters.contains(&member) || self.outgoing.contains(&member)
     }
 
-    /// True if `member` gets the log.
+    /// True if `member` is a voter or a learner.
     pub fn is_member(&self, member: Member) -> bool {
         self.is_voter(member) || self.learners.contains(&member)
     }
 
-    /// All that get the log, each once, in order.
+    /// All voters and learners.
     pub fn members(&self) -> BTreeSet<Member> {
         let voters = self.voters.union(&self.outgoing).copied();
         voters.chain(self.learners.iter().copied()).collect()
     }
 
-    /// Whether those for which `yes` holds are enough to decide.
+    /// True if the members for which `yes` holds form a quorum.
     pub fn is_quorum(&self, yes: impl Fn(Member) -> bool) -> bool {
         self.quorum_value(yes)
     }
@@ -69,12 +69,12 @@ impl Voters {
         if self.is_joint() { incoming.min(reached(&self.outgoing)) } else { incoming }
     }
 
-    /// The joint setting on the way from this one to the given voters and learners.
+    /// The joint configuration that leads from this one to the given voters and learners.
     pub fn towards(&self, voters: &BTreeSet<Member>, learners: &BTreeSet<Member>) -> Voters {
         Voters { voters: voters.clone(), outgoing: self.voters.clone(), learners: learners.clone() }
     }
 
-    /// The setting at the end of a joint one.
+    /// The configuration that follows this joint one.
     pub fn settled(&self) -> Voters {
         Voters { outgoing: BTreeSet::new(), ..self.clone() }
     }

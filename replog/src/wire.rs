@@ -1,6 +1,6 @@
-//! How messages and entries look on the wire and on disk: tagged messages (prost). See docs/design/raft.md.
+//! The protobuf encoding of messages and entries, on the wire and on disk. See docs/design/raft.md.
 //!
-//! Invariant: what decodes is within the limits; everything else is an [`Error`], whoever sent it.
+//! Invariant: a decoded value is within the limits; any other input is an [`Error`], regardless of its sender.
 
 mod rows;
 
@@ -119,7 +119,7 @@ struct ChunkTakenRow {
     offset: u64,
 }
 
-/// A message as bytes. `log` says which of a node's logs it is about.
+/// Encodes a message. `log` is the id of the log that it belongs to.
 pub fn encode(log: u64, envelope: &Envelope) -> Vec<u8> {
     let mark = match &envelope.body {
         Message::Append { mark, .. }
@@ -167,10 +167,10 @@ fn body_row(body: &Message) -> BodyRow {
     }
 }
 
-/// A message from bytes, and which log it is about.
+/// Decodes a message and its log id.
 ///
 /// # Errors
-/// [`Error::Malformed`]: these bytes are no message, or one beyond the limits.
+/// [`Error::Malformed`] if the bytes are invalid or exceed a limit.
 pub fn decode(bytes: Bytes) -> Result<(u64, Envelope), Error> {
     let row = EnvelopeRow::decode(bytes).map_err(malformed)?;
     let (Some(from), Some(to), Some(body)) = (row.from, row.to, row.body) else {

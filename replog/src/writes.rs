@@ -1,11 +1,12 @@
-//! Which writes are under way, and how much of the log they will have made safe.
+//! Tracks pending disk writes and the durable prefix of the log.
 //!
-//! Invariant: what is up to [`Writes::safe`] is on disk *as it stands in memory now*: a truncation takes it back.
+//! Invariant: the log up to `WriteTracker::durable` is on disk *exactly as it is in memory now*, so a truncation lowers that
+//! index.
 
 use crate::ids::{Index, Ticket};
 use std::collections::VecDeque;
 
-/// The writes that were ordered.
+/// The writes issued to the disk.
 #[derive(Clone, Debug)]
 pub struct Writes {
     ordered: VecDeque<(Ticket, Index)>,
@@ -15,41 +16,41 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// Nothing is under way; the log is on disk up to `safe`.
+    /// Starts with no pending write, and the log durable up to `durable`.
     pub fn new(safe: Index) -> Writes {
         Writes { ordered: VecDeque::new(), last: Ticket(0), done: Ticket(0), safe }
     }
 
-    /// Up to here the log is on disk.
+    /// The last durable index.
     pub fn safe(&self) -> Index {
         self.safe
     }
 
-    /// The newest ticket given.
+    /// The id of the last write issued.
     pub fn last(&self) -> Ticket {
         self.last
     }
 
-    /// The newest ticket whose write is on disk.
+    /// The id of the last write completed.
     pub fn done(&self) -> Ticket {
         self.done
     }
 
-    /// The log is cut: nothing from `from` on is what it was.
+    /// Records that the log was truncated at `from`.
     pub fn truncated(&mut self, from: Index) {
         let left = from.before();
         self.safe = self.safe.min(left);
         self.ordered.iter_mut().for_each(|(_, upto)| *upto = (*upto).min(left));
     }
 
-    /// A write is ordered after which the log is on disk up to `upto`.
+    /// Registers a write that will make the log durable up to `upto`.
     pub fn order(&mut self, upto: Index) -> Ticket {
         self.last = Ticket(self.last.0 + 1);
         self.ordered.push_back((self.last, upto));
         self.last
     }
 
-    /// The write with this ticket and all before it are done.
+    /// Records that this write and all earlier ones are durable.
     pub fn finished(&mut self, ticket: Ticket) {
         while let Some(&(first, upto)) = self.ordered.front().filter(|(first, _)| *first <= ticket) {
             self.done = first;

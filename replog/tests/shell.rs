@@ -1,4 +1,4 @@
-//! Logs on real sockets, disks and threads: endpoints on the loopback address of this machine.
+//! Tests of the runtime, with real threads, disks and loopback sockets.
 
 use base::NodeId;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ const LOCALHOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOC
 const PATIENCE: Duration = Duration::from_secs(20);
 const LOG: u64 = 7;
 
-/// Adds numbers; the state is the sum, and some ballast that makes snapshots of many pieces.
+/// Sums numbers. Its snapshots are padded so that they span several chunks.
 #[derive(Default)]
 struct Sum(u64);
 
@@ -40,7 +40,7 @@ impl StateMachine for Sum {
     }
 }
 
-/// Small logs, so that snapshots are made soon.
+/// Keeps the log small, to trigger snapshots early.
 fn tune(config: &mut Config) {
     config.snapshot_after_bytes = 6_000;
     config.keep_bytes = 2_000;
@@ -85,7 +85,7 @@ async fn node(id: u32) -> Node {
     Node { endpoint, exchange, dir: tempfile::tempdir().unwrap(), handle: None }
 }
 
-/// Some nodes that know one another; no log yet.
+/// Starts connected endpoints, without a log.
 async fn nodes(count: u32) -> Vec<Node> {
     let mut nodes = Vec::new();
     for id in 1..=count {
@@ -100,7 +100,7 @@ async fn nodes(count: u32) -> Vec<Node> {
     nodes
 }
 
-/// The first founds a log alone; the others join, and become voters.
+/// The first node creates the log; the others join and become voters.
 async fn cluster(count: u32) -> Vec<Node> {
     let mut nodes = nodes(count).await;
     replog::create(nodes[0].dir.path(), NodeId(1), |me| Some(Voters::of([me]))).unwrap();
@@ -123,7 +123,7 @@ async fn leads(node: &Node) {
     tokio::time::timeout(PATIENCE, led).await.unwrap().unwrap();
 }
 
-/// The node that leads, by the word of any of those that run.
+/// Waits for a running node that considers itself the leader.
 async fn leader(nodes: &[Node]) -> &Node {
     let look = async {
         loop {
@@ -143,7 +143,7 @@ async fn try_add(node: &Node, origin: Option<Origin>, number: u8) -> Result<u64,
     Ok(u64::from_le_bytes(outcome.bytes[..].try_into().unwrap()))
 }
 
-/// Adds, at whoever leads, as often as it takes; the same request each time.
+/// Retries one request at the current leader until it succeeds.
 async fn add_once(nodes: &[Node], origin: Origin, number: u8) -> u64 {
     loop {
         match try_add(leader(nodes).await, Some(origin), number).await {
@@ -162,7 +162,7 @@ async fn read(node: &Node) -> Result<u64, Error> {
     node.handle().read(|sum| sum.0).await
 }
 
-/// Waits until this node has applied so much.
+/// Waits until the node's state equals `sum`.
 async fn has(node: &Node, sum: u64) {
     let look = async {
         while node.handle().look(|sum| sum.0).await.unwrap() != sum {
@@ -201,7 +201,7 @@ async fn three_members_agree_lose_their_leader_and_forget_nothing() {
         "{refused:?}"
     );
     nodes[0].stop().await;
-    // The same request again, to the next leader: its outcome is known, it is not carried out twice.
+    // A retry at the next leader returns the stored result, and is not executed twice.
     assert_eq!(add_once(&nodes, origin(1), 10).await, sum);
     assert_eq!(add_once(&nodes, origin(2), 7).await, sum + 7);
     assert_eq!(read(leader(&nodes).await).await.unwrap(), sum + 7);
@@ -238,7 +238,7 @@ async fn a_wiped_voter_is_replaced_and_gets_a_snapshot_of_many_pieces() {
         nodes[1].handle().status().await.unwrap().snapshot.stamp.index > Index(100),
         "it came by snapshot"
     );
-    // Now it counts: with another away there is a majority with it.
+    // The new member now votes: it completes the majority while another node is down.
     let away = nodes.iter().position(|node| node.id() == NodeId(3)).unwrap();
     nodes[away].stop().await;
     assert_eq!(add_once(&nodes, origin(301), 1).await, sum + 1);

@@ -1,29 +1,29 @@
-//! Bugs on request, so that the oracles of the simulation can be seen to catch them. They are compiled into tests only.
+//! Canaries: deliberate bugs that prove that the simulation's checks can fail.
 //!
-//! Invariant: outside the crate's own tests there is one canary, and it does not sing.
+//! Invariant: outside this crate's tests the only variant is `None`.
 
-/// Which bug.
+/// The bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Canary {
-    /// None.
+    /// No bug.
     #[default]
     None,
-    /// A leader counts copies of an entry of an earlier term as agreement (Ongaro, figure 8).
+    /// A leader commits an entry of an earlier term by counting replicas (Ongaro, figure 8).
     #[cfg(test)]
     CountsOldTerms,
-    /// A vote and an answer are said before they are on disk.
+    /// Votes and acknowledgements are sent before they are durable.
     #[cfg(test)]
     SpeaksTooSoon,
-    /// A voter elects another while it has promised not to.
+    /// A voter grants a vote while the leader's lease depends on it.
     #[cfg(test)]
     ForgetsTheLeader,
-    /// A leader serves reads without asking anybody.
+    /// A leader serves reads without a quorum round.
     #[cfg(test)]
     TrustsItself,
-    /// A new setting decides alone, without those that it replaces.
+    /// A reconfiguration skips the joint configuration.
     #[cfg(test)]
     SkipsTheJointSetting,
-    /// A leader that was elected early has a lease at once: a closed connection proves nothing.
+    /// A leader that was elected early takes a lease at once, although a closed connection proves nothing.
     #[cfg(test)]
     TrustsTheClose,
     /// A leader with a lease answers reads without a quorum round.
@@ -84,7 +84,7 @@ impl Canary {
 
 #[cfg(test)]
 impl super::Core {
-    /// Lets a canary into this core.
+    /// Injects a bug into this core.
     pub(crate) fn infect(&mut self, canary: Canary) {
         self.canary = canary;
     }

@@ -1,8 +1,7 @@
-//! Changes of who decides and who leads.
+//! Reconfiguration by joint consensus, and leadership transfer.
 //!
-//! Invariants: a change begins only when the one before it is agreed, and when this leader has had an entry of its own term
-//! agreed; between two sets of voters there is always a joint setting; a leader that was voted out leads until
-//! that is agreed, and not longer.
+//! Invariants: a change starts only after the previous one, and an entry of the leader's own term, are committed; a joint
+//! configuration always separates two sets of voters; a removed leader leads exactly until its removal is committed.
 
 use super::{Core, Part};
 use crate::entry::Payload;
@@ -14,10 +13,10 @@ use crate::voters::{LEARNERS_MAX, VOTERS_MAX, Voters};
 use base::Time;
 use std::collections::BTreeSet;
 
-/// A member has caught up if it lacks no more entries than this.
+/// A member has caught up when it lags by at most this many entries.
 const LAG_MAX: u64 = 1_024;
 
-/// A change of voters that waits for new ones to catch up, or for the joint setting to be agreed.
+/// A reconfiguration that waits for new voters to catch up, or for the joint configuration to commit.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) request: RequestId,
@@ -26,7 +25,7 @@ pub(super) struct Change {
     pub(super) until: Time,
 }
 
-/// Leadership on its way to another.
+/// A leadership transfer in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Handover {
     to: Member,
@@ -35,7 +34,7 @@ pub(super) struct Handover {
 }
 
 impl Core {
-    /// Others shall decide.
+    /// Starts a reconfiguration, or rejects the request.
     pub(super) fn change_voters(
         &mut self,
         now: Time,
@@ -88,7 +87,7 @@ impl Core {
         busy.then_some(Refusal::ChangeUnderWay("another change is not committed yet"))
     }
 
-    /// Takes the next step of a change, when the one before it is agreed.
+    /// Takes the next step of a reconfiguration once the previous step is committed.
     pub(super) fn advance_change(&mut self, now: Time) {
         let present = self.log.voters();
         let Part::Leader(reign) = &mut self.part else { return };
@@ -132,7 +131,7 @@ impl Core {
         })
     }
 
-    /// After a change is agreed and handed out: whoever is not in it is served no more, be it the leader itself.
+    /// Once a reconfiguration is committed and delivered, stops replicating to removed members. A removed leader steps down.
     pub(super) fn dismiss(&mut self, now: Time) {
         let (present, since) = (self.log.voters(), self.log.voters_index());
         let Part::Leader(reign) = &mut self.part else { return };
@@ -146,7 +145,7 @@ impl Core {
         if !leaves && reign.peers.keys().all(|peer| members.contains(peer)) {
             return;
         }
-        // All hear that it is agreed, those who go for the last time.
+        // Send the commit index to all members, including one last message to the removed ones.
         reign.beat_now = true;
         self.replicate(now);
         let Part::Leader(reign) = &mut self.part else { return };
@@ -156,7 +155,7 @@ impl Core {
         }
     }
 
-    /// Resigns, and spares the others the election timeout.
+    /// Resigns, and sends TimeoutNow to spare the others the election timeout.
     pub(super) fn step_down(&mut self) {
         if let Some(to) = self.best_successor() {
             self.send(to, Message::TakeOver);
@@ -164,7 +163,7 @@ impl Core {
         self.resign();
     }
 
-    /// Another shall lead.
+    /// Starts a leadership transfer.
     pub(super) fn hand_over(&mut self, now: Time, to: Option<Member>) {
         let Some(to) = to.or_else(|| self.best_successor()) else { return };
         let able = to != self.config.me && self.log.voters().voters.contains(&to);
@@ -177,7 +176,7 @@ impl Core {
         }
     }
 
-    /// Tells the successor, when it has everything.
+    /// Sends TimeoutNow once the successor has the whole log.
     pub(super) fn advance_handover(&mut self) {
         let last = self.log.last().index;
         let Part::Leader(reign) = &mut self.part else { return };
@@ -185,7 +184,7 @@ impl Core {
         let to = handover.to;
         if reign.peers.get(&to).is_some_and(|progress| progress.matched == last) {
             handover.told = true;
-            // The message may arrive late, even after this leader has gone on: it can never be sure again.
+            // TimeoutNow may arrive arbitrarily late, so this leader can never hold a lease again in this term.
             reign.lease_given_up = true;
             self.send(to, Message::TakeOver);
         }

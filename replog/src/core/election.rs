@@ -1,8 +1,8 @@
-//! How a leader is found: who stands, when, and who is voted for.
+//! Leader election, with PreVote.
 //!
-//! Invariant: a member votes once a term, for one whose log has everything that its own has, and for nobody while it has
-//! promised a leader not to (`election_min` from the last time it heard one), unless that leader itself wants it, or the connections of
-//! both to it were closed. Whoever is elected in one of these ways reigns early: it has no lease before such promises are over.
+//! Invariant: a member votes once per term, for a candidate whose log is at least as up to date as its own. It grants no vote
+//! within `election_min` of a leader's message, unless that leader transfers leadership, or both voter and candidate lost their
+//! connections to it. A leader elected under either exception is *elected early*: it has no lease until that time has passed.
 
 use super::{Ballot, Core, Part};
 use crate::config::Config;
@@ -12,7 +12,7 @@ use base::Time;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Standing for election.
+/// A candidate's state.
 #[derive(Clone, Debug)]
 pub(super) struct Campaign {
     trial: bool,
@@ -21,7 +21,7 @@ pub(super) struct Campaign {
 }
 
 impl Core {
-    /// Stands for election: first on trial, then in earnest.
+    /// Starts the PreVote or the real round of an election.
     pub(super) fn canvass(&mut self, now: Time, trial: bool, handover: bool) {
         let me = self.config.me;
         let term = self.hard.term.next();
@@ -59,7 +59,7 @@ impl Core {
         voters.voters.union(&voters.outgoing).copied().filter(|&member| member != me).collect()
     }
 
-    /// A candidate asks for this member's vote.
+    /// Handles a RequestVote.
     pub(super) fn canvassed(&mut self, now: Time, from: Member, term: Term, ballot: Ballot) {
         let early = ballot.early && self.abandoned.is_some();
         let bound = self.is_bound(now) && !ballot.handover && !early && !self.canary.forgets_the_leader();
@@ -72,7 +72,7 @@ impl Core {
             }
             return self.out.push(crate::Effect::Send(envelope));
         }
-        // Bound to a leader one does not even take note of the term: that would end the reign.
+        // A member bound to a leader does not even adopt the term, because that would depose the leader.
         if bound {
             return;
         }
@@ -80,7 +80,7 @@ impl Core {
             self.enter(term);
         }
         let free = self.hard.vote.is_none_or(|vote| vote == from);
-        // One that stands in earnest, or leads, has voted for itself.
+        // A leader, or a candidate past PreVote, has voted for itself.
         let granted = current && free && term == self.hard.term;
         if granted {
             self.part = Part::Follower;
@@ -91,7 +91,7 @@ impl Core {
         self.hold(from, Message::Vote { trial: false, granted });
     }
 
-    /// A voter has answered.
+    /// Handles the reply to a RequestVote.
     pub(super) fn voted(&mut self, now: Time, from: Member, term: Term, trial: bool, granted: bool) {
         let expected = if trial { self.hard.term.next() } else { self.hard.term };
         let Part::Candidate(campaign) = &mut self.part else { return };
@@ -110,7 +110,7 @@ impl Core {
         }
     }
 
-    /// The leader of this term gives way to this member.
+    /// Handles TimeoutNow from the leader of this term.
     pub(super) fn take_over(&mut self, now: Time, from: Member, term: Term) {
         let follows = matches!(self.part, Part::Follower) && self.leader == Some(from);
         if term == self.hard.term && follows && self.is_voter() {
@@ -118,8 +118,8 @@ impl Core {
         }
     }
 
-    /// The connection to the leader was closed: this member stands soon, and those after it in the electorate later, so that two do
-    /// not take each other's votes.
+    /// Schedules an early election after the connection to the leader closed. Members are staggered by rank, to avoid split
+    /// votes.
     pub(super) fn abandon(&mut self, now: Time) {
         let Some(leader) = self.leader.filter(|_| matches!(self.part, Part::Follower)) else { return };
         self.abandoned = Some((now, self.hard.term));
@@ -131,16 +131,16 @@ impl Core {
         self.election_at = self.election_at.min(now + wait);
     }
 
-    /// True while a leader has this member's promise, or may have had it before a restart.
+    /// True while this member must grant no vote, because a leader's lease may depend on it, also across a restart.
     pub(super) fn is_bound(&self, now: Time) -> bool {
         let alone = self.decides_alone();
         matches!(self.part, Part::Leader(_)) || (!alone && now < self.heard + self.config.election_min)
     }
 
-    /// A leader was heard: the promise begins anew.
+    /// Records a leader's message, which restarts the period in which no vote is granted.
     pub(super) fn wait_for_leader(&mut self, now: Time) {
         self.heard = now;
-        // What was on its way when the connection was closed is no sign of life.
+        // A message that was in flight when the connection closed does not prove that the leader is alive.
         if self
             .abandoned
             .is_none_or(|(since, term)| now >= since + self.config.heartbeat / 2 || term < self.hard.term)
@@ -150,7 +150,7 @@ impl Core {
         }
     }
 
-    /// Nobody leads, but somebody may soon: this member does not stand at once.
+    /// Restarts the election timer with a new random timeout.
     pub(super) fn wait_for_leader_from(&mut self, now: Time) {
         let random = self.prng.below(span(self.config.election_spread));
         self.election_at = now + self.config.election_min + Duration::from_nanos(random);
@@ -158,7 +158,7 @@ impl Core {
 
     fn wait_for_votes(&mut self, now: Time, trial: bool) {
         let Config { heartbeat, election_spread, .. } = self.config;
-        // The others may learn a moment later than this one that their connections are closed.
+        // The other members may notice their closed connections slightly later.
         let soon = trial && self.abandoned.is_some() && self.is_bound(now);
         let (wait, spread) =
             if soon { (heartbeat / 2, heartbeat / 2) } else { (heartbeat * 2, election_spread) };
@@ -166,7 +166,7 @@ impl Core {
     }
 }
 
-/// A length of time as the bound of a random number.
+/// A duration in nanoseconds, as the bound of a random number.
 fn span(length: Duration) -> u64 {
     u64::try_from(length.as_nanos()).unwrap_or(u64::MAX).max(1)
 }

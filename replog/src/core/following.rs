@@ -1,6 +1,6 @@
-//! A follower's side: taking in the leader's log, or its snapshot.
+//! The follower's side of replication: AppendEntries and InstallSnapshot.
 //!
-//! Invariant: what is agreed is never taken back; what is answered as had is on this disk.
+//! Invariant: committed entries are never truncated, and acknowledged entries are durable.
 
 use super::{Core, Part};
 use crate::entry::{Entry, SnapshotMeta};
@@ -12,7 +12,7 @@ use crate::order::Order;
 use base::Time;
 use bytes::Bytes;
 
-/// A snapshot on its way in.
+/// A snapshot being received.
 #[derive(Clone, Debug)]
 pub(super) struct Incoming {
     stamp: Stamp,
@@ -21,10 +21,10 @@ pub(super) struct Incoming {
 }
 
 impl Core {
-    /// A leader is heard. False if it is one no more.
+    /// Accepts `from` as the leader. Returns false if its message must be ignored.
     pub(super) fn follow(&mut self, now: Time, from: Member, term: Term, mark: Mark) -> bool {
         if term < self.hard.term {
-            // It learns of the later term from the answer.
+            // The reply carries the later term to the stale leader.
             self.send(from, Message::Mismatch { prev: Index(0), hint: Stamp::default(), mark });
             return false;
         }
@@ -39,7 +39,7 @@ impl Core {
         true
     }
 
-    /// The leader's log goes on so.
+    /// Handles AppendEntries.
     pub(super) fn append(&mut self, prev: Stamp, entries: Vec<Entry>, commit: Index, mark: Mark) {
         let Some(leader) = self.leader else { return };
         if !is_chain(prev, &entries, self.hard.term) {
@@ -57,13 +57,13 @@ impl Core {
         };
         self.agreed = self.agreed.max(upto).max(known);
         self.commit = known.max(commit.min(self.agreed));
-        // What is new is answered when it is on disk.
+        // New entries are acknowledged once they are durable.
         if !new || self.canary.speaks_too_soon() {
             self.report_safe_now(leader);
         }
     }
 
-    /// Puts entries into the log, in place of others where they differ. True if there were new ones.
+    /// Appends entries, truncating any that conflict. Returns true if any entry was new.
     fn graft(&mut self, entries: Vec<Entry>) -> Result<bool, String> {
         let mut new = false;
         for entry in entries {
@@ -90,7 +90,7 @@ impl Core {
         Ok(new)
     }
 
-    /// After a write: tells the leader, if this member follows one.
+    /// Acknowledges the durable entries to the leader, if there is one.
     pub(super) fn report_safe(&mut self) {
         if let (Part::Follower, Some(leader)) = (&self.part, self.leader) {
             self.report_safe_now(leader);
@@ -103,7 +103,7 @@ impl Core {
         self.send(leader, Message::Appended { matched, mark: self.mark });
     }
 
-    /// A piece of the leader's snapshot.
+    /// Handles one InstallSnapshot chunk.
     pub(super) fn chunk(&mut self, meta: SnapshotMeta, offset: u64, bytes: Bytes, size: u64, mark: Mark) {
         let Some(leader) = self.leader else { return };
         let stamp = meta.stamp;
@@ -130,7 +130,7 @@ impl Core {
         }
     }
 
-    /// The snapshot is whole: it takes the place of the log.
+    /// Replaces the log by the fully received snapshot.
     fn install(&mut self, meta: SnapshotMeta) {
         self.seal();
         let index = meta.stamp.index;
@@ -147,7 +147,7 @@ impl Core {
     }
 }
 
-/// True if the entries follow `prev` without a gap, with terms that never fall.
+/// True if the entries follow `prev` without a gap, and their terms never decrease.
 fn is_chain(prev: Stamp, entries: &[Entry], term: Term) -> bool {
     let mut before = prev;
     for entry in entries {

@@ -1,7 +1,7 @@
-//! A leader's side: sending the log, counting who has it, and knowing whether it still leads.
+//! The leader's side: replication, commitment and the leader lease.
 //!
-//! Invariant: an entry is agreed when a quorum has it on disk and it is of this term; what stands before it is agreed with
-//! it. A leader that a quorum has not answered for the length of a lease resigns; nobody else is elected before that.
+//! Invariant: an entry commits when it is of the current term and durable on a quorum; earlier entries commit with it. A leader
+//! that no quorum acknowledges for one lease resigns, before another can be elected.
 
 use super::changing::{Change, Handover};
 use super::reading::Read;
@@ -16,12 +16,12 @@ use crate::progress::{Mode, Progress};
 use base::Time;
 use std::collections::BTreeMap;
 
-/// What a leader knows beyond the log.
+/// A leader's volatile state.
 #[derive(Clone, Debug)]
 pub(super) struct Reign {
     pub(super) peers: BTreeMap<Member, Progress>,
     since: Time,
-    /// The blank entry with which it began.
+    /// The index of the blank entry that started this term.
     pub(super) first: Index,
     beat_at: Time,
     pub(super) beat_now: bool,
@@ -31,23 +31,23 @@ pub(super) struct Reign {
     pending_bytes: usize,
     pub(super) change: Option<Change>,
     pub(super) handover: Option<Handover>,
-    /// The setting after which those were dismissed who are not in it.
+    /// The index of the last configuration whose removed members were dropped from `peers`.
     pub(super) dismissed: Option<Index>,
-    /// Another was asked to take over: from then on this leader cannot know that it is the only one.
+    /// TimeoutNow was sent, so this leader can no longer know that it is the only one.
     pub(super) lease_given_up: bool,
-    /// Elected while promises to the leader before may not have been over: that one may have a lease still.
+    /// Elected early, so the previous leader may still hold a lease.
     early: bool,
 }
 
 impl Reign {
-    /// The request that an agreed entry answers.
+    /// Removes and returns the request that waits for a committed entry.
     pub(super) fn take_request(&mut self, entry: &Entry) -> Option<RequestId> {
         let (request, weight) = self.requests.remove(&entry.stamp.index)?;
         self.pending_bytes -= weight;
         Some(request)
     }
 
-    /// Notes for whom an entry is.
+    /// Records the request that waits for the entry at `index`.
     pub(super) fn expect(&mut self, index: Index, request: RequestId, weight: usize) {
         self.requests.insert(index, (request, weight));
         self.pending_bytes += weight;
@@ -55,7 +55,6 @@ impl Reign {
 }
 
 impl Core {
-    /// Elected.
     pub(super) fn reign(&mut self, now: Time, early: bool) {
         let first = self.push(Payload::Blank).index;
         self.leader = Some(self.config.me);
@@ -78,7 +77,7 @@ impl Core {
         self.admit_peers(first);
     }
 
-    /// Gives up a candidacy or leadership. Whoever waits for something is told that nobody knows.
+    /// Ends a candidacy or leadership. Pending proposals are rejected with an unknown outcome.
     pub(super) fn resign(&mut self) {
         let Part::Leader(reign) = std::mem::replace(&mut self.part, Part::Follower) else { return };
         self.leader = None;
@@ -91,7 +90,7 @@ impl Core {
         self.out.extend(rejected);
     }
 
-    /// Puts proposals into the log.
+    /// Appends proposals to the log, or rejects them.
     pub(super) fn propose(&mut self, proposals: Vec<Proposal>) {
         for Proposal { request, origin, bytes } in proposals {
             let refusal = match &self.part {
@@ -115,7 +114,7 @@ impl Core {
         }
     }
 
-    /// Notes for whom the last entry is.
+    /// Records the request that waits for the entry at `index`.
     pub(super) fn expect(&mut self, index: Index, request: RequestId) {
         let weight = self.log.slice(index, index, 0).first().map_or(0, Entry::weight);
         if let Part::Leader(reign) = &mut self.part {
@@ -123,10 +122,10 @@ impl Core {
         }
     }
 
-    /// Time passes for a leader.
+    /// Checks the leader's transfer deadline and its quorum (CheckQuorum).
     pub(super) fn tick_leader(&mut self, now: Time) {
         let Part::Leader(reign) = &mut self.part else { return };
-        // After a handover that failed it would lead without ever having a lease again.
+        // After a failed transfer this member would lead without ever holding a lease again.
         if reign.handover.take_if(|handover| now >= handover.until).is_some() && reign.lease_given_up {
             return self.resign();
         }
@@ -136,7 +135,7 @@ impl Core {
         }
     }
 
-    /// When a leader wants to be woken.
+    /// The time of the leader's next tick.
     pub(super) fn reign_deadline(&self, reign: &Reign) -> Time {
         let lapse = self.heard_quorum(reign).max(reign.since) + self.config.lease;
         let change = reign.change.as_ref().map(|change| change.until);
@@ -144,7 +143,7 @@ impl Core {
         [Some(reign.beat_at), change, handover].into_iter().flatten().fold(lapse, Time::min)
     }
 
-    /// A quorum has answered what was sent at this time, or later.
+    /// The latest send time that a quorum has acknowledged.
     fn heard_quorum(&self, reign: &Reign) -> Time {
         self.log.voters().quorum_value(|member| match reign.peers.get(&member) {
             _ if member == self.config.me => Time(u64::MAX),
@@ -159,8 +158,8 @@ impl Core {
         self.followed_until().filter(|_| !self.reigns_early() || self.canary.trusts_the_close())
     }
 
-    /// Until when a quorum will follow this leader, unless their connections to it are closed or it hands over. That is a lease
-    /// but for one thing: while it [reigns early](Core::reigns_early) the leader before it may have one.
+    /// Until when a quorum will follow this leader, unless their connections to it close or it transfers leadership. Unlike a
+    /// lease this is not exclusive: while [`Core::reigns_early`] holds, the previous leader may still have a lease.
     pub fn followed_until(&self) -> Option<Time> {
         let Part::Leader(reign) = &self.part else { return None };
         let heard = self.heard_quorum(reign);
@@ -168,13 +167,13 @@ impl Core {
         sure.then(|| heard + self.config.lease)
     }
 
-    /// True if this member leads, was elected by handover or because connections to the leader before it were closed, and every
-    /// lease of that one, and of any before it, need not be over yet. It has none itself so long.
+    /// True if this member leads, was elected early (by a transfer, or because connections to the previous leader closed), and an
+    /// earlier leader's lease may still run. It has no lease of its own meanwhile.
     pub fn reigns_early(&self) -> bool {
         matches!(&self.part, Part::Leader(reign) if reign.early && self.now < reign.since + self.config.election_min)
     }
 
-    /// Counts who has what.
+    /// Advances the commit index to what a quorum has stored.
     pub(super) fn count_matches(&mut self) {
         let Part::Leader(reign) = &self.part else { return };
         let reached = self.log.voters().quorum_value(|member| match reign.peers.get(&member) {
@@ -188,7 +187,7 @@ impl Core {
         }
     }
 
-    /// The progress of a follower that answers in this term.
+    /// Records a follower's reply and returns its progress. `None` unless the reply is of this term.
     fn peer(&mut self, from: Member, term: Term, mark: Mark) -> Option<&mut Progress> {
         let Part::Leader(reign) = &mut self.part else { return None };
         let progress = reign.peers.get_mut(&from).filter(|_| term == self.hard.term)?;
@@ -196,7 +195,7 @@ impl Core {
         Some(progress)
     }
 
-    /// A follower has the log up to `matched`.
+    /// Handles a follower's acknowledgement of the log up to `matched`.
     pub(super) fn appended(&mut self, from: Member, term: Term, matched: Index, mark: Mark) {
         let last = self.log.last().index;
         if let Some(progress) = self.peer(from, term, mark).filter(|_| matched <= last) {
@@ -204,7 +203,7 @@ impl Core {
         }
     }
 
-    /// A follower's log does not go on from `prev`.
+    /// Handles a follower's rejection of AppendEntries at `prev`.
     pub(super) fn mismatch(&mut self, from: Member, term: Term, prev: Index, hint: Stamp, mark: Mark) {
         // Every log matches at index 0, so this rejects a message of an earlier term. Its mark is from that term too,
         // and must confirm neither reads nor the lease.
@@ -217,7 +216,7 @@ impl Core {
         }
     }
 
-    /// A follower wants the next piece of the snapshot.
+    /// Handles a follower's request for the next snapshot chunk.
     pub(super) fn chunk_taken(&mut self, from: Member, term: Term, of: Stamp, wanted: u64, mark: Mark) {
         let Some(progress) = self.peer(from, term, mark) else { return };
         if let Mode::Snapshot { stamp, offset, sent } = &mut progress.mode
@@ -229,7 +228,7 @@ impl Core {
         }
     }
 
-    /// True while a follower gets a snapshot and answers.
+    /// True while a responsive follower is receiving a snapshot.
     pub(super) fn is_sending_snapshot(&self) -> bool {
         let Part::Leader(reign) = &self.part else { return false };
         let recent = |mark: Mark| self.now.since(mark.sent) < self.config.election_min * 2;
@@ -239,7 +238,7 @@ impl Core {
         reign.peers.values().any(gets)
     }
 
-    /// There is a newer snapshot: whoever gets the old one begins anew.
+    /// Restarts all snapshot transfers with the newest snapshot.
     pub(super) fn renew_transfers(&mut self) {
         let Part::Leader(reign) = &mut self.part else { return };
         for progress in reign.peers.values_mut() {
@@ -249,7 +248,7 @@ impl Core {
         }
     }
 
-    /// Sends every follower what it may get, and at times that the leader is there.
+    /// Sends each follower what flow control allows, and heartbeats when they are due.
     pub(super) fn replicate(&mut self, now: Time) {
         let Part::Leader(reign) = &mut self.part else { return };
         let beat = now >= reign.beat_at || reign.beat_now;
@@ -325,7 +324,7 @@ impl Core {
             *sent = Some(now);
             self.out.push(Effect::Disk(Order::SendChunk { to, term, meta, offset: from, mark }));
         }
-        // Nothing stands before place 0: this one always fits, and only says that the leader is there.
+        // Every log matches at index 0, so this is a pure heartbeat.
         if beat {
             let body =
                 Message::Append { prev: Stamp::default(), entries: Vec::new(), commit: Index(0), mark };
@@ -333,7 +332,7 @@ impl Core {
         }
     }
 
-    /// Begins to serve members that are new, from `next` on.
+    /// Starts replicating to new members, from index `next`.
     pub(super) fn admit_peers(&mut self, next: Index) {
         let me = self.config.me;
         let members = self.log.voters().members();
@@ -343,7 +342,7 @@ impl Core {
         }
     }
 
-    /// The settings.
+    /// This core's settings.
     pub fn config(&self) -> &Config {
         &self.config
     }

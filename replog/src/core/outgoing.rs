@@ -1,6 +1,6 @@
-//! What leaves the core: writes, messages that wait for writes, and news.
+//! The core's output: disk writes, messages that wait for them, and notifications.
 //!
-//! Invariant: a message that is held is released when every write ordered before it is on disk.
+//! Invariant: a held message is released once every write issued before it is durable.
 
 use super::{Core, Part};
 use crate::entry::{Entry, Write};
@@ -10,7 +10,7 @@ use crate::message::{Envelope, Message};
 use crate::order::Order;
 use base::Time;
 
-/// What has changed and is in no write yet.
+/// Changes that are not yet part of a write.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unsaved {
     pub(super) hard: bool,
@@ -23,26 +23,26 @@ impl Core {
         Envelope { from: self.config.me, to, term: self.hard.term, body }
     }
 
-    /// Says it now.
+    /// Sends a message at once.
     pub(super) fn send(&mut self, to: Member, body: Message) {
         let envelope = self.envelope(to, body);
         self.out.push(Effect::Send(envelope));
     }
 
-    /// Says it when everything that is promised so far is on disk.
+    /// Sends a message once all changes so far are durable.
     pub(super) fn hold(&mut self, to: Member, body: Message) {
         let envelope = self.envelope(to, body);
         self.holding.push(envelope);
     }
 
-    /// Orders one write for all that has changed.
+    /// Issues one write for all unsaved changes.
     pub(super) fn seal(&mut self) {
         let Unsaved { hard, truncate, from } = std::mem::take(&mut self.unsaved);
         if hard || truncate.is_some() || from.is_some() {
             let last = self.log.last().index;
             let entries: Vec<Entry> = from.map_or(Vec::new(), |from| self.log.slice(from, last, usize::MAX));
             let ticket = self.writes.order(last);
-            // What this write brings is not yet there when its promises are read back without it.
+            // A crash may keep this hard state but lose the entries, so the stored commit index must not cover them.
             self.hard.commit = from.map_or(self.commit, |from| self.commit.min(from.before()));
             self.out.push(Effect::Disk(Order::Write(Write {
                 ticket,
@@ -55,7 +55,7 @@ impl Core {
         self.held.extend(self.holding.drain(..).map(|envelope| (ticket, envelope)));
     }
 
-    /// A write is on disk.
+    /// Handles the completion of a write.
     pub(super) fn persisted(&mut self, now: Time, ticket: Ticket) {
         self.writes.finished(ticket);
         let installed = self.restoring.take_if(|(waited, _)| *waited <= ticket);
@@ -67,10 +67,10 @@ impl Core {
         self.report_safe();
     }
 
-    /// Says what was held for writes that are on disk now.
+    /// Sends the held messages whose writes are now durable.
     pub(super) fn release(&mut self, now: Time) {
         let done = if self.canary.speaks_too_soon() { self.writes.last() } else { self.writes.done() };
-        // What a released vote sets off may hold more; that waits for a later write.
+        // A released vote may cause more messages to be held; those wait for a later write.
         let ready: Vec<Envelope> =
             self.held.extract_if(.., |(ticket, _)| *ticket <= done).map(|(_, envelope)| envelope).collect();
         for envelope in ready {
@@ -83,7 +83,7 @@ impl Core {
         }
     }
 
-    /// Tells of a new leader and of new voters.
+    /// Reports a change of leader, term or voters.
     pub(super) fn tell(&mut self) {
         let leader = match &self.part {
             Part::Leader(_) => Some(self.config.me),

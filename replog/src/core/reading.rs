@@ -1,28 +1,26 @@
-//! Reads that see everything that was acknowledged before they were asked, without an entry in the log.
+//! Linearizable reads that write no log entry.
 //!
-//! This is Raft's ReadIndex: a read is answered once a quorum has acknowledged a message sent after the read arrived. The
-//! leader's lease is no substitute. Followers whose connections to the leader were closed elect a successor at once, and
-//! that one commits entries while the old lease still runs.
+//! This is Raft's ReadIndex: a read completes once a quorum has acknowledged a message sent after the read arrived. The leader's
+//! lease is no substitute. Followers whose connections to the leader were closed elect a successor at once, which commits entries
+//! while the old lease still runs.
 
 use super::{Core, Part};
 use crate::event::{Effect, Refusal};
 use crate::ids::{Index, RequestId};
 use base::Time;
 
-/// How many reads may wait.
+/// The maximum number of pending reads.
 const READS_MAX: usize = 65_536;
 
-/// A read that waits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Read {
     pub(super) request: RequestId,
-    /// What was agreed when it was asked, and the round of messages that must be answered; `None`: this leader does not
-    /// know yet what is agreed.
+    /// The read index, and the heartbeat round that a quorum must acknowledge. `None` until this leader knows the commit index.
     since: Option<(Index, u64)>,
 }
 
 impl Core {
-    /// Somebody wants to read.
+    /// Queues a read, or rejects it.
     pub(super) fn read(&mut self, now: Time, request: RequestId) {
         let refusal = match &mut self.part {
             Part::Leader(reign) if reign.reads.len() < READS_MAX => {
@@ -35,7 +33,7 @@ impl Core {
         self.out.push(Effect::Rejected { request, refusal });
     }
 
-    /// Answers what can be answered.
+    /// Starts a heartbeat round for new reads, and completes those that a quorum has confirmed.
     pub(super) fn answer_reads(&mut self, now: Time) {
         let sure = self.canary.trusts_itself()
             || self.canary.reads_by_lease() && self.lease_until().is_some_and(|until| now < until);

@@ -1,52 +1,52 @@
-//! What a member knows of itself, for those who show it or check it.
+//! A member's state, for display and checks.
 
 use super::{Core, Part};
 use crate::entry::SnapshotMeta;
 use crate::ids::{Index, Member, Stamp, Term};
 use crate::voters::Voters;
 
-/// What a member is at the moment.
+/// A member's current Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It gets the log and decides nothing.
+    /// Receives the log but does not vote.
     Learner,
-    /// It follows a leader, or waits for one.
+    /// Follows a leader, or waits for one.
     Follower,
-    /// It stands for election.
+    /// Campaigns for election.
     Candidate,
-    /// It leads.
+    /// Leads the current term.
     Leader,
-    /// It has stopped.
+    /// Has stopped permanently.
     Halted,
 }
 
-/// What a member knows of itself.
+/// A copy of a member's Raft state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
-    /// Who it is.
+    /// This member's identity.
     pub me: Member,
-    /// What it is.
+    /// The current role.
     pub role: Role,
-    /// In which term.
+    /// The current term.
     pub term: Term,
-    /// Who leads, as far as it knows.
+    /// The leader, if known.
     pub leader: Option<Member>,
-    /// Up to here the log is agreed.
+    /// The commit index.
     pub commit: Index,
-    /// The last entry.
+    /// The id of the last log entry.
     pub last: Stamp,
-    /// Up to here the log is on this disk.
+    /// The last index that is durable on the local disk.
     pub safe: Index,
     /// The newest snapshot.
     pub snapshot: SnapshotMeta,
-    /// Who decides.
+    /// The latest configuration in the log.
     pub voters: Voters,
-    /// Why it has stopped, if it has.
+    /// Why the member halted, if it has.
     pub halted: Option<String>,
 }
 
 impl Core {
-    /// What this member knows of itself.
+    /// Returns a copy of this member's Raft state.
     pub fn status(&self) -> Status {
         let role = match &self.part {
             _ if self.halted.is_some() => Role::Halted,
@@ -79,27 +79,27 @@ impl Core {
         matches!(self.part, Part::Leader(_))
     }
 
-    /// Who leads, as far as is known.
+    /// The leader, if known.
     pub fn leader(&self) -> Option<Member> {
         self.leader
     }
 
-    /// The term it is in.
+    /// The current term.
     pub fn term(&self) -> Term {
         self.hard.term
     }
 
-    /// Up to here the log is agreed.
+    /// The commit index.
     pub fn commit(&self) -> Index {
         self.commit
     }
 
-    /// Who decides, as this member's log has it, agreed or not.
+    /// The latest configuration in this member's log, committed or not.
     pub fn voters(&self) -> &Voters {
         self.log.voters()
     }
 
-    /// The log from memory: what stands at a place, if it is not compacted.
+    /// The id of the entry at `index`, unless it is absent or compacted.
     pub fn stamp(&self, index: Index) -> Option<Stamp> {
         self.log.stamp(index)
     }

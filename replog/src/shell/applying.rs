@@ -1,7 +1,7 @@
-//! The thread that has the state machine: agreed entries, reads and snapshots, in the order in which the core gave them.
+//! The apply thread. It owns the state machine, and runs committed entries, reads and snapshots in the core's order.
 //!
-//! Invariant: a request with an [`Origin`](crate::Origin) is carried out once; a snapshot holds the state and the sessions
-//! of exactly its place.
+//! Invariant: a request with a `ClientRequestId` is executed once; a snapshot holds the state and the sessions at exactly its
+//! index.
 
 use super::handle::Outcome;
 use super::keeping::Work;
@@ -19,13 +19,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender};
 use tokio::sync::oneshot;
 
-/// Somebody who wants to look at the state, or to know why he cannot.
+/// A callback that receives the state machine, or the error that prevents the read.
 pub(super) type Query = Box<dyn FnOnce(Result<&dyn Any, Error>) + Send>;
 
-/// Who waits for an entry.
+/// The reply channel of a proposal.
 pub(super) type Waiter = oneshot::Sender<Result<Outcome, Error>>;
 
-/// What shall be done with the state machine.
+/// A unit of work for the apply thread.
 pub(super) enum Task {
     Restore(Receiver<Result<Bytes, Error>>),
     Apply(Vec<(Committed, Option<Waiter>)>),
@@ -33,7 +33,7 @@ pub(super) enum Task {
     Look(Query),
 }
 
-/// The thread's own.
+/// The state of the apply thread.
 pub(super) struct Applier<S> {
     pub(super) machine: S,
     pub(super) sessions: Sessions,
@@ -43,7 +43,7 @@ pub(super) struct Applier<S> {
     pub(super) busy: Busy,
 }
 
-/// Since when the state machine has been at its present step, if it is at one.
+/// When the state machine started its current step, unless it is idle.
 #[derive(Clone, Default)]
 pub(super) struct Busy(Arc<AtomicU64>);
 
@@ -58,11 +58,11 @@ impl Busy {
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// Runs until there are no more tasks.
+    /// Runs until the task channel closes or a task fails.
     pub(super) fn run(mut self, tasks: &Receiver<Task>) {
         if let Err(why) = tasks.iter().try_for_each(|task| self.execute(task)) {
             tracing::error!("log {}: {why}", self.log);
-            // If the core is gone, nobody need know.
+            // The core's thread may have exited already.
             let _ = self.inbox.send(Input::Event(Event::StoreFailed(why)));
         }
     }
@@ -76,7 +76,7 @@ impl<S: StateMachine> Applier<S> {
             Task::Look(query) => query(Ok(&self.machine)),
             Task::Snapshot(meta) => {
                 let bytes = self.snapshot()?;
-                // If the disk's thread is gone, so is the core.
+                // If the disk thread has exited, the core stops too.
                 let _ = self.orders.send(Work::Order(Order::SaveSnapshot { meta, bytes }));
             }
             Task::Restore(bytes) => {
@@ -110,7 +110,7 @@ impl<S: StateMachine> Applier<S> {
             },
         };
         if let Some(waiter) = waiter {
-            // Whoever asked may have gone away.
+            // The caller may have stopped waiting.
             let _ = waiter.send(Ok(Outcome { index, bytes }));
         }
         Ok(())

@@ -1,10 +1,9 @@
-//! The one place where a log asks what time it is.
+//! The runtime's only source of time.
 
 use base::Time;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Time since the machine was started. It goes on while the machine sleeps: a leader that wakes must not think that its lease
-/// has not run out. Never 0.
+/// Time since boot, never 0. It includes suspend, so that a leader that resumes sees its lease as expired.
 pub(super) fn now() -> Time {
     let time = clock_gettime(ClockId::Boottime);
     let (seconds, nanos) =

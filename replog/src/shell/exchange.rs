@@ -1,6 +1,6 @@
-//! The exchange: carries the messages of all logs of one endpoint, each to its log by number.
+//! The fabric transport, which multiplexes all logs of one endpoint by log id.
 //!
-//! Invariant: a message that cannot be delivered now is lost, as on a cut link; cores repeat what matters.
+//! Invariant: a message that cannot be delivered at once is dropped; Raft retransmits what it needs.
 
 use super::Input;
 use crate::event::Event;
@@ -14,24 +14,24 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// A message that could not be sent for so long is worth nothing any more.
+/// A message that cannot be sent within this time is obsolete, and is dropped.
 const SEND_DEADLINE: Duration = Duration::from_millis(500);
 
-/// All logs of one endpoint.
+/// The transport shared by all logs of one endpoint.
 pub struct Exchange {
     endpoint: Endpoint,
     logs: Mutex<BTreeMap<u64, SyncSender<Input>>>,
 }
 
 impl Exchange {
-    /// Serves the logs of `endpoint` from now on. There is one exchange an endpoint.
+    /// Registers the Raft service on `endpoint`. Create only one transport per endpoint.
     pub fn new(endpoint: Endpoint) -> Arc<Exchange> {
         let exchange = Arc::new(Exchange { endpoint, logs: Mutex::default() });
         exchange.endpoint.serve(service::REPLOG, Arc::new(Desk(exchange.clone())));
         exchange
     }
 
-    /// The name under which its messages go out.
+    /// The local endpoint's identity.
     pub fn local(&self) -> Peer {
         self.endpoint.local()
     }
@@ -48,7 +48,7 @@ impl Exchange {
     pub(super) fn send(&self, log: u64, envelope: &Envelope) {
         let peer = Peer { node: envelope.to.node, role: self.endpoint.local().role };
         let message = fabric::Message { head: Bytes::from(wire::encode(log, envelope)), bulk: Bytes::new() };
-        // All of them in one order: a sign of life that overtakes entries would look like a gap.
+        // One priority for all messages: a heartbeat that overtook entries would look like a gap.
         let sent = self.endpoint.send(peer, service::REPLOG, Priority::Control, message, SEND_DEADLINE);
         if let Err(error) = sent {
             tracing::trace!("log {log}: a message to {peer} is lost: {error}");
@@ -65,7 +65,7 @@ impl Exchange {
         }
         let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(inbox) = logs.get(&log) {
-            // A full inbox loses it as a cut link would.
+            // A full inbox drops the message, like a lossy link.
             let _ = inbox.try_send(Input::Event(Event::Message(envelope)));
         }
     }

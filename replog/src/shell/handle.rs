@@ -1,4 +1,4 @@
-//! What the owner of a log does with it.
+//! The API of a running member.
 
 use super::applying::{Query, Waiter};
 use super::{Ask, Input};
@@ -16,25 +16,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError};
 use tokio::sync::{oneshot, watch};
 
-/// What came of a request.
+/// The result of an applied proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Its place in the log; of a resend the place of the resend.
+    /// The entry's log index; for a retry, the index of the retry.
     pub index: Index,
-    /// What the state machine said.
+    /// The state machine's result.
     pub bytes: Bytes,
 }
 
-/// Who leads, as far as is known here.
+/// The leader and term known to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Leadership {
-    /// Who.
+    /// The leader, if known.
     pub leader: Option<Member>,
-    /// In which term.
+    /// The current term.
     pub term: Term,
 }
 
-/// What a member tells of itself while it runs.
+/// Watch channels for the state that a running member publishes.
 #[derive(Clone)]
 pub(super) struct News {
     pub(super) leadership: watch::Receiver<Leadership>,
@@ -42,7 +42,7 @@ pub(super) struct News {
     pub(super) ended: watch::Receiver<Option<String>>,
 }
 
-/// A running member of a log with a state machine `S`. Clones mean the same member; it runs until [`Handle::stop`].
+/// A handle to a running member with state machine `S`. Clones share the member, which runs until [`Handle::stop`].
 pub struct Handle<S> {
     me: Member,
     inbox: SyncSender<Input>,
@@ -73,22 +73,22 @@ impl<S: 'static> Handle<S> {
         Handle { me, inbox, news, stopping, machine: PhantomData }
     }
 
-    /// Who it is: its node, and the disk that its store is on.
+    /// This member's identity: its node and its store.
     pub fn member(&self) -> Member {
         self.me
     }
 
-    /// Puts a command into the log, and waits until it is agreed, safe here, and carried out here. Only the leader can.
+    /// Proposes a command, and waits until it is committed, and durable and applied on this member. Leader only.
     ///
     /// # Errors
-    /// [`Error::Refused`]; with [`Refusal::Unknown`] it may still be carried out: ask the next leader, with the same
-    /// `origin`, and get the outcome of whichever came first. [`Error::Ended`].
+    /// [`Error::Refused`], [`Error::Ended`]. After [`Refusal::Unknown`] the command may still be executed: retry at the next
+    /// leader with the same `origin`, to get the result of whichever copy came first.
     pub async fn propose(&self, origin: Option<Origin>, command: Bytes) -> Result<Outcome, Error> {
         self.ask(|waiter| Ask::Propose { origin, bytes: command, waiter }).await
     }
 
-    /// Looks at the state machine when it holds everything that was acknowledged before this call, by whomever. Only the
-    /// leader can. While its lease holds that costs no message.
+    /// A linearizable read: runs `look` once the state machine holds everything acknowledged to any client before this call.
+    /// Leader only; costs one quorum round.
     ///
     /// # Errors
     /// [`Error::Refused`], [`Error::Ended`].
@@ -99,7 +99,7 @@ impl<S: 'static> Handle<S> {
         self.query(look, Ask::Read).await
     }
 
-    /// Looks at the state machine as it is here and now, which may be behind.
+    /// Reads the local state machine, which may be stale.
     ///
     /// # Errors
     /// [`Error::Ended`].
@@ -110,8 +110,8 @@ impl<S: 'static> Handle<S> {
         self.query(look, Ask::Look).await
     }
 
-    /// Lets others decide. New voters first catch up as learners; voters in `voters` whose disk was wiped must be named by
-    /// their new identity. Only the leader can.
+    /// Changes the configuration. New voters first catch up as learners; a voter whose disk was wiped must be named by its new
+    /// identity. Leader only.
     ///
     /// # Errors
     /// [`Error::Refused`], [`Error::Ended`].
@@ -123,13 +123,13 @@ impl<S: 'static> Handle<S> {
         self.ask(|waiter| Ask::ChangeVoters { voters, learners, waiter }).await.map(|_| ())
     }
 
-    /// Lets another lead: this one, or the one that has most. Nothing happens if this member does not lead.
+    /// Transfers leadership to `to`, or to the most up-to-date voter. Does nothing unless this member leads.
     pub fn transfer(&self, to: Option<Member>) {
-        // A full inbox: whoever wants it asks again.
+        // If the inbox is full, the caller must retry.
         let _ = self.inbox.try_send(Input::Event(Event::Transfer(to)));
     }
 
-    /// What this member knows of itself.
+    /// Returns a copy of this member's Raft state.
     ///
     /// # Errors
     /// [`Error::Ended`].
@@ -139,25 +139,25 @@ impl<S: 'static> Handle<S> {
         status.await.map_err(|_| self.over())
     }
 
-    /// Who leads, and every change of it.
+    /// Watches the leader and term.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.news.leadership.clone()
     }
 
-    /// Who decides, and every change of it: as it stands in this member's log, agreed or not.
+    /// Watches the latest configuration in this member's log, committed or not.
     pub fn voters(&self) -> watch::Receiver<Voters> {
         self.news.voters.clone()
     }
 
-    /// Why this member has ended, when it has: stopped, or its disk fails. Its directory is free then.
+    /// Becomes the reason once this member has exited, after a stop or a disk failure. Its directory is then unlocked.
     pub fn ended(&self) -> watch::Receiver<Option<String>> {
         self.news.ended.clone()
     }
 
-    /// Ends this member's part, as a crash would.
+    /// Stops this member abruptly, as a crash would.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
-        // A full inbox wakes it, too.
+        // If the inbox is full, the thread wakes anyway.
         let _ = self.inbox.try_send(Input::Wake);
     }
 
@@ -180,7 +180,7 @@ impl<S: 'static> Handle<S> {
                 Ok(None) => Err(Error::Ended("state machine type mismatch".into())),
                 Err(error) => Err(error),
             };
-            // Whoever asked may have gone away.
+            // The caller may have stopped waiting.
             let _ = reply.send(seen);
         });
         self.put(Input::Ask(ask(query)))?;

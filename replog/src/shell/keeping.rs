@@ -1,6 +1,6 @@
-//! The thread that has the disk: all that waits for it is made safe by one sync.
+//! The disk thread. It makes all queued writes durable with one sync (group commit).
 //!
-//! Invariant: orders are carried out in their order; what is told to be safe is; after the first failure nothing more is.
+//! Invariant: operations run in order, a write is reported only once it is durable, and nothing runs after the first failure.
 
 use super::Input;
 use super::applying::Task;
@@ -14,15 +14,14 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender};
 
-/// What the disk shall do.
+/// A unit of work for the disk thread.
 pub(super) enum Work {
-    /// What the core wants.
     Order(Order),
-    /// Read the newest snapshot for the thread that applies.
+    /// Read the newest snapshot for the apply thread.
     Restore(Sender<Result<Bytes, Error>>),
 }
 
-/// The thread's own.
+/// The state of the disk thread.
 pub(super) struct Keeper<D> {
     pub(super) store: Store<D>,
     pub(super) me: Member,
@@ -32,7 +31,7 @@ pub(super) struct Keeper<D> {
 }
 
 impl<D: Disk> Keeper<D> {
-    /// Runs until there are no more orders, or the disk fails.
+    /// Runs until the channel closes or the disk fails.
     pub(super) fn run(mut self, orders: &Receiver<Work>) {
         while let Ok(first) = orders.recv() {
             if let Err(error) = self.carry_out(first, orders) {
@@ -43,19 +42,19 @@ impl<D: Disk> Keeper<D> {
         }
     }
 
-    /// If the core is gone, nobody need know.
+    /// Sends an event to the core's thread, unless that has exited.
     fn tell(&self, event: Event) {
         drop(self.inbox.send(Input::Event(event)));
     }
 
-    /// Carries out what is there, then makes all of it safe at once.
+    /// Executes all queued operations, then syncs once.
     fn carry_out(&mut self, first: Work, orders: &Receiver<Work>) -> Result<(), Error> {
         let mut ticket = None;
         let mut next = Some(first);
         while let Some(work) = next {
             match work {
                 Work::Order(order) => ticket = self.obey(order)?.or(ticket),
-                // Whoever asked may have gone away.
+                // The apply thread may have exited.
                 Work::Restore(reply) => drop(reply.send(self.store.read_snapshot())),
             }
             next = orders.try_recv().ok();
@@ -76,17 +75,17 @@ impl<D: Disk> Keeper<D> {
                 tracing::warn!("log {}: a snapshot could not be made: {error}", self.log);
                 self.tell(Event::SnapshotFailed);
             }
-            // It is read for the thread that applies, and asked for otherwise.
+            // Snapshots are read through `DiskJob::Restore` instead.
             Done::Quietly | Done::SnapshotRead(_) => {}
         }
         Ok(None)
     }
 }
 
-/// Asks the disk for its snapshot; the answer comes to the thread that applies.
+/// Requests the snapshot from the disk thread, and returns the apply task that waits for it.
 pub(super) fn restore(orders: &Sender<Work>) -> Task {
     let (reply, bytes) = std::sync::mpsc::channel();
-    // If the disk's thread is gone, the other end is told by the lost sender.
+    // If the disk thread has exited, the dropped sender fails the task.
     let _ = orders.send(Work::Restore(reply));
     Task::Restore(bytes)
 }

@@ -1,6 +1,6 @@
-//! The core's thread: takes inputs, carries out effects.
+//! The event loop on the core's thread: feeds inputs to the core and executes its effects.
 //!
-//! Invariant: whoever asked is answered once, also at the end.
+//! Invariant: every request gets exactly one reply, also at shutdown.
 
 use super::applying::{Busy, Query, Task, Waiter};
 use super::exchange::Exchange;
@@ -22,12 +22,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Inputs that are taken in before the effects of proposals among them are carried out.
+/// The maximum number of inputs taken before the proposals among them go to the core.
 const BATCH_MAX: usize = 1_024;
-/// How long the thread rests when the core waits for nothing.
+/// How long the thread blocks when the core has no deadline.
 const REST: Duration = Duration::from_secs(1);
 
-/// Threads that are waited for at the end.
+/// The threads to join at shutdown.
 #[derive(Default)]
 pub(super) struct Threads(Vec<JoinHandle<()>>);
 
@@ -56,7 +56,7 @@ pub(super) fn launch(runner: Runner, on_start: fn(), inputs: Receiver<Input>) ->
     spawn("replog", on_start, move || runner.run(inputs)).map(|_| ())
 }
 
-/// The thread's own.
+/// The state of the core's thread.
 pub(super) struct Runner {
     pub(super) core: Core,
     pub(super) log: u64,
@@ -81,13 +81,13 @@ impl Runner {
     fn run(mut self, inputs: Receiver<Input>) {
         let why = self.serve(&inputs);
         self.exchange.detach(self.log);
-        // Nobody must wait for room in it while this thread waits for him.
+        // A thread that blocked on the full inbox would deadlock with the joins below.
         drop(inputs);
         let over = || Error::Ended(why.clone());
-        // Whoever asked may have gone away.
+        // The caller may have stopped waiting.
         std::mem::take(&mut self.waiters).into_values().for_each(|waiter| drop(waiter.send(Err(over()))));
         std::mem::take(&mut self.queries).into_values().for_each(|query| query(Err(over())));
-        // The other threads end with their channels; the applying one holds a sender to the disk's.
+        // The other threads exit when their channels close. The apply thread holds a sender to the disk thread.
         self.tasks = None;
         self.orders = None;
         for thread in std::mem::take(&mut self.threads.0) {
@@ -98,7 +98,7 @@ impl Runner {
         self.ended.send_replace(Some(why));
     }
 
-    /// Runs until it is stopped; gives the reason.
+    /// Runs until the member stops, and returns the reason.
     fn serve(&mut self, inputs: &Receiver<Input>) -> String {
         self.handle(Event::Tick);
         while !self.stopping.load(Ordering::Relaxed) {
@@ -126,7 +126,7 @@ impl Runner {
         "it was stopped".into()
     }
 
-    /// A leader whose state machine hangs on its own disk answers no request, although the log works.
+    /// A leader whose state machine hangs on its own disk serves no request, although the log works.
     fn transfer_if_stuck(&mut self) {
         let Some((busy, leads)) = self.busy.since().zip(self.leads_since) else { return };
         let now = clock::now();
@@ -140,7 +140,7 @@ impl Runner {
     fn take(&mut self, input: Input) {
         match input {
             Input::Event(event) => {
-                // What was asked earlier goes first.
+                // Submit earlier proposals first, to keep the order.
                 self.propose();
                 self.handle(event);
             }
@@ -161,7 +161,7 @@ impl Runner {
             }
             Input::Ask(Ask::Look(query)) => self.task(Task::Look(query)),
             Input::Ask(Ask::Status(reply)) => {
-                // Whoever asked may have gone away.
+                // The caller may have stopped waiting.
                 let _ = reply.send(self.core.status());
             }
             Input::Wake => {}
@@ -173,7 +173,7 @@ impl Runner {
         RequestId(self.next)
     }
 
-    /// All proposals that came together go together.
+    /// Submits the buffered proposals as one batch.
     fn propose(&mut self) {
         if !self.proposals.is_empty() {
             let proposals = std::mem::take(&mut self.proposals);
@@ -227,7 +227,7 @@ impl Runner {
 
     fn reject(&mut self, request: RequestId, refusal: Refusal) {
         if let Some(waiter) = self.waiters.remove(&request) {
-            // Whoever asked may have gone away.
+            // The caller may have stopped waiting.
             let _ = waiter.send(Err(Error::Refused(refusal)));
         } else if let Some(query) = self.queries.remove(&request) {
             query(Err(Error::Refused(refusal)));
@@ -236,14 +236,14 @@ impl Runner {
 
     fn order(&self, order: Order) {
         if let Some(orders) = &self.orders {
-            // If the disk's thread is gone it has said why in the inbox.
+            // If the disk thread has exited, its reason is in the inbox.
             drop(orders.send(Work::Order(order)));
         }
     }
 
     fn task(&self, task: Task) {
         if let Some(tasks) = &self.tasks {
-            // If the other thread is gone it has said why in the inbox.
+            // If the apply thread has exited, its reason is in the inbox.
             drop(tasks.send(task));
         }
     }

@@ -1,7 +1,7 @@
-//! What a store needs of a disk: few operations, by name, in one directory. The simulator has one that forgets.
+//! The file operations that a store needs, within one directory. The simulator's implementation loses unsynced data.
 //!
-//! Invariant of every implementation: after [`Disk::sync`] the bytes of that file survive a crash; after
-//! [`Disk::sync_dir`] so do the names; before that any part of them may be there or not.
+//! Invariant of every implementation: a file's bytes survive a crash after [`Disk::sync`], and names after [`Disk::sync_dir`].
+//! Before that, any part may be lost.
 
 use bytes::Bytes;
 use rustix::fs::{FlockOperation, flock};
@@ -11,77 +11,76 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// One directory.
+/// A directory of files.
 pub trait Disk {
-    /// The names of all files.
+    /// Lists the file names.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// A whole file.
+    /// Reads a whole file.
     ///
     /// # Errors
-    /// What the system says; also if there is no such file.
+    /// Any I/O error, including a missing file.
     fn read(&self, name: &str) -> io::Result<Bytes>;
 
-    /// `length` bytes from `offset` on; fewer where the file ends.
+    /// Reads `length` bytes at `offset`, or fewer at the end of the file.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn read_at(&self, name: &str, offset: u64, length: usize) -> io::Result<Bytes>;
 
-    /// Makes an empty file, also in place of one that is there.
+    /// Creates an empty file, replacing any existing one.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn create(&mut self, name: &str) -> io::Result<()>;
 
-    /// Puts bytes to the end of a file.
+    /// Appends bytes to a file.
     ///
     /// # Errors
-    /// What the system says; a part may have been written then.
+    /// Any I/O error; some of the bytes may have been written.
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
-    /// Writes over bytes that the file has already.
+    /// Overwrites existing bytes of a file.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn overwrite(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Cuts a file off.
+    /// Truncates a file to `length` bytes.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn truncate(&mut self, name: &str, length: u64) -> io::Result<()>;
 
-    /// Makes the bytes of a file safe.
+    /// Makes a file's bytes durable.
     ///
     /// # Errors
-    /// What the system says. The unsynced bytes may stay readable although no later sync stores them, unless they are
-    /// overwritten.
+    /// Any I/O error. The unsynced bytes may stay readable although no later sync stores them, unless they are overwritten.
     fn sync(&mut self, name: &str) -> io::Result<()>;
 
-    /// Gives a file another name, in place of one that has it.
+    /// Renames a file, replacing any file named `to`.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn remove(&mut self, name: &str) -> io::Result<()>;
 
-    /// Makes the names safe.
+    /// Makes the directory entries durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn sync_dir(&mut self) -> io::Result<()>;
 }
 
-/// A directory of a real filesystem. One process has it at a time.
+/// A real directory, locked exclusively with `flock`.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
@@ -90,10 +89,10 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The directory at `path`; it is made if it is not there.
+    /// Opens and locks the directory at `path`, creating it if necessary.
     ///
     /// # Errors
-    /// What the system says; `WouldBlock` if another process has it.
+    /// Any I/O error; `WouldBlock` if another process holds the lock.
     pub fn at(path: &Path) -> io::Result<Directory> {
         std::fs::create_dir_all(path)?;
         let handle = File::open(path)?;
@@ -101,7 +100,7 @@ impl Directory {
         Ok(Directory { path: path.to_owned(), handle, open: BTreeMap::new() })
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -1,7 +1,7 @@
-//! Frames: what one group commit puts to the end of a segment, all or nothing. docs/design/raft.md draws it byte by byte.
+//! Frames: the atomic unit that one group commit appends to a segment. docs/design/raft.md has the layout.
 //!
-//! Invariant: a frame is written only after the one before it is safe. So a broken frame with a whole one behind it is
-//! damage, and a broken one with nothing behind it is what a crash has left.
+//! Invariant: a frame is written only after the previous one is durable. So a bad frame followed by a valid one is corruption,
+//! and a bad final frame is a torn write.
 
 use crate::entry::{Entry, HardState};
 use crate::error::Error;
@@ -14,16 +14,16 @@ pub const HEADER_BYTES: usize = 20;
 const MAGIC: [u8; 4] = *b"RLFR";
 const RECORD_HEADER_BYTES: usize = 5;
 
-/// One thing that a frame says.
+/// One record in a frame's body.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Record {
-    /// The promises, from now on.
+    /// The new hard state.
     Hard(HardState),
-    /// Everything from here on is out of the log.
+    /// Removes the entries from this index on.
     Truncate(Index),
     /// The next entry.
     Entry(Entry),
-    /// The log is empty, and goes on behind this.
+    /// Empties the log, which continues after this id.
     Reset(Stamp),
 }
 
@@ -56,10 +56,10 @@ pub fn put_record(record: &Record, body: &mut Vec<u8>) {
     body[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// The records of a body.
+/// Decodes the records of a frame's body.
 ///
 /// # Errors
-/// [`Error::Malformed`]: the body is whole (its checksum was right), but not ours.
+/// [`Error::Malformed`] if the body is invalid despite its correct checksum.
 pub fn records(mut body: Bytes) -> Result<Vec<Record>, Error> {
     let mut found = Vec::new();
     while !body.is_empty() {
@@ -89,8 +89,8 @@ fn record(kind: u8, mut bytes: Bytes) -> Result<Record, Error> {
     }
 }
 
-/// A frame around a body. The disk's identity goes into the checksum, so that bytes of another disk, or of a file that
-/// somebody put into the log as data, are no frames.
+/// Wraps a body in a frame. The checksum covers the disk id, so that neither another disk's bytes nor a log file stored as
+/// payload can pass as a frame.
 pub fn frame(disk: DiskId, number: u64, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).expect("a batch is far smaller than 4 GiB");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
@@ -108,7 +108,7 @@ fn checksum(disk: DiskId, header: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(sum, header), body)
 }
 
-/// The frame that begins at `at`: its number, body and end. `None`: no whole one begins there.
+/// Returns the number, body and end of the frame at `at`, or `None` if no valid frame starts there.
 pub fn frame_at(disk: DiskId, bytes: &Bytes, at: usize) -> Option<(u64, Bytes, usize)> {
     let header = bytes.get(at..at.checked_add(HEADER_BYTES)?)?;
     if header[..4] != MAGIC {
@@ -123,7 +123,7 @@ pub fn frame_at(disk: DiskId, bytes: &Bytes, at: usize) -> Option<(u64, Bytes, u
     (checksum(disk, &header[..16], body) == sum).then(|| (number, bytes.slice(start..end), end))
 }
 
-/// Where a whole frame begins behind `at`, with a number larger than `number`.
+/// Finds a valid frame after offset `at` whose number exceeds `number`.
 pub fn later_frame(disk: DiskId, bytes: &Bytes, at: usize, number: u64) -> Option<usize> {
     let starts = memchr_magic(bytes, at + 1);
     starts.into_iter().find(|&start| frame_at(disk, bytes, start).is_some_and(|(found, ..)| found > number))

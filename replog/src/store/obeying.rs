@@ -1,11 +1,11 @@
-//! The store does what a core wants of its disk: the same for every shell, whatever else its disk's thread has to do.
+//! Executes a core's disk operations on the store. All runtimes share this code.
 //!
 //! ```text
-//!  core --Effect::Disk--> Order --disk's thread--> Store::obey --Done--> what the core, or another member, is told
-//!                                                  Store::commit         (Written: only after this)
+//!  core --Effect::Disk--> DiskOp --disk thread--> Store::obey --DiskOutcome--> an event, or a message to a member
+//!                                                 Store::commit                (report Written only after this)
 //! ```
 //!
-//! Invariant: orders are obeyed in the core's order, and after the first error none is.
+//! Invariant: operations run in the core's order, and none runs after the first error.
 
 use super::{Disk, Store};
 use crate::entry::SnapshotMeta;
@@ -15,31 +15,31 @@ use crate::message::{Envelope, Message};
 use crate::order::Order;
 use bytes::Bytes;
 
-/// Bytes of a snapshot in one message, if nothing else is said.
+/// The default size of a snapshot chunk, in bytes.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// What has come of an order.
+/// The outcome of a disk operation.
 #[derive(Debug)]
 pub enum Done {
-    /// Nothing that anybody waits for.
+    /// Nothing to report.
     Quietly,
-    /// It is written, and safe after the next [`Store::commit`].
+    /// The write is durable after the next [`Store::commit`].
     Written(Ticket),
-    /// This is to be sent.
+    /// A snapshot chunk to send.
     Chunk(Envelope),
-    /// There is this snapshot now.
+    /// The snapshot was stored.
     SnapshotMade(SnapshotMeta),
-    /// The snapshot could not be made (a full disk): no harm yet, the log is longer than it need be.
+    /// The snapshot could not be stored, as on a full disk. Harmless so far: the log only stays longer.
     SnapshotFailed(Error),
-    /// The newest snapshot.
+    /// The data of the newest snapshot.
     SnapshotRead(Bytes),
 }
 
 impl<D: Disk> Store<D> {
-    /// Does what the core of member `me` wants; of a snapshot so many bytes go into one message.
+    /// Executes a disk operation for member `me`. Snapshot chunks have at most `chunk_bytes` bytes.
     ///
     /// # Errors
-    /// The disk fails: nothing more may be done with it.
+    /// The disk has failed, and the store must not be used again.
     pub fn obey(&mut self, order: Order, me: Member, chunk_bytes: usize) -> Result<Done, Error> {
         Ok(match order {
             Order::Write(write) => {

@@ -1,7 +1,7 @@
-//! Opening a store: what was written is read again, from the oldest segment to the newest.
+//! Opening a store: replays the segments from oldest to newest.
 //!
-//! Invariant: nothing that was told to be safe is left out: it is read, or opening fails and says where the damage is.
-//! What is returned is durable, also if the last process was killed before its sync, or that sync failed.
+//! Invariant: every write that was reported durable is recovered, or opening fails and names the corrupt position. The recovered
+//! state is durable, also if the last process was killed before its sync, or that sync failed.
 
 use super::disk::Disk;
 use super::frame::{Record, frame_at, later_frame, records};
@@ -19,7 +19,7 @@ const SEGMENT_HEADER_BYTES: usize = 36;
 const SEGMENT_MAGIC: [u8; 8] = *b"SSIRLOG1";
 const IDENTITY_MAGIC: [u8; 8] = *b"SSIRLID1";
 
-/// The file that says which disk this is.
+/// Encodes the identity file.
 pub(super) fn identity_file(disk: DiskId) -> Vec<u8> {
     let mut bytes = Vec::from(IDENTITY_MAGIC);
     bytes.extend_from_slice(&disk.0.to_le_bytes());
@@ -35,7 +35,7 @@ fn identity_of(bytes: &[u8]) -> Option<DiskId> {
     whole.then(|| DiskId((&content[8..]).get_u128_le()))
 }
 
-/// What stands before the first frame.
+/// Encodes a segment's header.
 pub(super) fn segment_header(disk: DiskId, number: u64) -> Vec<u8> {
     let mut bytes = Vec::from(SEGMENT_MAGIC);
     bytes.extend_from_slice(&number.to_le_bytes());
@@ -45,7 +45,7 @@ pub(super) fn segment_header(disk: DiskId, number: u64) -> Vec<u8> {
     bytes
 }
 
-/// What the frames have said so far.
+/// The state rebuilt from the frames read so far.
 #[derive(Default)]
 struct Replay {
     hard: HardState,
@@ -85,10 +85,10 @@ impl Replay {
 }
 
 impl<D: Disk> Store<D> {
-    /// Opens what [`Store::create`] has made. A broken end that a crash has left is cut off.
+    /// Opens a store made by [`Store::create`], truncating a torn final write.
     ///
     /// # Errors
-    /// [`Error::NoStore`]; [`Error::Damaged`]: something that was safe is there no more; [`Error::Disk`].
+    /// [`Error::NoStore`]; [`Error::Damaged`] if durable data is missing or corrupt; [`Error::Disk`].
     pub fn open(mut disk: D) -> Result<(Store<D>, Recovered), Error> {
         let mut names = disk.list().map_err(|source| failed("list", "the directory", source))?;
         names.sort_unstable();
@@ -135,7 +135,7 @@ fn damaged(file: &str, at: u64, why: impl Into<String>) -> Error {
     Error::Damaged { file: file.to_owned(), at, why: why.into() }
 }
 
-/// Finds the newest snapshot and removes older ones, and what is half made.
+/// Finds the newest snapshot, and removes older and partial ones.
 fn newest_snapshot<D: Disk>(disk: &mut D, names: &[String]) -> Result<SnapshotFile, Error> {
     let newest = names.iter().rfind(|name| snapshot::index_of(name).is_some());
     let Some(newest) = newest else { return Err(damaged("snapshot", 0, "there is none")) };
@@ -151,7 +151,7 @@ fn newest_snapshot<D: Disk>(disk: &mut D, names: &[String]) -> Result<SnapshotFi
     Ok(file)
 }
 
-/// Reads all segments; gives them and the length of the last.
+/// Replays all segments. Returns them and the length of the last.
 fn read_segments<D: Disk>(
     disk: &mut D,
     names: &[String],
@@ -173,7 +173,7 @@ fn read_segments<D: Disk>(
             if !is_last || bytes.len() > SEGMENT_HEADER_BYTES {
                 return Err(damaged(&name, 0, "its header is wrong, or of another disk"));
             }
-            // It was being made.
+            // A crash interrupted the creation of this segment.
             length = super::begin_segment(disk, id, number)?;
             segments.push_back(segment);
             continue;
@@ -196,7 +196,7 @@ fn read_segments<D: Disk>(
     Ok((segments, length))
 }
 
-/// Also returns where the last whole frame is, or the header if there is none.
+/// Replays one segment. Also returns the range of its last valid frame, or of the header if there is none.
 fn read_frames(
     id: DiskId,
     mut segment: Segment,
@@ -234,7 +234,7 @@ fn read_frames(
     Ok((segment, last_at..at))
 }
 
-/// The entries that follow the snapshot; and whether the log on disk goes on from them.
+/// Returns the entries that follow the snapshot, and whether the log on disk can continue from them.
 fn behind(
     meta: &SnapshotMeta,
     mut entries: Vec<Entry>,
@@ -252,7 +252,7 @@ fn behind(
             format!("the entries between {index} and {} are missing", begin.stamp.index),
         ));
     }
-    // A snapshot came in, and the crash came before the log was emptied behind it.
+    // A crash may fall between installing a snapshot and emptying the log.
     let known = entries.iter().find(|entry| entry.stamp.index == index);
     if end.stamp.index < index || known.is_some_and(|entry| entry.stamp != meta.stamp) {
         return Ok((Vec::new(), false));

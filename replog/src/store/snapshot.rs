@@ -1,6 +1,6 @@
-//! The file of a snapshot: what it stands for, its bytes, their checksum.
+//! The snapshot file: metadata, data and checksums.
 //!
-//! Invariant: a file that bears a snapshot's name is whole: it was written under another name, synced, then renamed.
+//! Invariant: a file with a snapshot's name is complete, because it was written under a temporary name, synced, then renamed.
 
 use super::disk::Disk;
 use crate::entry::SnapshotMeta;
@@ -15,24 +15,23 @@ const TRAILER_BYTES: u64 = 4;
 /// A snapshot on disk.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
-    /// What it stands for.
     pub meta: SnapshotMeta,
-    /// How many bytes the state machine has put into it.
+    /// The size of the state machine's data, in bytes.
     pub size: u64,
     data_at: u64,
 }
 
-/// The name of the snapshot up to an entry.
+/// The file name of the snapshot that ends at `index`.
 pub fn name_of(index: Index) -> String {
     format!("snapshot-{:016x}", index.0)
 }
 
-/// The entry up to which a file of this name is a snapshot.
+/// Parses the index from a snapshot's file name.
 pub fn index_of(name: &str) -> Option<Index> {
     u64::from_str_radix(name.strip_prefix("snapshot-")?, 16).ok().map(Index)
 }
 
-/// What stands before the bytes.
+/// Encodes the header and metadata that precede the data.
 pub fn header(meta: &SnapshotMeta, size: u64) -> Vec<u8> {
     let meta = wire::encode_meta(meta);
     let mut bytes = Vec::from(MAGIC);
@@ -44,7 +43,7 @@ pub fn header(meta: &SnapshotMeta, size: u64) -> Vec<u8> {
     bytes
 }
 
-/// A whole file.
+/// Encodes a complete snapshot file.
 pub fn file(meta: &SnapshotMeta, data: &[u8]) -> Vec<u8> {
     let mut bytes = header(meta, data.len() as u64);
     bytes.extend_from_slice(data);
@@ -52,10 +51,10 @@ pub fn file(meta: &SnapshotMeta, data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What a file is a snapshot of.
+/// Verifies a snapshot file and parses its header.
 ///
 /// # Errors
-/// Why it is none, and at which byte.
+/// The byte offset and description of the corruption.
 pub fn check(bytes: &Bytes) -> Result<SnapshotFile, (u64, String)> {
     let head =
         bytes.get(..HEADER_BYTES).filter(|head| head[..8] == MAGIC).ok_or((0, "no snapshot".to_owned()))?;
@@ -82,36 +81,35 @@ pub fn check(bytes: &Bytes) -> Result<SnapshotFile, (u64, String)> {
 }
 
 impl SnapshotFile {
-    /// A file that was just written.
+    /// Describes a file that was just written.
     pub fn written(meta: SnapshotMeta, size: u64) -> SnapshotFile {
         let data_at = header(&meta, size).len() as u64;
         SnapshotFile { meta, size, data_at }
     }
 
-    /// Its name.
     pub fn name(&self) -> String {
         name_of(self.meta.stamp.index)
     }
 
-    /// A piece of its data.
+    /// Reads a chunk of the snapshot's data.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Any I/O error.
     pub fn piece<D: Disk>(&self, disk: &D, offset: u64, length: usize) -> std::io::Result<Bytes> {
         let rest = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         disk.read_at(&self.name(), self.data_at.saturating_add(offset), length.min(rest))
     }
 }
 
-/// A snapshot that is coming in.
+/// A snapshot being received.
 #[derive(Clone, Debug)]
 pub struct Incoming {
-    /// Which.
+    /// The last entry of the snapshot.
     pub stamp: Stamp,
-    /// How many bytes it will have.
+    /// The total size in bytes.
     pub size: u64,
-    /// How many are there.
+    /// The bytes received so far.
     pub length: u64,
-    /// Their checksum.
+    /// The CRC-32C of those bytes.
     pub sum: u32,
 }

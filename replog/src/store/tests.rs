@@ -1,4 +1,4 @@
-//! What was told to be safe is there after a crash, wherever it strikes; damage is told from a torn end.
+//! Durable writes survive a crash at any point, and corruption is distinguished from a torn write.
 
 use super::*;
 use crate::entry::{Entry, Payload, Recovered};
@@ -131,7 +131,7 @@ fn a_broken_end_is_cut_off_and_a_broken_middle_is_told() {
     torn.rot("log-0000000000000001", end, 1);
     let (mut store, recovered) = Store::open(torn).unwrap();
     assert_eq!(indices(&recovered), [1, 2, 3]);
-    // The broken end is gone for good: what is written now is read again.
+    // The torn frame is truncated permanently, so a new write is recovered.
     store.write(&write(4, 4, 2));
     store.commit().unwrap();
     assert_eq!(indices(&again(store).1), [1, 2, 3, 4]);
@@ -209,7 +209,7 @@ fn a_snapshot_comes_in_by_pieces_and_takes_the_place_of_the_log() {
 
 #[test]
 fn a_log_that_the_snapshot_does_not_fit_to_is_left_behind() {
-    // The snapshot was named, and the crash came before the log was emptied.
+    // The crash falls between renaming the snapshot and emptying the log.
     let mut store = fresh();
     store.write(&write(1, 9, 1));
     store.commit().unwrap();
@@ -222,7 +222,7 @@ fn a_log_that_the_snapshot_does_not_fit_to_is_left_behind() {
     assert_eq!(indices(&again(store).1), [6, 7]);
 }
 
-/// One life of a store: what it was told to be safe, by the number of the last entry.
+/// Runs random operations on a store. Returns the last index that was reported durable.
 fn live(
     store: &mut Store<SimDisk>,
     prng: &mut Prng,

@@ -1,6 +1,6 @@
-//! The rows that both the wire and the disk know: members, voters, entries, promises.
+//! The protobuf messages shared by the wire and disk formats: members, configurations, entries and hard state.
 //!
-//! Invariant: a row becomes a value only within the limits.
+//! Invariant: decoding enforces the limits.
 
 use crate::entry::{Entry, HardState, Origin, Payload, SnapshotMeta};
 use crate::error::Error;
@@ -187,12 +187,12 @@ impl TryFrom<EntryRow> for Entry {
     }
 }
 
-/// An entry as bytes, added to `bytes`.
+/// Appends the encoded entry to `bytes`.
 pub(crate) fn encode_entry(entry: &Entry, bytes: &mut Vec<u8>) {
     EntryRow::from(entry).encode(bytes).expect("a Vec grows");
 }
 
-/// An entry from bytes.
+/// Decodes an entry.
 ///
 /// # Errors
 /// [`Error::Malformed`].
@@ -200,13 +200,12 @@ pub(crate) fn decode_entry(bytes: Bytes) -> Result<Entry, Error> {
     EntryRow::decode(bytes).map_err(malformed)?.try_into()
 }
 
-/// The promises as bytes.
 pub(crate) fn encode_hard(hard: &HardState) -> Vec<u8> {
     let HardState { term, vote, commit } = *hard;
     HardRow { term: term.0, vote: vote.map(Into::into), commit: commit.0 }.encode_to_vec()
 }
 
-/// The promises from bytes.
+/// Decodes the hard state.
 ///
 /// # Errors
 /// [`Error::Malformed`].
@@ -215,12 +214,11 @@ pub(crate) fn decode_hard(bytes: Bytes) -> Result<HardState, Error> {
     Ok(HardState { term: Term(term), vote: vote.map(Into::into), commit: Index(commit) })
 }
 
-/// What a snapshot stands for, as bytes.
 pub(crate) fn encode_meta(meta: &SnapshotMeta) -> Vec<u8> {
     MetaRow::from(meta).encode_to_vec()
 }
 
-/// What a snapshot stands for, from bytes.
+/// Decodes a snapshot's metadata.
 ///
 /// # Errors
 /// [`Error::Malformed`].

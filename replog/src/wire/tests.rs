@@ -1,4 +1,4 @@
-//! What is encoded decodes to the same; what is not encoded by us is an error, never a panic.
+//! Encoding round-trips, and invalid input never panics.
 
 use super::rows::{MemberRow, VotersRow};
 use super::*;

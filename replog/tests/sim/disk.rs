@@ -1,6 +1,6 @@
-//! A disk that forgets: at a crash any part of what was not synced is lost or torn, bytes as well as names.
+//! A simulated disk. A crash loses or tears any part of the unsynced bytes and directory entries.
 //!
-//! Invariant: what was synced is there afterwards, unharmed.
+//! Invariant: synced data survives intact.
 
 use crate::Disk;
 use base::Prng;
@@ -17,7 +17,7 @@ struct File {
     synced: usize,
     /// Bytes whose sync failed. As on Linux they stay readable until a crash, and later syncs skip them.
     dropped: Vec<Range<usize>>,
-    /// Those of them that were overwritten since.
+    /// The dropped ranges that were overwritten since.
     dirty_again: Vec<Range<usize>>,
 }
 
@@ -27,7 +27,6 @@ enum Naming {
     Remove(String),
 }
 
-/// The disk.
 #[derive(Clone, Default, Debug)]
 pub struct SimDisk {
     files: BTreeMap<u64, File>,
@@ -35,12 +34,12 @@ pub struct SimDisk {
     safe_names: BTreeMap<String, u64>,
     namings: Vec<Naming>,
     next: u64,
-    /// While it is set nothing more fits on it.
+    /// While set, the disk is full.
     pub full: Rc<Cell<bool>>,
     /// While it is set, syncs of files fail.
     pub failing: Rc<Cell<bool>>,
     pub syncs: u64,
-    /// It says that all is safe, and does nothing.
+    /// Syncs report success but do nothing.
     pub lies: bool,
 }
 
@@ -67,7 +66,7 @@ impl SimDisk {
         self.namings.push(naming);
     }
 
-    /// The power fails.
+    /// Simulates a power failure.
     pub fn crash(&mut self, prng: &mut Prng) {
         let kept = prng.below(self.namings.len() as u64 + 1) as usize;
         self.namings[..kept].iter().for_each(|naming| apply(&mut self.safe_names, naming));

@@ -1,22 +1,21 @@
-//! One machine: its disk, its clock, and while it runs its core and state machine.
+//! A simulated machine: its disk and clock and, while it runs, its core and state machine.
 
 use super::state::State;
 use super::store::SimStore;
 use crate::{Core, DiskId, Index, Member, Voters};
 use base::{NodeId, Time};
 
-/// One machine.
 pub struct Machine {
     pub me: Member,
     pub store: SimStore,
     pub core: Option<Core>,
     pub state: State,
     pub run: u64,
-    /// What its clock is fast or slow by, millionths.
+    /// The clock's drift, in parts per million.
     pub drift_ppm: i64,
-    /// It does nothing until then.
+    /// The machine is paused until this time.
     pub paused: Time,
-    /// When it will be woken.
+    /// The time of the next scheduled tick.
     pub alarm: Option<Time>,
     pub commit: Index,
     pub disk_us_max: u64,
@@ -40,13 +39,13 @@ impl Machine {
         }
     }
 
-    /// What its own clock shows. Each starts somewhere else.
+    /// The local clock's reading at `now`. Each machine has its own offset.
     pub fn clock(&self, now: Time) -> Time {
         let own = i128::from(now.0) + i128::from(now.0) * i128::from(self.drift_ppm) / 1_000_000;
         Time(own.max(0) as u64 + u64::from(self.me.node.0) * 1_000_000_000)
     }
 
-    /// When its own clock will show `own`, or shortly after.
+    /// The simulation time at, or just after, which the local clock reads `own`.
     pub fn when(&self, own: Time) -> Time {
         let own = i128::from(own.0) - i128::from(self.me.node.0) * 1_000_000_000;
         Time((own * 1_000_000 / (1_000_000 + i128::from(self.drift_ppm))).max(0) as u64 + 1)

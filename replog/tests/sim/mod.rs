@@ -1,8 +1,9 @@
-//! The core in a simulated world, seed by seed, in virtual time: crashes that lose or tear what was not synced, cuts
-//! (also one-way), closed connections to a leader that lives or not, pauses, clocks that drift, losses, doubles, reordering, changes of voters, wiped, full, failing and hanging disks,
-//! snapshots under load. The oracles (oracle.rs) look after every step.
+//! A deterministic simulation of the Raft core in virtual time. Faults: crashes that lose or tear unsynced data, partitions (also
+//! one-way), closed connections to a live or dead leader, pauses, clock drift, message loss, duplication and reordering,
+//! reconfiguration, wiped, full, failing and hanging disks, and snapshots under load. oracle.rs checks the invariants after every
+//! step.
 //!
-//! A failure prints its seed. `REPLOG_SEED=N` runs that seed alone; `REPLOG_SEEDS=N` runs so many of each test.
+//! A failure prints its seed. `REPLOG_SEED=N` runs that seed alone; `REPLOG_SEEDS=N` runs N seeds of each test.
 
 pub mod disk;
 mod disk_faults;
@@ -86,7 +87,7 @@ fn a_seed_is_a_run() {
     }
 }
 
-/// The first seed in which the oracles see the bug.
+/// The first seed for which the oracle detects the injected bug.
 fn caught(canary: Canary, voters: u32, weather: Weather) -> (u64, String) {
     for seed in 0..6_000 {
         let world = storm(seed, voters, weather, canary, false);

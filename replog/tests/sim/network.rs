@@ -1,16 +1,16 @@
-//! The network: how long messages take, how many are lost or doubled, and which ways are cut.
+//! The simulated network: delay, loss, duplication and partitions.
 
 use base::Prng;
 use std::collections::BTreeSet;
 
-/// What the network does to a message.
+/// The network's current faults.
 #[derive(Clone, Debug)]
 pub struct Network {
-    /// The longest delay, microseconds. Messages overtake one another.
+    /// The maximum delay in microseconds. Messages may be reordered.
     pub delay_us_max: u64,
     pub lost_per_mille: u64,
     pub doubled_per_mille: u64,
-    /// Ways that are cut, each in one direction. Nobody is told.
+    /// Directed links that silently drop all messages.
     pub cut: BTreeSet<(u32, u32)>,
 }
 
@@ -21,7 +21,7 @@ impl Default for Network {
 }
 
 impl Network {
-    /// After how many nanoseconds a message arrives: never, once or twice.
+    /// The delay, in nanoseconds, of each delivered copy of a message: none, one or two.
     pub fn fate(&self, prng: &mut Prng, from: u32, to: u32) -> Vec<u64> {
         if self.cut.contains(&(from, to)) || prng.below(1_000) < self.lost_per_mille {
             return Vec::new();

@@ -1,24 +1,24 @@
-//! The oracles: what must hold after every step, whatever happens.
+//! The oracle: safety invariants that are checked after every step.
 //!
-//! Invariant: an oracle believes nobody; it keeps its own account from what members hand out.
+//! It trusts no member, and keeps its own record of their outputs.
 
 use super::state::{State, hash};
 use crate::{Committed, Core, Entry, Index, Member, Origin, Payload, Stamp, Term};
 use base::Time;
 use std::collections::BTreeMap;
 
-/// The account.
+/// The global history against which members are checked.
 #[derive(Default)]
 pub struct Oracle {
     leaders: BTreeMap<Term, Member>,
-    /// Every entry that was ever in a log: what stood before it, and what it said.
+    /// Every entry that was ever logged, with its predecessor and the hash of its payload.
     entries: BTreeMap<Stamp, (Stamp, u64)>,
-    /// What was handed out at each place.
+    /// The entry delivered at each index.
     agreed: BTreeMap<Index, (Stamp, u64)>,
-    /// The state after each place.
+    /// The state hash after each index.
     chains: BTreeMap<Index, u64>,
     done: BTreeMap<Origin, Index>,
-    /// The largest place of an acknowledged request, and how many there were.
+    /// The highest index of an acknowledged request.
     pub acknowledged: Index,
     pub acknowledgements: u64,
     pub reads: u64,
@@ -43,7 +43,7 @@ impl Oracle {
         }
     }
 
-    /// One leader a term.
+    /// Checks election safety: one leader per term.
     pub fn leads(&mut self, now: Time, core: &Core, me: Member) {
         if !core.is_leader() {
             return;
@@ -56,7 +56,7 @@ impl Oracle {
         }
     }
 
-    /// Two logs with the same stamp are the same up to it.
+    /// Checks log matching: two logs that share a `LogId` are identical up to it.
     pub fn logged(&mut self, now: Time, me: Member, before: Option<Stamp>, entries: &[Entry]) {
         let Some(mut before) = before else { return };
         for entry in entries {
@@ -73,7 +73,7 @@ impl Oracle {
         }
     }
 
-    /// What is agreed is the same everywhere, and in order.
+    /// Checks that all members deliver the same entries, in order.
     pub fn committed(&mut self, now: Time, me: Member, state: &State, committed: &Committed) {
         let entry = &committed.entry;
         let index = entry.stamp.index;
@@ -91,7 +91,7 @@ impl Oracle {
         }
     }
 
-    /// The same entries make the same state.
+    /// Checks that the same entries produce the same state.
     pub fn applied(&mut self, now: Time, me: Member, state: &State) {
         let known = *self.chains.entry(state.index).or_insert(state.chain);
         if known != state.chain {
@@ -99,7 +99,7 @@ impl Oracle {
         }
     }
 
-    /// A request was carried out: everywhere at the same place, and once.
+    /// Checks that a request is executed once, at the same index on all members.
     pub fn carried_out(&mut self, now: Time, done: Option<Origin>, index: Index) {
         let Some(origin) = done else { return };
         let known = *self.done.entry(origin).or_insert(index);
@@ -108,7 +108,7 @@ impl Oracle {
         }
     }
 
-    /// A request was acknowledged.
+    /// Records an acknowledged request.
     pub fn acknowledge(&mut self, index: Index) {
         self.acknowledged = self.acknowledged.max(index);
         self.acknowledgements += 1;

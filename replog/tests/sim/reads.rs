@@ -1,4 +1,4 @@
-//! A deposed leader must not answer reads, or share a lease with its successor.
+//! A deposed leader must not serve reads, or share a lease with its successor.
 
 use super::scenes::{all, led};
 use super::storm::{Weather, judge};

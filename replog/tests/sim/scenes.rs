@@ -1,6 +1,4 @@
-//! Scenes: known ways in which others have failed, each told as a story.
-//!
-//! Invariant: each scene checks the oracles, too.
+//! Scripted scenarios for known Raft failure modes. Each also checks the oracle.
 
 use super::storm::{Weather, calm};
 use super::world::{World, member, millis};
@@ -8,8 +6,8 @@ use crate::core::Canary;
 use crate::{Entry, Event, HardState, Index, Member, Order, Payload, RequestId, Stamp, Term, Ticket, Write};
 use std::collections::BTreeSet;
 
-/// Figure 8 of Ongaro's paper: an entry of an old term is on a majority, and may still be taken back. One of 1 and 2 leads
-/// again and brings it to 3; then both are lost, and 5, which has an entry of a later term there, is elected.
+/// Figure 8 of Ongaro's paper: an entry of an old term is on a majority, and may still be overwritten. Node 1 or 2 leads again
+/// and replicates it to 3. Then both crash, and 5, which has an entry of a later term at that index, is elected.
 fn figure_8(seed: u64, canary: Canary) -> World {
     let mut world = World::new(seed, 5);
     world.canary = canary;
@@ -132,7 +130,7 @@ fn a_leader_that_one_of_two_still_hears_stays() {
 fn a_leader_that_nobody_answers_resigns_before_another_is_elected() {
     for seed in 0..40 {
         let (mut world, leader) = led(seed, 3);
-        // It is heard no more, and hears everybody: the nastier way is the other one, which the storms blow.
+        // Isolate the leader in both directions. The random fault tests cover the harder one-way case.
         let nodes = all(&world);
         world.network.isolate(leader, &nodes);
         let term = world.machines[&leader].core.as_ref().unwrap().term();
@@ -192,7 +190,7 @@ fn a_voter_with_a_wiped_disk_is_nobody_until_it_is_replaced() {
         let old = world.machines[&wiped].me;
         world.wipe(wiped);
         world.start(wiped);
-        // With the other one away its vote would be needed, and it has none.
+        // With the other follower down, the wiped node's vote would be needed, but it has none.
         world.crash(other);
         world.run(millis(1_000));
         let status = world.machines[&wiped].core.as_ref().unwrap().status();
@@ -216,7 +214,7 @@ fn a_voter_with_a_wiped_disk_is_nobody_until_it_is_replaced() {
             world.run(millis(100));
         }
         assert_eq!(world.voting(), Some(voters), "seed {seed}: {}", world.describe());
-        // Now it counts.
+        // The replacement now votes.
         world.crash(other);
         let before = world.oracle.acknowledgements;
         world.run(millis(1_000));

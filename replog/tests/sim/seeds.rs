@@ -5,7 +5,7 @@ use std::ops::Range;
 /// The long run sweeps this many times the seeds of the default one.
 const LONG_FACTOR: u64 = 100;
 
-/// The number in an environment variable.
+/// Parses an environment variable as a number.
 pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }

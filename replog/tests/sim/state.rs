@@ -1,11 +1,11 @@
-//! The state machine of the simulation: a chain of hashes over everything that was carried out, and the sessions.
+//! The simulated state machine: a hash chain over all executed commands, and the session table.
 //!
-//! Invariant: two machines that have applied the same entries have the same chain.
+//! Invariant: two machines that applied the same entries have the same chain.
 
 use crate::{Committed, Index, Origin, Payload, Sessions, Turn};
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// What a member has applied.
+/// A member's applied state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
     pub index: Index,
@@ -13,20 +13,19 @@ pub struct State {
     pub sessions: Sessions,
 }
 
-/// Mixes a number into a hash (splitmix64's finish).
+/// Mixes a word into a hash (after splitmix64's finalizer).
 pub fn mix(hash: u64, word: u64) -> u64 {
     let mut z = (hash ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z ^ (z >> 27)
 }
 
-/// A hash of bytes.
 pub fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(7, |hash, byte| mix(hash, u64::from(*byte)))
 }
 
 impl State {
-    /// Applies an entry; gives the request if it was carried out now.
+    /// Applies an entry. Returns the request's id if it was executed, and not a duplicate.
     pub fn apply(&mut self, committed: &Committed) -> Option<Origin> {
         self.index = committed.entry.stamp.index;
         let Payload::Command { origin, bytes } = &committed.entry.payload else { return None };

@@ -1,6 +1,6 @@
-//! A member's store on a disk that forgets: the store itself is the real one.
+//! The real store on a simulated disk.
 //!
-//! Invariant: what was ordered reaches the store in order; at a crash some of it has, and is not synced.
+//! Invariant: operations reach the store in order. At a crash, a prefix of the queued ones is written but not synced.
 
 use super::disk::SimDisk;
 use crate::{DiskId, Done, Error, Member, Order, Recovered, SnapshotMeta, Store, Ticket, Voters};
@@ -10,11 +10,11 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// A store, while its machine runs, or its disk.
+/// The open store while its machine runs, and otherwise the bare disk.
 pub struct SimStore {
     store: Option<Store<SimDisk>>,
     disk: SimDisk,
-    /// What is not carried out yet, and which ticket it has.
+    /// Queued operations, with their write ids.
     ordered: VecDeque<(Ticket, Order)>,
     pub full: Rc<Cell<bool>>,
     pub failing: Rc<Cell<bool>>,
@@ -49,17 +49,17 @@ impl SimStore {
         self.store.as_mut().expect("a machine that runs has its store open")
     }
 
-    /// For the next sync.
+    /// Queues an operation for the next sync.
     pub fn order(&mut self, ticket: Ticket, order: Order) {
         self.ordered.push_back((ticket, order));
     }
 
-    /// At once.
+    /// Executes an operation at once.
     pub fn obey(&mut self, order: Order, me: Member, chunk_bytes: usize) -> Result<Done, Error> {
         self.opened().obey(order, me, chunk_bytes)
     }
 
-    /// Everything up to `ticket` is made safe.
+    /// Makes all writes up to `ticket` durable.
     pub fn sync(&mut self, ticket: Ticket, me: Member) -> Result<(), Error> {
         while let Some((_, order)) = self.ordered.pop_front_if(|(of, _)| *of <= ticket) {
             self.obey(order, me, 0)?;
@@ -76,13 +76,13 @@ impl SimStore {
         (store.snapshot().clone(), store.read_snapshot().expect("the simulated disk can be read"))
     }
 
-    /// The power fails. Some of what was ordered was just being written.
+    /// Simulates a power failure while some queued operations are being written.
     pub fn crash(&mut self, prng: &mut Prng) {
         self.kill(prng);
         self.disk.crash(prng);
     }
 
-    /// The process ends, and the page cache stays.
+    /// Kills the process; the page cache survives.
     pub fn kill(&mut self, prng: &mut Prng) {
         let Some(mut store) = self.store.take() else { return };
         let begun = prng.below(self.ordered.len() as u64 + 1) as usize;
@@ -94,7 +94,7 @@ impl SimStore {
             }
         }
         self.ordered.clear();
-        // On a full disk this fails, and half of it is there.
+        // On a full disk this fails and leaves a partial frame.
         let _ = store.flush();
         self.disk = store.into_disk();
     }

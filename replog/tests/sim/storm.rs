@@ -1,22 +1,22 @@
-//! Storms: random faults for a while, then peace, and everything must come to rest.
+//! Random fault tests: faults are injected for a while, then stop, and the group must converge.
 //!
-//! Invariant: no storm takes more disks than the voters can spare: what a majority has lost nobody can keep.
+//! Invariant: a run wipes no more disks than the voters can spare, because data that a majority loses is unrecoverable.
 
 use super::world::{What, World, millis};
 use crate::core::Canary;
 use crate::{Event, Member, RequestId};
 use std::collections::BTreeSet;
 
-/// How hard it blows.
+/// The kinds of fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weather {
-    /// Crashes, cuts, pauses, losses.
+    /// Crashes, partitions, pauses and message loss.
     Faults,
-    /// The same, and the voters change all the time.
+    /// The same, with continual reconfiguration.
     Changes,
 }
 
-/// A storm over `voters` voters.
+/// Runs a group of `voters` voters under random faults.
 pub fn storm(seed: u64, voters: u32, weather: Weather, canary: Canary, traced: bool) -> World {
     let mut world = World::started(seed, voters);
     world.canary = canary;
@@ -34,7 +34,7 @@ pub fn storm(seed: u64, voters: u32, weather: Weather, canary: Canary, traced: b
     let mut wiped = 0;
     for _ in 0..12 {
         blow(&mut world, weather, &mut wiped);
-        // Now and then nobody writes: then a member that hears no leader lacks nothing, and could be elected.
+        // Sometimes no client writes. A member cut off from the leader then stays up to date, and could be elected.
         let busy = !world.prng.one_in(3);
         world.clients.iter_mut().for_each(|client| client.busy = busy);
         let length = millis(10 + world.prng.below(250));
@@ -60,7 +60,7 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
         }
         2 => {
             world.crash(leader);
-            // Its connections are closed, and that may be seen late or not at all.
+            // Peers may notice the closed connections late, or never.
             world.close_links(leader, 2);
             world.plan(after, What::Start { node: leader });
         }
@@ -70,7 +70,7 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
             world.network.cut.insert((one, other));
         }
         6 => {
-            // One way: the leader is heard, and hears nobody.
+            // One-way partition: the leader can send but not receive.
             all.iter().filter(|&&node| node != leader).for_each(|&node| {
                 world.network.cut.insert((node, leader));
             });
@@ -101,10 +101,10 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
         }),
         13 => world.give(leader, Event::Transfer(None)),
         15 => {
-            // One way: one member does not hear the leader, all others do.
+            // One-way partition: a single member receives nothing from the leader.
             world.network.cut.insert((leader, one));
         }
-        // Somebody on the way has closed connections to a leader that lives: all of them, or some.
+        // The network closes all, or some, connections to a live leader.
         16 => world.close_links(leader, 0),
         17 => world.close_links(leader, 2),
         19 => world.restart(one),
@@ -125,7 +125,7 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
     }
 }
 
-/// A full disk, or one that is wiped if the voters can spare it.
+/// Fills a disk, or wipes it if the voters can spare it.
 fn disturb_disk(world: &mut World, node: u32, after: std::time::Duration, wiped: &mut u32) {
     if world.prng.one_in(2) {
         if let Some(machine) = world.machines.get_mut(&node) {
@@ -139,13 +139,13 @@ fn disturb_disk(world: &mut World, node: u32, after: std::time::Duration, wiped:
     }
 }
 
-/// True if no setting that anybody knows needs this disk for its majorities.
+/// True if no configuration known to any member needs this disk for a majority.
 fn may_lose(world: &World, node: u32) -> bool {
     let settings =
         world.machines.values().filter_map(|machine| machine.core.as_ref()).map(|core| core.status().voters);
     let lost = world.machines[&node].me;
     let running = world.machines.values().all(|machine| machine.core.is_some());
-    // Whoever was voted out may come back in by a change under way; a setting of three or more can spare one.
+    // A pending change may bring a removed member back. A set of three or more can spare one.
     let mut spare = settings.map(|voters| {
         let spares = |set: &BTreeSet<Member>| set.is_empty() || set.len() >= 3 || !set.contains(&lost);
         spares(&voters.voters) && spares(&voters.outgoing)
@@ -153,7 +153,7 @@ fn may_lose(world: &World, node: u32) -> bool {
     running && spare.all(|spare| spare)
 }
 
-/// Asks the leader for other voters: any of the machines as they are now.
+/// Requests a reconfiguration to a random subset of the current machines.
 fn change(world: &mut World) {
     let Some(leader) = world.leader() else { return };
     let least = world.size().min(3) as usize;
@@ -167,7 +167,7 @@ fn change(world: &mut World) {
     world.give(leader, Event::ChangeVoters { request: RequestId(1), voters, learners });
 }
 
-/// The faults stop: everything must come to rest, and a new request must come through everywhere.
+/// Stops all faults. The group must converge, and a new request must reach every voter.
 pub fn calm(world: &mut World) -> Result<(), String> {
     world.network = super::network::Network::default();
     let now = world.now;
@@ -192,7 +192,7 @@ pub fn calm(world: &mut World) -> Result<(), String> {
     };
     for _ in 0..50 {
         world.clients.iter_mut().for_each(|client| client.busy = true);
-        // Again and again: a change that was begun before a disk was lost may bring it back in.
+        // Repeated, because a change that started before a disk was wiped may bring that member back.
         replace_the_lost(world)?;
         if world.run_until(millis(200), fresh) {
             return Ok(());
@@ -204,18 +204,18 @@ pub fn calm(world: &mut World) -> Result<(), String> {
     Err("a fresh request is not everywhere after 10 s of peace".into())
 }
 
-/// The voters, if they have a leader and their setting is not joint.
+/// The voters, if they have a leader and the configuration is not joint.
 fn settled(world: &World) -> Option<BTreeSet<Member>> {
     let leader = world.leader()?;
     let status = world.machines[&leader].core.as_ref()?.status();
-    // One that was voted out may be ahead of them all; it is nobody's concern.
+    // A removed member may have a higher term, which does not matter.
     let voters = world.machines.values().filter(|machine| status.voters.is_voter(machine.me));
     let terms = voters.filter_map(|machine| machine.core.as_ref()).map(crate::Core::term);
     let latest = terms.max()? == status.term;
     (latest && !status.voters.is_joint()).then_some(status.voters.voters)
 }
 
-/// Voters whose disk is gone are voted out.
+/// Replaces the voters whose disks were wiped.
 fn replace_the_lost(world: &mut World) -> Result<(), String> {
     let is_there = |world: &World, voter: &Member| world.machines[&voter.node.0].me == *voter;
     for _ in 0..100 {
@@ -236,7 +236,7 @@ fn replace_the_lost(world: &mut World) -> Result<(), String> {
     Err("voters whose disk was wiped are not replaced after 10 s of peace".into())
 }
 
-/// One seed, whole.
+/// Runs one seed through faults and recovery, and asserts the invariants.
 pub fn judge(seed: u64, voters: u32, weather: Weather) -> World {
     let mut world = storm(seed, voters, weather, Canary::None, false);
     let rest = calm(&mut world);

@@ -1,6 +1,6 @@
-//! The world: machines, network and clients in virtual time, all from one seed.
+//! The simulated world: machines, network and clients in virtual time.
 //!
-//! Invariant: one seed is one run, to the last message.
+//! Invariant: the seed determines the whole run.
 
 mod clients;
 mod effects;
@@ -16,10 +16,10 @@ use clients::Client;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many bytes of a snapshot travel in one piece.
+/// The size of a snapshot chunk.
 const CHUNK_BYTES: usize = 100;
 
-/// What is going to happen.
+/// A scheduled simulation event.
 pub enum What {
     Tick { node: u32, run: u64 },
     Arrive(Envelope),
@@ -31,7 +31,6 @@ pub enum What {
     Wake { node: u32 },
 }
 
-/// The world.
 pub struct World {
     pub now: Time,
     pub prng: Prng,
@@ -41,7 +40,7 @@ pub struct World {
     pub clients: Vec<Client>,
     pub canary: Canary,
     pub append_bytes_max: usize,
-    /// Where it is written down: what happened, if anybody wants to know.
+    /// The event trace, if tracing is enabled.
     pub trace: Option<Vec<String>>,
     pub steps: u64,
     agenda: BTreeMap<(Time, u64), What>,
@@ -55,7 +54,7 @@ pub fn millis(length: u64) -> Duration {
 }
 
 impl World {
-    /// `voters` voters and two machines more, all off.
+    /// Creates `voters` voters and two spare machines, all powered off.
     pub fn new(seed: u64, voters: u32) -> World {
         let mut prng = Prng::new(seed ^ 0x5eed);
         let members = (1..=voters).map(|node| member(node, u128::from(node)));
@@ -86,7 +85,7 @@ impl World {
         }
     }
 
-    /// All machines on, clients at work.
+    /// Creates a world with all machines and clients running.
     pub fn started(seed: u64, voters: u32) -> World {
         let mut world = World::new(seed, voters);
         world.start_all();
@@ -98,7 +97,7 @@ impl World {
         (1..=self.nodes()).for_each(|node| self.start(node));
     }
 
-    /// How many voters it began with.
+    /// The initial number of voters.
     pub fn size(&self) -> u32 {
         self.size
     }
@@ -178,7 +177,7 @@ impl World {
         self.start(node);
     }
 
-    /// Takes a machine's disk away and gives it an empty one: it is somebody else now.
+    /// Replaces a machine's disk by an empty one, which makes it a new member.
     pub fn wipe(&mut self, node: u32) {
         self.crash(node);
         self.disks += 1;
@@ -190,7 +189,7 @@ impl World {
         self.note(|| format!("wipe {node}"));
     }
 
-    /// The connections of others to a machine are closed; one in `spared` keeps its own (0: none).
+    /// Closes the other machines' connections to `to`. One in `spared` stays open (0: none).
     pub fn close_links(&mut self, to: u32, spared: u64) {
         for node in (1..=self.nodes()).filter(|&node| node != to) {
             if spared == 0 || !self.prng.one_in(spared) {
@@ -201,18 +200,18 @@ impl World {
         self.note(|| format!("close links to {to}"));
     }
 
-    /// Stops a machine for a while; it does not notice.
+    /// Pauses a machine without its knowledge.
     pub fn pause(&mut self, node: u32, length: Duration) {
         let until = self.now + length;
         if let Some(machine) = self.machines.get_mut(&node) {
             machine.paused = machine.paused.max(until);
         }
-        // Somebody asks it in the moment in which it wakes, before it has looked at its clock.
+        // Clients send requests at the moment it resumes, before its next tick.
         self.plan(length, What::Wake { node });
         self.note(|| format!("pause {node}"));
     }
 
-    /// Gives a running core an event.
+    /// Delivers an event to a running core.
     pub fn give(&mut self, node: u32, event: Event) {
         let Some(machine) = self.machines.get_mut(&node) else { return };
         let own = machine.clock(self.now);
@@ -237,7 +236,7 @@ impl World {
         }
     }
 
-    /// What must hold of one core, and of all leases.
+    /// Checks the invariants of one core, and that at most one lease is valid.
     fn check(&mut self, node: u32) {
         let now = self.now;
         let machine = &self.machines[&node];
@@ -266,7 +265,7 @@ impl World {
         }
     }
 
-    /// Lets the next thing happen. False if nothing will.
+    /// Runs the next event. Returns false if there is none.
     pub fn step(&mut self) -> bool {
         let Some(((at, _), what)) = self.agenda.pop_first() else { return false };
         self.now = self.now.max(at);
@@ -314,7 +313,7 @@ impl World {
         }
     }
 
-    /// Runs for a while.
+    /// Runs for `length` of virtual time.
     pub fn run(&mut self, length: Duration) {
         let end = self.now + length;
         while self.agenda.first_key_value().is_some_and(|((at, _), _)| *at <= end) && self.is_sound() {
@@ -323,7 +322,7 @@ impl World {
         self.now = self.now.max(end);
     }
 
-    /// Runs until `done`, for `limit` at most. True if it came to that.
+    /// Runs until `done` holds, for at most `limit`. Returns whether it held.
     pub fn run_until(&mut self, limit: Duration, done: impl Fn(&World) -> bool) -> bool {
         let end = self.now + limit;
         while !done(self) {
@@ -346,7 +345,7 @@ impl World {
         leaders.max_by_key(|machine| machine.core.as_ref().map(Core::term)).map(|machine| machine.me.node.0)
     }
 
-    /// How it stands, for a message.
+    /// Describes all machines, for a failure message.
     pub fn describe(&self) -> String {
         let mut text = format!("\nat {} us", self.now.0 / 1_000);
         for machine in self.machines.values() {

@@ -1,21 +1,20 @@
-//! Clients: each has one request at a time, and sends it again, with the same number, until it is acknowledged.
+//! Simulated clients. Each has one outstanding request, and retries it under the same id until it is acknowledged.
 //!
-//! Invariant: a request is carried out once however often it is sent; a read sees all that was acknowledged before it.
+//! Invariant: a request is executed once however often it is sent; a read sees every write acknowledged before it.
 
 use super::{What, World, millis};
 use crate::{Event, Index, Origin, Proposal, Refusal, RequestId};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// A client.
 pub struct Client {
     pub session: u64,
     sequence: u64,
-    /// What it waits for, at which node.
+    /// The outstanding write, and the node that it was sent to.
     waiting: Option<(RequestId, u32)>,
     reading: Option<(RequestId, Index)>,
     attempt: u64,
-    /// Whom it asked last.
+    /// The node that got the last request.
     pub asked: Option<u32>,
     pub busy: bool,
 }
@@ -42,7 +41,7 @@ impl World {
         self.ask(client);
     }
 
-    /// A client asks for something: of the leader, of the one it asked before, or of anybody.
+    /// Sends a client's request to the leader, the previous node or a random node.
     fn ask(&mut self, client: usize) {
         let nodes = u64::from(self.nodes());
         let any = 1 + self.prng.below(nodes) as u32;
@@ -54,7 +53,7 @@ impl World {
         self.ask_at(client, node);
     }
 
-    /// A client asks this one.
+    /// Sends a client's read or write to `node`.
     pub(super) fn ask_at(&mut self, client: usize, node: u32) {
         if !self.clients[client].busy
             || self.machines[&node].core.is_none()
@@ -70,7 +69,7 @@ impl World {
     }
 
     fn ask_write(&mut self, client: usize, node: u32) {
-        // Now and then it loses patience and asks another as well.
+        // Sometimes the client times out and retries while the first attempt is pending.
         if self.clients[client].waiting.is_some() && !self.prng.one_in(8) {
             return;
         }
@@ -82,7 +81,7 @@ impl World {
         one.waiting = Some((request, node));
         let (session, sequence) = (one.session, one.sequence);
         let origin = Some(Origin { session, slot: 0, sequence });
-        // The same request says the same: what it says comes from its number.
+        // The payload is derived from the request's id, so a retry is identical.
         let filler = vec![7; (sequence % 60) as usize];
         let bytes = Bytes::from([&sequence.to_le_bytes()[..], &session.to_le_bytes(), &filler].concat());
         self.give(node, Event::Propose(vec![Proposal { request, origin, bytes }]));
@@ -112,7 +111,7 @@ impl World {
             return;
         }
         let one = &mut self.clients[client_of(request)];
-        // It sends the same again.
+        // The next write reuses the sequence number.
         if one.waiting.take_if(|(waiting, _)| *waiting == request).is_some() {
             one.sequence -= 1;
         }
@@ -133,7 +132,7 @@ impl World {
         }
     }
 
-    /// Which machines vote, by the word of the present leader.
+    /// The voters, according to the current leader.
     pub fn voting(&self) -> Option<BTreeSet<crate::Member>> {
         let leader = self.leader()?;
         let core = self.machines[&leader].core.as_ref()?;

@@ -1,4 +1,4 @@
-//! What the world does when a core wants something done.
+//! Executes a core's effects in the simulated world.
 
 use super::{CHUNK_BYTES, Machine, What, World};
 use crate::sim::state::State;
@@ -27,7 +27,7 @@ impl World {
         }
     }
 
-    /// What is to be safe is carried out later, and may be lost with the power; the rest is done at once.
+    /// Durable writes are queued, and a power failure may lose them. Other operations run at once.
     fn order(&mut self, node: u32, order: Order) {
         let ticket = match &order {
             Order::Write(write) => write.ticket,
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    /// The log that a write makes must fit to all other logs.
+    /// Checks a write's entries against all other logs.
     fn check_entries(&mut self, node: u32, entries: &[crate::Entry]) {
         let (Some(first), machine) = (entries.first(), &self.machines[&node]) else { return };
         let before = machine.core.as_ref().and_then(|core| core.stamp(first.stamp.index.before()));
@@ -72,7 +72,7 @@ impl World {
         &mut self.machines.get_mut(&node).expect("only machines that run want something").store
     }
 
-    /// What a full or failing disk does not take ends the member's part; nothing else may go wrong.
+    /// An error on a full or failing disk halts the member. Any other error fails the test.
     fn unless_full(&mut self, node: u32, outcome: Result<(), Error>) -> bool {
         let Err(error) = outcome else { return true };
         if !self.machines[&node].store.is_faulty() {
@@ -91,7 +91,7 @@ impl World {
     }
 
     fn send(&mut self, envelope: Envelope) {
-        // Now and then by way of the wire; it costs as much as all the rest.
+        // Only some messages go through the codec, which costs as much as the rest of the simulation.
         let envelope = match self.steps % 4 {
             0 => crate::wire::decode(crate::wire::encode(1, &envelope).into()).expect("our own message").1,
             _ => envelope,
@@ -141,7 +141,7 @@ impl World {
         self.plan(after, What::Made { node, run, meta, bytes });
     }
 
-    /// The largest acknowledged place is in the state of this node.
+    /// True if the node has applied every acknowledged entry.
     pub fn has_all(&self, node: u32) -> bool {
         self.machines.get(&node).is_some_and(|machine| machine.state.index >= self.oracle.acknowledged)
     }
