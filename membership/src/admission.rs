@@ -1,13 +1,13 @@
-//! Machines that come with a join token: the token is made, checked, spent, and answered with the cluster key.
+//! Joining with a token: creating, checking and spending tokens, and replying with the cluster key.
 //!
 //! ```text
-//!  machine  --Enter, under the joining key-->  any member: proof, expiry, uses
+//!  machine  --Enter, under the joining key-->  any member: checks proof, expiry, uses
 //!                                              --Enter-->  master: ticket spent and row added, in one transition
 //!           <--view, wrapped cluster key-----
 //! ```
 //!
-//! Invariants: whoever has proved a joining key only is heard with an [`Act::Enter`] and nothing else; while the cluster's key is being
-//! changed nobody comes in by token, so that nobody is given a key that is about to end.
+//! Invariants: a peer that has proved only a joining key may send `Operation::Enter` and nothing else; token joins are refused
+//! during a rekey, so that no machine receives a key that is about to be retired.
 
 use crate::command::{Act, Command, Enter};
 use crate::handle::{ATTEMPT_INTERVAL, CHANGE_DEADLINE, Handle};
@@ -26,17 +26,17 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one member may take to answer a machine before it asks the next one.
+/// How long a joining machine waits for one seed before it tries the next.
 const SEED_WITHIN: Duration = Duration::from_secs(3);
-/// For so long a joining key that no member takes is tried again: the table with its ticket may be on its way to them.
+/// How long a joining key that every seed rejects is retried, because its ticket may not have reached them yet.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// What a machine has when it was let in.
+/// The result of joining with a token.
 #[derive(Clone, Debug)]
 pub struct Entered {
-    /// The node that it is now.
+    /// The machine's node id.
     pub node: NodeId,
-    /// The view that it is in, DOWN until its membership is started.
+    /// A view that contains the node, which is DOWN until its membership starts.
     pub view: View,
     /// The cluster key.
     pub key: ClusterKey,
@@ -52,10 +52,11 @@ fn refused(error: TokenError) -> Error {
 }
 
 impl Handle {
-    /// Makes a token with which `uses` machines may join within `life`. On return the ticket is agreed, and in this node's view.
+    /// Creates a token that admits `uses` machines until its lifetime ends. On return the ticket is committed and in this node's
+    /// view.
     ///
     /// # Errors
-    /// [`Error::Refused`] if there are too many tickets, or life or uses make no sense, or the cluster's key is being changed;
+    /// [`Error::Refused`] if there are too many tickets, the lifetime or `uses` is out of range, or a rekey is in progress;
     /// [`Error::Undecided`].
     pub async fn token_create(&self, life: Duration, uses: u32) -> Result<Token, Error> {
         let key = settled_key(self.shared()).map_err(Error::Refused)?;
@@ -65,8 +66,7 @@ impl Handle {
         Token::new(&key, &ticket, &view.cluster, &seeds(&view, self.local())).map_err(refused)
     }
 
-    /// Takes a ticket back: its token lets nobody in any more, and a machine that it has let in stays. On return that is agreed, and in this
-    /// node's view.
+    /// Revokes a ticket. Machines that already joined with it stay. On return the change is committed and in this node's view.
     ///
     /// # Errors
     /// [`Error::Refused`] if there is no such ticket; [`Error::Undecided`].
@@ -74,7 +74,7 @@ impl Handle {
         self.decide_and_see(Act::Revoke(id.0.to_vec())).await.map(drop)
     }
 
-    /// The view after a change, when this node has it.
+    /// Commits an operation, and waits until this node's view includes it.
     async fn decide_and_see(&self, act: Act) -> Result<Arc<View>, Error> {
         let number = self.decide(act).await?.outcome.unwrap_or_default().number;
         let mut views = self.watch();
@@ -86,14 +86,14 @@ impl Handle {
     }
 }
 
-/// Where a machine may ask: this node, then the voters, then others that are alive.
+/// The seed addresses for a token: this node, then the voters, then other live nodes.
 fn seeds(view: &View, local: &Node) -> Vec<SocketAddr> {
     let mut rows: Vec<&Node> = view.nodes.iter().filter(|row| row.is_alive()).collect();
     rows.sort_by_key(|row| (row.id != local.id, !view.voters.contains(&row.id), row.id));
     rows.into_iter().filter_map(Node::control_addr).take(SEEDS_MAX).collect()
 }
 
-/// The cluster key, unless it is being changed.
+/// The cluster key, unless a rekey is in progress.
 fn settled_key(shared: &Shared) -> Result<ClusterKey, String> {
     match shared.keys.lock().unwrap_or_else(PoisonError::into_inner).as_slice() {
         [key] => Ok(ClusterKey::from_bytes(*key)),
@@ -103,7 +103,7 @@ fn settled_key(shared: &Shared) -> Result<ClusterKey, String> {
     }
 }
 
-/// Answers a machine that has proved a joining key.
+/// Handles the request of a machine that has proved a joining key.
 pub(crate) async fn answer(shared: &Arc<Shared>, request: Request) -> Answer {
     let admitted = match request.ask {
         Some(Ask::Change(Change {
@@ -137,12 +137,12 @@ async fn admit(shared: &Arc<Shared>, enter: Enter, session: u64) -> Result<Decid
     Ok(Decided { key: wrap_for(&key, ticket).map_err(refused)?.into(), ..decided })
 }
 
-/// Asks the cluster, through the members that the token names, to take this machine in as `row` (its id is ignored). `endpoint` must
-/// speak as [`NEWCOMER`] and prove the token's key.
+/// Joins the cluster as `row` (its id is ignored), through the token's seeds. `endpoint` must identify itself as [`NEWCOMER`] and
+/// use the token's key.
 ///
 /// # Errors
-/// [`Error::Refused`] with the reason of the cluster (or of all members: the token is good no more); [`Error::Undecided`] with every address
-/// that was tried, if nobody decided in time.
+/// [`Error::Refused`] with the cluster's reason, or if every seed rejects the token; [`Error::Undecided`], with every address
+/// tried, if the join was not committed in time.
 pub async fn enter(
     endpoint: &Endpoint,
     token: &Token,
@@ -187,7 +187,7 @@ pub async fn enter(
     Err(Error::Undecided(format!("tried {}", tried.join(", "))))
 }
 
-/// The request of a machine that names itself by a fresh number.
+/// Encodes the join request, under a new random machine id.
 fn entry(token: &Token, row: &Node) -> Result<Bytes, Error> {
     let TicketId(machine) = TicketId::generate().map_err(refused)?;
     let row = row.encode_to_vec();
@@ -198,7 +198,7 @@ fn entry(token: &Token, row: &Node) -> Result<Bytes, Error> {
     Ok(Request { sender: NEWCOMER.0, incarnation: 0, epoch: 0, ask }.encode_to_vec().into())
 }
 
-/// What an answer gives; `None`: ask again.
+/// Decodes the reply to a join request. `None` means retry.
 fn taken(token: &Token, answer: Bytes) -> Result<Option<Entered>, Error> {
     let malformed = |why: &str| Error::Malformed(why.into());
     match Answer::decode(answer).map_err(|error| Error::Malformed(error.to_string()))?.say {
@@ -212,7 +212,7 @@ fn taken(token: &Token, answer: Bytes) -> Result<Option<Entered>, Error> {
     }
 }
 
-/// Why no member takes the joining key.
+/// The error message for a token that every seed rejects.
 fn no_good(token: &Token) -> String {
     if now() >= token.expires {
         return TokenError::Expired(token.id).to_string();

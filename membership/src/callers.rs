@@ -1,6 +1,6 @@
-//! The callers: from where supervisors send their heartbeats, so that they can be answered.
+//! The source address of each node's UDP heartbeats, to which lease replies are sent.
 //!
-//! Invariant: an address is believed only with a heartbeat that is newer than all before.
+//! Invariant: only a heartbeat that is newer than all earlier ones can change an address.
 
 use crate::heartbeat::{Echo, Heartbeat, Replay};
 use base::NodeId;
@@ -9,10 +9,10 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The supervisors that were heard on one socket.
+/// The heartbeat socket, and the senders seen on it.
 pub(crate) struct Callers {
     pub(crate) socket: UdpSocket,
-    /// With one of these a supervisor signs; while the cluster's key changes there are two.
+    /// The accepted heartbeat keys; two during a rekey.
     pub(crate) keys: Arc<Mutex<Vec<[u8; 32]>>>,
     pub(crate) cluster: String,
     /// How long the receiver may wait before it reports to the core.
@@ -21,7 +21,7 @@ pub(crate) struct Callers {
 }
 
 impl Callers {
-    /// An authentic heartbeat came from there.
+    /// Records the source address of an authenticated heartbeat.
     pub(crate) fn note(&self, heartbeat: &Heartbeat, from: SocketAddr) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let (replay, address) = known.entry(heartbeat.node).or_insert((Replay::default(), from));
@@ -30,7 +30,7 @@ impl Callers {
         }
     }
 
-    /// Answers one. What is lost is made up for by the next.
+    /// Sends a lease reply. If it is lost, the next one replaces it.
     pub(crate) fn answer(&self, echo: &Echo) {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, address)) = known.get(&echo.heartbeat.node) else { return };

@@ -1,4 +1,4 @@
-//! The one place where membership asks what time it is.
+//! Membership's only source of time.
 
 use base::Time;
 use rustix::time::{ClockId, clock_gettime};
@@ -6,24 +6,24 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// What a node reads its time from: the machine's clock, or in a simulation the one that it has there. Clones are the same one.
+/// A node's clock: the machine's, or a simulated one. Clones share it.
 #[derive(Clone, Default)]
 pub struct Clock {
     simulated: Option<Arc<dyn Fn() -> Time + Send + Sync>>,
 }
 
 impl Clock {
-    /// A clock of a simulated node. It must never show 0.
+    /// A simulated clock, which must never return 0.
     pub fn simulated(shows: impl Fn() -> Time + Send + Sync + 'static) -> Clock {
         Clock { simulated: Some(Arc::new(shows)) }
     }
 
-    /// What it shows.
+    /// The current time.
     pub fn now(&self) -> Time {
         self.simulated.as_ref().map_or_else(now, |shows| shows())
     }
 
-    /// The wall clock, milliseconds since 1970: only to be written down.
+    /// The wall clock in milliseconds since 1970, for timestamps only.
     pub(crate) fn wall_ms(&self) -> u64 {
         self.simulated.as_ref().map_or_else(wall_ms, |shows| shows().0 / 1_000_000)
     }
@@ -35,8 +35,8 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// Time since the machine was started. It goes on while the machine sleeps: one that wakes must not think that its lease
-/// has not run out. Never 0, so that a [`Time`] of 0 lies before everything.
+/// Time since boot. It includes suspend, so that a node that resumes sees its lease as expired. Never 0, so that a [`Time`] of 0
+/// precedes every reading.
 pub fn now() -> Time {
     let time = clock_gettime(ClockId::Boottime);
     let (seconds, nanos) =
@@ -44,7 +44,7 @@ pub fn now() -> Time {
     Time(seconds.saturating_mul(1_000_000_000).saturating_add(nanos)).max(Time(1))
 }
 
-/// The wall clock, milliseconds since 1970: only to be written down.
+/// The wall clock in milliseconds since 1970, for timestamps only.
 pub(crate) fn wall_ms() -> u64 {
     let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

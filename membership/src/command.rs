@@ -1,6 +1,6 @@
-//! Commands: what is proposed to the log of the table, and what comes of it.
+//! The commands in the cluster table's Raft log, and their outcomes.
 //!
-//! Invariant: a command names the life that it is about, so that a late or doubled one does no harm.
+//! Invariant: a command names the incarnation that it concerns, so a late or duplicate command is harmless.
 
 use crate::token::Ticket;
 use crate::wire::{Node, Property, View};
@@ -11,7 +11,7 @@ pub struct Command {
     /// When it was proposed, by the proposer's wall clock: milliseconds since 1970.
     #[prost(uint64, tag = "1")]
     pub at_ms: u64,
-    /// What shall be.
+    /// The operation; `None` if a later version wrote one that this version does not know.
     #[prost(
         oneof = "Act",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 25, 28, 30, 31, 130"
@@ -19,82 +19,82 @@ pub struct Command {
     pub act: Option<Act>,
 }
 
-/// What shall be.
+/// An operation on the cluster table.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Act {
-    /// The table begins with this view. Only an empty table takes it.
+    /// Initializes an empty table with this view.
     #[prost(message, tag = "2")]
     Found(View),
-    /// This machine becomes a node, DOWN until it says hello; its id and life are ignored.
+    /// Adds a machine as a node, DOWN until it sends a hello. The row's id and incarnation are ignored.
     #[prost(message, tag = "3")]
     Join(Node),
-    /// A later life of a node whose earlier one is over is UP, as this row describes it.
+    /// Marks a new incarnation UP, with this row, if the node's previous one has ended.
     #[prost(message, tag = "4")]
     Rise(Node),
-    /// Of these lives a daemon is away.
+    /// Marks these incarnations STALLED, because a daemon is absent.
     #[prost(message, tag = "5")]
     Stall(Lives),
-    /// The daemons of these lives are there again.
+    /// Marks these STALLED incarnations UP again.
     #[prost(message, tag = "6")]
     Recover(Lives),
-    /// These lives are over.
+    /// Marks these incarnations DOWN.
     #[prost(message, tag = "7")]
     Down(Lives),
-    /// What fencing of a life has come to.
+    /// Records the result of fencing an incarnation.
     #[prost(message, tag = "8")]
     Fenced(Fenced),
-    /// A life ends at its own wish.
+    /// Ends an incarnation at its own request.
     #[prost(message, tag = "9")]
     Leave(Life),
-    /// The node with this number is forgotten.
+    /// Removes the node with this id from the table.
     #[prost(uint32, tag = "10")]
     Remove(u32),
-    /// A node gets another name.
+    /// Renames a node.
     #[prost(message, tag = "11")]
     Rename(Rename),
-    /// Nothing new, or again something, is placed on a node.
+    /// Drains a node, or undrains it.
     #[prost(message, tag = "12")]
     Drain(Drain),
-    /// Something is written down about a node.
+    /// Sets a property of a node.
     #[prost(message, tag = "13")]
     Describe(Describe),
-    /// So many voters there shall be.
+    /// Sets the desired number of voters.
     #[prost(uint32, tag = "14")]
     WantVoters(u32),
-    /// These are the voters now.
+    /// Records the current voters.
     #[prost(message, tag = "15")]
     Voters(Voters),
-    /// The node with this number is master now.
+    /// Records the node with this id as the master.
     #[prost(uint32, tag = "16")]
     Reign(u32),
-    /// Another `ssid` runs in these lives.
+    /// Records that `ssid` restarted in these incarnations.
     #[prost(message, tag = "17")]
     Run(Runs),
-    /// A ticket lets machines in; who has used it is ignored.
+    /// Adds a join ticket. Its `used` list is ignored.
     #[prost(message, tag = "18")]
     Ticket(Ticket),
-    /// A machine becomes a node with a ticket, as [`Act::Join`], and the ticket has one use less.
+    /// Adds a machine as `Join` does, and spends one use of its ticket.
     #[prost(message, tag = "19")]
     Enter(Enter),
-    /// The ticket of this name lets nobody in any more.
+    /// Revokes the ticket with this id.
     #[prost(bytes = "vec", tag = "28")]
     Revoke(Vec<u8>),
-    /// A living life wants a spare block of pids.
+    /// Allocates a spare pid block to a live incarnation.
     #[prost(message, tag = "20")]
     TakePids(Life),
-    /// A living life gives one back: no process bears an id of it.
+    /// Returns a live incarnation's spare pid block, in which no pid is in use.
     #[prost(message, tag = "21")]
     ReturnPids(ReturnPids),
-    /// A living life wants a range of object ids, for good.
+    /// Permanently allocates a range of object ids to the node of a live incarnation.
     #[prost(message, tag = "22")]
     TakeObjects(Life),
-    /// Up to so many nodes the master hears and reaches every node itself.
+    /// Sets the largest cluster size that uses direct mode.
     #[prost(uint32, tag = "25")]
     DirectMax(u32),
-    /// A user may have so many processes in the whole cluster.
+    /// Sets a user's cluster-wide process limit.
     #[prost(message, tag = "30")]
     LimitUser(LimitUser),
-    /// A living life wants to let a user have so many of them.
+    /// Sets a live incarnation's share of a user's process limit.
     #[prost(message, tag = "31")]
     HoldShare(HoldShare),
     /// Sets the lease, the failure timeout and the I/O timeout.
@@ -102,66 +102,66 @@ pub enum Act {
     Timeouts(crate::Timeouts),
 }
 
-/// A limit of a user.
+/// A user's cluster-wide process limit.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct LimitUser {
-    /// The user.
+    /// The user id.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
-    /// Processes; 0: as many as he likes.
+    /// The maximum number of processes; 0 for no limit.
     #[prost(uint32, tag = "2")]
     pub processes: u32,
 }
 
-/// A share of a user's limit, more or less than before.
+/// A request to raise or lower a node's share of a user's process limit.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct HoldShare {
-    /// Who wants it.
+    /// The requesting incarnation.
     #[prost(message, required, tag = "1")]
     pub life: Life,
-    /// The user.
+    /// The user id.
     #[prost(uint32, tag = "2")]
     pub uid: u32,
-    /// Processes.
+    /// The requested number of processes.
     #[prost(uint32, tag = "3")]
     pub processes: u32,
 }
 
-/// A spare block of pids that is given back.
+/// The return of a spare pid block.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct ReturnPids {
-    /// By whom.
+    /// The incarnation that holds the block.
     #[prost(message, required, tag = "1")]
     pub life: Life,
-    /// Its number.
+    /// The block number.
     #[prost(uint32, tag = "2")]
     pub block: u32,
 }
 
-/// A machine that joins with a ticket.
+/// A request to join with a token.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Enter {
-    /// The row that it wants, as it was proved.
+    /// The encoded row, exactly as `proof` covers it.
     #[prost(bytes = "vec", tag = "1")]
     pub row: Vec<u8>,
-    /// The ticket's name.
+    /// The ticket id.
     #[prost(bytes = "vec", tag = "2")]
     pub ticket: Vec<u8>,
-    /// The machine's number for itself.
+    /// The random id that the machine chose.
     #[prost(bytes = "vec", tag = "3")]
     pub machine: Vec<u8>,
-    /// What proves that it has the token. A member that holds the cluster key checks it before the command is proposed.
+    /// Proof of holding the token. A member checks it with the cluster key before the command is proposed.
     #[prost(bytes = "vec", tag = "4")]
     pub proof: Vec<u8>,
 }
 
-/// A run of an `ssid`.
+/// One run of a node's `ssid`, from a start to its exit.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Run {
-    /// In which life.
+    /// The incarnation that the run belongs to.
     #[prost(message, required, tag = "1")]
     pub life: Life,
-    /// Its number.
+    /// The run's random id.
     #[prost(fixed64, tag = "2")]
     pub daemon: u64,
     /// See [`crate::Node::lock_version`].
@@ -169,49 +169,49 @@ pub struct Run {
     pub lock_version: u32,
 }
 
-/// Some of them.
+/// A list of `ssid` runs.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Runs {
-    /// Which.
+    /// One run for each node whose `ssid` restarted.
     #[prost(message, repeated, tag = "1")]
     pub runs: Vec<Run>,
 }
 
-/// One life of a node.
+/// One incarnation of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct Life {
-    /// The node.
+    /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Which life of it.
+    /// The incarnation number.
     #[prost(uint64, tag = "2")]
     pub life: u64,
 }
 
-/// Some lives, and why something happens to them.
+/// Incarnations whose state changes together, and the reason.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Lives {
-    /// Which.
+    /// The affected incarnations.
     #[prost(message, repeated, tag = "1")]
     pub lives: Vec<Life>,
-    /// Why, for operators.
+    /// The reason, for operators.
     #[prost(string, tag = "2")]
     pub why: String,
 }
 
-/// What fencing has come to.
+/// The result of a fencing attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Fenced {
-    /// The life that is over.
+    /// The DOWN incarnation.
     #[prost(message, optional, tag = "1")]
     pub life: Option<Life>,
-    /// It cannot touch anything shared any more.
+    /// Fencing succeeded: the incarnation can no longer access shared resources.
     #[prost(bool, tag = "2")]
     pub done: bool,
-    /// What the agents said.
+    /// The agents' output.
     #[prost(string, tag = "3")]
     pub said: String,
-    /// What did it, or failed last: agents, `watchdog`, `operator`.
+    /// What fenced the node, or failed last: agent names, `watchdog` or `operator`.
     #[prost(string, tag = "4")]
     pub by: String,
     /// The exit status of the last agent; `None`: it was killed, was never started, or there was none.
@@ -219,66 +219,66 @@ pub struct Fenced {
     pub status: Option<i32>,
 }
 
-/// Another name.
+/// A new name for a node.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rename {
-    /// Of this node.
+    /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// The name.
+    /// The new name.
     #[prost(string, tag = "2")]
     pub name: String,
 }
 
-/// Whether something is placed on a node.
+/// A change of a node's drained flag.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Drain {
-    /// The node.
+    /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Nothing new is.
+    /// True if no new work may be placed on the node.
     #[prost(bool, tag = "2")]
     pub drained: bool,
 }
 
-/// Something about a node.
+/// A change of a node's property.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Describe {
-    /// The node.
+    /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// What; an empty value takes the key away.
+    /// The property. An empty value removes the key.
     #[prost(message, optional, tag = "2")]
     pub property: Option<Property>,
 }
 
-/// The voters.
+/// The current voters.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Voters {
-    /// Their numbers, in order.
+    /// Their node ids, ascending.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
 }
 
-/// What came of a command; the same on all members.
+/// The outcome of a command, identical on all members.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Outcome {
-    /// The transition that it made, or the epoch that it found as it wanted it.
+    /// The number of the resulting transition, or the current epoch if nothing changed.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// The number of the node that joined; 0 otherwise.
+    /// The id of the node that joined, or that the command concerned; 0 if there is none.
     #[prost(uint32, tag = "2")]
     pub node: u32,
-    /// Why it was refused; empty if it was not.
+    /// Why the command was refused; empty on success.
     #[prost(string, tag = "3")]
     pub refused: String,
-    /// The number of the block or range that was given; 0 otherwise.
+    /// The allocated block number, range number or share; otherwise 0.
     #[prost(uint32, tag = "4")]
     pub granted: u32,
 }
 
 impl Act {
-    /// True if any node may ask for it; the rest is the master's own.
+    /// True if any node may request this operation. Only the master proposes the others.
     pub fn may_be_asked(&self) -> bool {
         matches!(
             self,

@@ -1,16 +1,16 @@
-//! The pure core of membership: one node's part in keeping the table. One event is applied, then everything that must
-//! hold is restored; what must be done comes out as effects, to be carried out in their order.
+//! Membership of one node, as a pure state machine. It applies one event, restores its invariants, and returns effects to be
+//! executed in order.
 //!
 //! ```text
-//!  heartbeats, links, answers --> Detector --opinions--+                            +--> Publish, Answer
-//!                                                      +--> Command --> log --> Machine
-//!  joins, leaves, removals ----> changes asked for ----+    (master)  (voters)      +--> Lead, to all nodes, or to the court
-//!  notes <--> Station, where the view is watched                                    +--> Station: down the tree
+//!  heartbeats, links, replies --> FailureDetector --+                           +--> Publish, replies
+//!                                                   +--> Command --> Raft --> table
+//!  joins, leaves, removals -----> change requests --+    (master)  (voters)     +--> MasterHeartbeat, to all nodes or the candidates
+//!  observer messages <--> ObserverNode, in observer mode                        +--> ObserverNode: down the tree
 //! ```
 //!
-//! Invariants: transitions are published in order and without holes; a life declared DOWN never acts again (its own node
-//! learns of it and ends it, [`Effect::Evicted`]), and its lease was over before; what a voter promises is on its disk
-//! before it is said (the log's invariant).
+//! Invariants: transitions are published in order and without gaps; an incarnation declared DOWN never acts again (its node
+//! learns of it and ends it, [`Effect::Evicted`]), and its lease expired first; votes and acknowledgements are durable before
+//! they are sent (Raft's invariant).
 
 mod canary;
 mod echoing;
@@ -42,7 +42,7 @@ use leading::{Purpose, Reign};
 use replog::Committed;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One node's part in membership.
+/// The membership state machine of one node.
 #[derive(Clone, Debug)]
 pub struct Core {
     config: Config,
@@ -50,30 +50,30 @@ pub struct Core {
     base_timings: Timings,
     condition: Condition,
     log: replog::Core,
-    /// What the log says; on a node that keeps no log it is empty.
+    /// The state applied from the Raft log; empty on a node that is not a Raft member.
     machine: Machine,
-    /// Entries that wait for the snapshot before them to be read; `None`: none is awaited.
+    /// Committed entries that wait for the preceding snapshot to be read; `None` if no read is pending.
     restoring: Option<Vec<Committed>>,
-    /// An entry of the log was written by a later version: `machine` stays before it.
+    /// A later version wrote an unknown log entry, so `machine` stops before it.
     outdated: bool,
-    /// What is known to be agreed, from the log or from the master: what is published.
+    /// The published table: everything known to be committed, from the local log or from the master.
     known: Table,
     detector: Detector,
     station: Station,
     pace: Pace,
     /// The first epoch known to record this run of `ssid`.
     recorded_in: Option<u64>,
-    /// The term in which this node leads the tree.
+    /// The term in which this node is the root of the tree.
     office: Option<u64>,
-    /// Until then leases may be held that some master gave by the tree.
+    /// Leases that any master granted through the tree may last until this time.
     tree_leases: Time,
-    /// The view's timeouts, and since when this core knows them.
+    /// The view's timeouts, and since when this core has known them.
     timeouts: Timeouts,
     timeouts_since: Time,
     in_court: bool,
     following: Following,
     reign: Option<Reign>,
-    /// What was proposed and is not agreed yet, by the log's number for it.
+    /// Uncommitted proposals, by Raft request id.
     proposed: BTreeMap<u64, Purpose>,
     next_proposal: u64,
     downs: BTreeSet<NodeId>,
@@ -83,18 +83,18 @@ pub struct Core {
     told_lease: Option<Time>,
     evicted: Option<View>,
     ended: bool,
-    /// The wall clock when it was last told, and when that was.
+    /// The last wall clock reading, and when it was taken.
     wall: (u64, Time),
     last_event: Time,
-    /// When this run of `ssid` began.
+    /// When this run of `ssid` started.
     began: Time,
-    /// The heartbeats that were heard last and not answered, and when.
+    /// The last batch of heartbeats that has no lease replies yet, and when it was read.
     unanswered: (Vec<Heartbeat>, Time),
     canary: Canary,
 }
 
 impl Core {
-    /// The core of the node in `config.row`. Give it [`Event::Tick`] at once.
+    /// Creates the core of the node in `config.row`. Pass it [`Event::Tick`] at once.
     pub fn new(now: Time, mut config: Config, disk: OnDisk, seed: u64) -> Core {
         config.row.daemon = config.daemon;
         let mut settings = replog::Config::new(config.member, seed);
@@ -149,13 +149,13 @@ impl Core {
             config,
         };
         core.track();
-        // The run before this one may have been the master that gave them.
+        // The previous run of `ssid` may have been a master that granted leases through the tree.
         let watched = core.known.was_watched();
         core.moved(now, &Feed::default(), watched);
         core
     }
 
-    /// Applies one event and says what must be done about it.
+    /// Handles one event and returns its effects.
     pub fn handle(&mut self, now: Time, event: Event) -> Vec<Effect> {
         if self.ended {
             return refuse_all(event);
@@ -171,39 +171,38 @@ impl Core {
         self.effects(now)
     }
 
-    /// When [`Event::Tick`] is wanted at the latest, besides every [`tick`](crate::Timings::tick).
+    /// The latest time for the next [`Event::Tick`], in addition to one every [`tick`](crate::Timings::tick).
     pub fn next_deadline(&self) -> Option<Time> {
         let lease = self.told_lease.filter(|until| until.0 < u64::MAX);
         [self.log.next_deadline(), lease].into_iter().flatten().min()
     }
 
-    /// The times that hold under the present view.
+    /// The timings in effect under the current view.
     pub fn timings(&self) -> Timings {
         self.config.timings
     }
 
-    /// The newest agreed view known here.
+    /// The newest committed view known to this node.
     pub fn view(&self) -> &View {
         self.known.view()
     }
 
-    /// The newest agreed table known here.
+    /// The newest committed table known to this node.
     pub fn table(&self) -> &Table {
         &self.known
     }
 
-    /// The log that this node keeps, if it keeps one.
+    /// The embedded Raft core.
     pub fn log(&self) -> &replog::Core {
         &self.log
     }
 
-    /// If this node is master at this moment: in which term. A master that is about to learn that it was replaced may think so too;
-    /// nothing that it proposes is agreed.
+    /// The term, if this node is the master now. A deposed master may not know it yet, but cannot commit anything.
     pub fn mastership(&self, now: Time) -> Option<u64> {
         (self.is_ready(now) && self.reign.is_some()).then(|| self.log.term().0)
     }
 
-    /// Until when this node may serve; `None`: it may not.
+    /// When this node's lease expires; `None` if it has none.
     pub fn lease(&self, now: Time) -> Option<Time> {
         let lives = !self.ended && lives_in(self.known.view(), self.me(), self.config.row.incarnation);
         if !lives {
@@ -214,7 +213,7 @@ impl Core {
         until.filter(|&until| now < until || self.canary.keeps_its_lease())
     }
 
-    /// How membership is.
+    /// The membership status, for operators.
     pub fn status(&self, now: Time) -> Status {
         let lease = self.lease(now);
         let nodes = self.view().nodes.iter().map(|row| NodeStatus {
@@ -236,7 +235,7 @@ impl Core {
         self.config.row.node_id()
     }
 
-    /// The master, while it is heard.
+    /// The master, if it was heard from recently.
     fn master(&self, now: Time) -> Option<NodeId> {
         if self.mastership(now).is_some() {
             return Some(self.me());
@@ -284,7 +283,7 @@ impl Core {
         }
     }
 
-    /// Applies a request; `None` if it is answered later.
+    /// Handles a request. Returns `None` if the reply comes later.
     fn requested(&mut self, now: Time, id: RequestId, from: NodeId, request: Request) -> Option<Say> {
         let Some(ask) = request.ask else { return Some(Say::Refused("empty request".into())) };
         if request.sender != from.0 {
@@ -349,7 +348,7 @@ impl Core {
         }
     }
 
-    /// Restores everything that must hold after any event.
+    /// Restores the invariants after an event.
     fn restore(&mut self, now: Time) {
         self.publish_log(now);
         self.track();
@@ -367,7 +366,7 @@ impl Core {
         detector.track(known.view().nodes.iter().filter(|row| row.node_id() != me));
     }
 
-    /// Everything that must be done, in the order that the invariants need.
+    /// Collects the pending effects, in the order that the invariants need.
     fn effects(&mut self, now: Time) -> Vec<Effect> {
         let mut effects = std::mem::take(&mut self.out);
         self.update_downs(now, &mut effects);
@@ -392,19 +391,19 @@ impl Core {
         Request { sender, incarnation, epoch: self.view().epoch, ask: Some(ask) }
     }
 
-    /// Lets a bug in, so that the oracles of the simulation can be seen to catch it.
+    /// Injects a bug, to prove that the simulation's checks catch it.
     #[cfg(test)]
     pub(crate) fn infect(&mut self, canary: Canary) {
         self.canary = canary;
     }
 }
 
-/// True if this very life of `node` is UP or STALLED.
+/// True if this incarnation of `node` is UP or STALLED.
 fn lives_in(view: &View, node: NodeId, incarnation: u64) -> bool {
     view.node(node).is_some_and(|row| row.is_alive() && row.incarnation == incarnation)
 }
 
-/// True if this life of `node` is over as far as `view` knows.
+/// True if `view` shows that this incarnation of `node` has ended.
 fn has_ended_in(view: &View, node: NodeId, incarnation: u64) -> bool {
     match view.node(node) {
         Some(row) => row.incarnation > incarnation || (row.incarnation == incarnation && !row.is_alive()),

@@ -1,18 +1,18 @@
-//! The court: who is master, or may become it before the view changes again.
+//! The master candidates: the master, and the nodes that may become master before the view changes again.
 //!
-//! Its members hear the supervisors of a small cluster, and are reached by the master itself in a large one. So whoever becomes master has
-//! heard what there is to hear, and the master knows on which disk each of them would keep the log.
+//! In direct mode they receive every node's UDP heartbeats; in observer mode the master contacts them directly. So a new master
+//! already has all observations, and the current one knows each candidate's Raft disk id.
 //!
-//! Invariant: a function of the view alone; whoever votes is in it.
+//! Invariant: the set depends only on the view, and contains every voter.
 
 use crate::wire::{NodeState, View};
 use base::NodeId;
 use std::collections::BTreeSet;
 
-/// Nodes beside the voters: one may be lost while another is about to vote.
+/// The number of standbys besides the voters: one may fail while the other is becoming a voter.
 const CANDIDATES: usize = 2;
 
-/// The court of `view`: its master, its voters, and those who would vote next.
+/// The master candidates of `view`: its master, its voters and the standbys.
 pub fn of(view: &View) -> BTreeSet<NodeId> {
     let mut court: BTreeSet<NodeId> = view.voters.iter().copied().chain([view.master]).map(NodeId).collect();
     let able = view.nodes.iter().filter(|row| row.state() == NodeState::Up && !row.drained);

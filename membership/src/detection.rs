@@ -1,31 +1,30 @@
-//! Detection: what this node itself hears of the others. It has opinions; only an agreed view is a fact.
+//! The failure detector: this node's own observations of the others. They are only proposals until a view commits.
 //!
-//! Links, conditions and hellos are heard in every cluster. Supervisors are heard here by the [court](crate::court) of a small one; in a
-//! watched one ([`crate::watch`]) that column and those about leases are the station's.
+//! Links, conditions and hellos are tracked in every cluster. UDP heartbeats are tracked here by the master candidates in direct
+//! mode; in observer mode the `observers` module handles that column and the leases.
 //!
-//! | supervisor | `ssid` | `ssid --data` | opinion |
+//! | UDP heartbeats from `ssi-init` | `ssid` | `ssid --data` | verdict |
 //! |---|---|---|---|
-//! | beats | linked, answers | there | UP |
-//! | beats | link lost, or no answer for `stall_after` | any | STALLED |
-//! | beats | no answer to a path probe for `stall_after` | any | STALLED; unfit after `stuck_after` |
-//! | beats | answers | failed | unfit |
-//! | beats | linked | away | STALLED |
-//! | silent for `down_after` | answers | any | STALLED |
-//! | silent for `down_after` | no answer for `witness` | any | DOWN |
-//! | silent for `hung_after` | any | any | DOWN |
-//! | beats with a later life | any | any | DOWN (the life in the table has ended) |
-//! | silent | was granted a lease less than `down_after` ago | any | not DOWN |
-//! | never heard here since this node came into the court, so perhaps not aimed at it | no answer | any | STALLED; DOWN after `hung_after` |
+//! | arriving | linked, replies | present | UP |
+//! | arriving | link lost, or no reply for `stall_after` | any | STALLED |
+//! | arriving | no reply to a path probe for `stall_after` | any | STALLED; unfit after `stuck_after` |
+//! | arriving | replies | failed | unfit |
+//! | arriving | linked | absent | STALLED |
+//! | none for `down_after` | replies | any | STALLED |
+//! | none for `down_after` | no reply for `witness` | any | DOWN |
+//! | none for `hung_after` | any | any | DOWN |
+//! | from a later incarnation | any | any | DOWN (the incarnation in the table has ended) |
+//! | none | was granted a lease less than `down_after` ago | any | not DOWN |
+//! | none since this node became a candidate, so perhaps not sent here yet | no reply | any | STALLED; DOWN after `hung_after` |
 //!
-//! Every time that leads to DOWN is longer by the grace that the cluster's failure timeout adds. An unfit node is granted no
+//! Every timeout that leads to DOWN is extended by the grace that the cluster's failure timeout adds. An unfit node is granted no
 //! lease, and is DOWN once its last one has ended.
 //!
-//! Where only this node does not hear a supervisor (their link is cut), others tell it what they hear: [`Detector::told`].
+//! If only this node misses a node's heartbeats, because their link is cut, others relay them: [`FailureDetector::told`].
 //!
-//! Invariant: silence is measured only up to the last moment from before which all heartbeats were read, and time in
-//! which nobody looked at it does not count. So a busy or paused machine of ours never makes another one dead. And a
-//! node has two witnesses, its supervisor by datagrams and its `ssid` by answers: while one of them speaks it is not
-//! declared DOWN for being slow.
+//! Invariant: silence counts only up to the time the socket was last drained, and local pauses do not count, so an overloaded or
+//! paused node never declares another DOWN. A node has two signs of life, UDP heartbeats and `ssid`'s replies, and is not
+//! declared DOWN for slowness while either arrives.
 
 use crate::heartbeat::{Heartbeat, Replay};
 use crate::path_probe::PathProbe;
@@ -36,51 +35,51 @@ use base::{Incarnation, NodeId, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// After so many heartbeats that did not come others are asked who has heard them.
+/// After this many missed heartbeats the master requests relayed ones from other nodes.
 const MISSED: u32 = 3;
 /// How long a link may take to work again after an outage as long as the failure timeout.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
 
-/// What is known about one other node.
+/// The observations of one other node.
 #[derive(Clone, Debug)]
 struct Peer {
     replay: Replay,
     heard: Time,
     linked: bool,
     condition: Option<Condition>,
-    /// Since when an answer is waited for.
+    /// Since when a reply has been awaited.
     answered: Time,
-    /// When its `ssid` last answered.
+    /// When the node's `ssid` last replied.
     witness: Option<Time>,
-    /// When it last said something on which it was granted a lease.
+    /// When the last message arrived for which the node was granted a lease.
     granted: Option<Time>,
-    /// Its supervisor may not know yet that this node hears it: it was not heard since this node came into the court.
+    /// No heartbeat has arrived since this node became a candidate, so the peer may not be sending here yet.
     unaimed: bool,
     hello: Option<Node>,
     /// The incarnation in the view, which `probe` is about.
     incarnation: u64,
     probe: PathProbe,
-    /// Its data daemon has failed, and has not worked since in any incarnation.
+    /// The node's data daemon has failed, and has not worked since in any incarnation.
     data_has_failed: bool,
 }
 
-/// What this node hears.
+/// This node's observations of all other nodes.
 #[derive(Clone, Debug)]
 pub struct Detector {
     timings: Timings,
     grace: Duration,
-    /// Everything that came before then has been heard or is lost.
+    /// Every heartbeat that arrived before this time has been read or lost.
     listened: Time,
     peers: BTreeMap<NodeId, Peer>,
 }
 
 impl Detector {
-    /// Starts to listen.
+    /// Creates a detector that tracks no nodes yet.
     pub fn new(timings: Timings, now: Time) -> Detector {
         Detector { timings, grace: Duration::ZERO, listened: now, peers: BTreeMap::new() }
     }
 
-    /// Keeps a silent node STALLED for so much longer before it is DOWN.
+    /// Sets the extra time that a silent node stays STALLED before it is DOWN.
     pub(crate) fn set_grace(&mut self, grace: Duration) {
         self.grace = grace;
     }
@@ -89,7 +88,7 @@ impl Detector {
         self.timings = timings;
     }
 
-    /// Keeps track of exactly the nodes in `rows`; the silence of a new one counts from now.
+    /// Tracks exactly the nodes in `rows`. A new node's silence counts from now.
     pub fn track<'a>(&mut self, rows: impl Iterator<Item = &'a Node> + Clone) {
         let listened = self.listened;
         for row in rows.clone() {
@@ -114,19 +113,19 @@ impl Detector {
         self.peers.retain(|id, _| rows.clone().any(|row| row.id == id.0));
     }
 
-    /// This node comes into the court: supervisors begin to serve it as soon as their daemons have told them.
+    /// Records that this node became a master candidate. Each `ssi-init` starts sending here once its daemon tells it to.
     pub fn attend(&mut self) {
         for peer in self.peers.values_mut() {
             (peer.heard, peer.unaimed) = (peer.heard.max(self.listened), true);
         }
     }
 
-    /// True while the supervisor of `node` was not heard since this node came into the court, and silence does not say yet that it hangs.
+    /// True if no heartbeat of `node` has arrived since this node became a candidate, and `hung_after` has not passed yet.
     pub fn awaits(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.unaimed && self.silence(peer) < self.timings.hung_after)
     }
 
-    /// Everything that the socket had at `at` was read, and gave `beats`. Gives those that say something new.
+    /// Records the heartbeats from draining the socket at `at`. Returns those that are not replays.
     pub fn heard(&mut self, beats: &[Heartbeat], at: Time) -> Vec<Heartbeat> {
         let away = at.since(self.listened);
         if away > self.timings.late_after {
@@ -146,12 +145,12 @@ impl Detector {
         fresh
     }
 
-    /// True if the supervisor of `node` is heard at the moment.
+    /// True if the heartbeats of `node` are currently arriving.
     pub fn hears(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| self.silence(peer) <= self.timings.interval * MISSED)
     }
 
-    /// The newest heartbeats that came here of these nodes.
+    /// The newest heartbeats received from these nodes, for relaying to the master.
     pub fn hearsay(&self, of: &[u32]) -> Vec<Hearsay> {
         let newest = of.iter().filter_map(|&node| {
             let peer = self.peers.get(&NodeId(node))?;
@@ -162,7 +161,7 @@ impl Detector {
         newest.collect()
     }
 
-    /// Another node hears these supervisors.
+    /// Records heartbeats that another node relayed.
     pub fn told(&mut self, hearsay: &[Hearsay]) {
         for heard in hearsay {
             let Some(peer) = self.peers.get_mut(&NodeId(heard.node)) else { continue };
@@ -174,7 +173,7 @@ impl Detector {
         }
     }
 
-    /// Nobody took answers here for `length`: nobody is blamed for that time.
+    /// Credits all peers with a local pause of `length`, during which no replies were read.
     pub fn was_away(&mut self, length: Duration) {
         for peer in self.peers.values_mut() {
             peer.answered = peer.answered + length;
@@ -193,7 +192,7 @@ impl Detector {
         }
     }
 
-    /// A node's `ssid` has said how it is.
+    /// Records the condition that a node's `ssid` reported.
     pub fn answered(&mut self, node: NodeId, condition: Condition, now: Time) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         (peer.answered, peer.witness) = (now, Some(now));
@@ -222,7 +221,7 @@ impl Detector {
         condition.is_some_and(|condition| condition.data_daemon() == DataDaemon::Failed)
     }
 
-    /// True if `node` must leave the cluster although it may be heard.
+    /// True if `node` must leave the cluster although its heartbeats may arrive.
     pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
         let limit = self.timings.stuck_after.max(self.timings.down_after + self.grace + RECONNECT_TIME);
         self.probe(node).failing_for() >= limit || self.lacks_data_daemon(node)
@@ -233,12 +232,12 @@ impl Detector {
         self.peers.get(&node)?.granted
     }
 
-    /// How the node in `row` last said it is, if its link still stands.
+    /// The condition that the node last reported, if its link is still up.
     pub fn condition(&self, row: &Node) -> Option<Condition> {
         self.peers.get(&row.node_id())?.condition
     }
 
-    /// A life of a node wants to be in the view.
+    /// Records a hello from an incarnation that wants to be in the view.
     pub fn hello(&mut self, node: NodeId, row: Node) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if peer.hello.as_ref().is_none_or(|known| row.incarnation >= known.incarnation) {
@@ -246,7 +245,7 @@ impl Detector {
         }
     }
 
-    /// This node has become master: what others reported to the last one is not known here.
+    /// Resets the reported conditions when this node becomes master, because it has not seen the reports to the previous one.
     pub fn ask_again(&mut self, now: Time) {
         for peer in self.peers.values_mut() {
             peer.condition = None;
@@ -255,13 +254,13 @@ impl Detector {
         }
     }
 
-    /// The row that a later life of the node in `row` has asked for.
+    /// The row that a later incarnation of this node sent in its hello.
     pub fn returning(&self, row: &Node) -> Option<&Node> {
         self.peers.get(&row.node_id())?.hello.as_ref().filter(|hello| hello.incarnation > row.incarnation)
     }
 
-    /// True if everything is there for the life described in `hello` to be UP: beats, a link, a path for large
-    /// packets, and a data daemon if that failed before.
+    /// True if the incarnation in `hello` has all it needs to be UP: heartbeats, a link, a path for large packets, and a data
+    /// daemon if that failed before.
     pub fn is_present(&self, hello: &Node) -> bool {
         self.peers.get(&hello.node_id()).is_some_and(|peer| {
             peer.linked
@@ -273,7 +272,7 @@ impl Detector {
         })
     }
 
-    /// What this node thinks of the life in `row`, which is UP or STALLED in the view.
+    /// This detector's verdict on the live incarnation in `row`.
     pub fn opinion(&self, row: &Node, now: Time) -> NodeState {
         let Some(peer) = self.peers.get(&row.node_id()) else { return row.state() };
         if self.is_over(peer, row.incarnation(), now) {
@@ -285,7 +284,7 @@ impl Detector {
         self.standing(row, hangs)
     }
 
-    /// How the life in `row` stands by its links and its own account, if it is not over; `hangs`: its `ssid` does not answer.
+    /// UP or STALLED, judged by the node's link and its own report. `hangs` is true if its `ssid` does not reply.
     pub fn standing(&self, row: &Node, hangs: bool) -> NodeState {
         let Some(peer) = self.peers.get(&row.node_id()) else { return row.state() };
         match peer.condition {
@@ -296,7 +295,7 @@ impl Detector {
         }
     }
 
-    /// True if the life in `row` will be over within `settle`, unless it is heard.
+    /// True if the incarnation in `row` will time out within `settle`, unless it shows a sign of life.
     pub fn is_fading(&self, row: &Node, now: Time) -> bool {
         self.peers.get(&row.node_id()).is_some_and(|peer| {
             let soon =
@@ -307,27 +306,27 @@ impl Detector {
         })
     }
 
-    /// True if a node may be granted a lease: not if it will be declared DOWN although it answers.
+    /// True if a node may be granted a lease: false if it will be declared DOWN although it replies.
     pub fn may_be_granted(&self, node: NodeId) -> bool {
         let Timings { down_after, hung_after, .. } = self.timings;
         self.peers.get(&node).is_some_and(|peer| self.silence(peer) + down_after < hung_after)
             && !self.is_unfit(node)
     }
 
-    /// A node is granted a lease on what it said at `at`.
+    /// Records that a node was granted a lease for the message received at `at`.
     pub fn grant(&mut self, node: NodeId, at: Time) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.granted = peer.granted.max(Some(at));
         }
     }
 
-    /// True if a later life than the one in `row` was heard: that one has ended.
+    /// True if a later incarnation has sent a heartbeat, so the one in `row` has ended.
     pub fn is_outlived(&self, row: &Node) -> bool {
         let newest = self.peers.get(&row.node_id()).and_then(|peer| peer.replay.incarnation());
         newest.is_some_and(|newest| newest > row.incarnation())
     }
 
-    /// True if the supervisor of the life in `row` was ever heard here.
+    /// True if this node has ever received a heartbeat of the incarnation in `row`, or a later one.
     pub fn has_heard(&self, row: &Node) -> bool {
         let newest = self.peers.get(&row.node_id()).and_then(|peer| peer.replay.incarnation());
         newest.is_some_and(|newest| newest >= row.incarnation())
@@ -338,7 +337,7 @@ impl Detector {
         self.peers.get(&node).is_some_and(|peer| peer.linked)
     }
 
-    /// How long ago the supervisor of `node` was heard (or waiting for it began).
+    /// The time since the last heartbeat of `node`, or since tracking began.
     pub fn heard_before(&self, node: NodeId, now: Time) -> Option<Duration> {
         self.peers.get(&node).map(|peer| now.since(peer.heard))
     }
@@ -357,7 +356,7 @@ impl Detector {
             true => self.timings.hung_after,
             false => self.timings.down_after,
         };
-        // It may serve until its lease is over, whatever else is heard or not.
+        // The node may serve until its lease expires, whatever else is observed.
         let leased = peer.granted.is_some_and(|at| now.since(at) < self.timings.down_after + self.grace);
         outlived || (self.silence(peer) >= patience + self.grace && !leased)
     }

@@ -1,4 +1,4 @@
-//! What a node thinks of another that is silent, away, slow, or heard by others only.
+//! Tests of the verdicts on nodes that are silent, absent, slow, or reachable only through others.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn detector() -> Detector {
     detector
 }
 
-/// Listens every 25 ms without hearing anything.
+/// Drains an empty socket every 25 ms.
 fn listen(detector: &mut Detector, from_ms: u64, to_ms: u64) {
     for at in (from_ms..=to_ms).step_by(25) {
         detector.heard(&[], Time(at * MS));
@@ -49,11 +49,11 @@ fn a_silent_supervisor_whose_ssid_answers_is_stalled_and_down_only_when_it_stays
         let opinion = detector.opinion(&row(NodeState::Up), Time(at * MS));
         assert_eq!(opinion, if at < 600 { NodeState::Up } else { NodeState::Stalled }, "{at} ms");
     }
-    // It beats again: nothing has happened.
+    // If heartbeats resume, the node is UP again.
     let mut resumed = detector.clone();
     resumed.heard(&[beat(1)], Time(3_000 * MS));
     assert_eq!(resumed.opinion(&row(NodeState::Stalled), Time(3_000 * MS)), NodeState::Up);
-    // Its ssid falls silent as well, or it never beats again.
+    // The node is DOWN if its ssid falls silent too, or if heartbeats never resume.
     let mut silent = detector.clone();
     silent.link(NodeId(2), false, Time(2_980 * MS));
     assert_eq!(silent.opinion(&row(NodeState::Stalled), Time(2_980 * MS)), NodeState::Down);
@@ -65,7 +65,7 @@ fn a_silent_supervisor_whose_ssid_answers_is_stalled_and_down_only_when_it_stays
 fn silence_while_we_were_away_does_not_count() {
     let mut detector = detector();
     listen(&mut detector, 0, 100);
-    // Paused for two seconds: the clock alone proves nothing, and the pause is given to the others.
+    // A local pause of two seconds is credited to the peers.
     assert_eq!(detector.opinion(&row(NodeState::Up), Time(1_900 * MS)), NodeState::Up);
     listen(&mut detector, 2_100, 2_100);
     assert_eq!(detector.opinion(&row(NodeState::Up), Time(1_900 * MS)), NodeState::Up);
@@ -94,7 +94,7 @@ fn a_lost_link_or_an_absent_data_daemon_is_stalled_until_it_reports_again() {
     assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(4 * MS)), NodeState::Up);
 }
 
-/// Its locks are in everybody's way. First it is granted no lease any more.
+/// The node's locks block all others, so it must go. The first step is to stop granting it leases.
 #[test]
 fn a_node_whose_ssid_stays_away_is_unfit_though_its_supervisor_beats() {
     let mut detector = detector();
@@ -107,7 +107,7 @@ fn a_node_whose_ssid_stays_away_is_unfit_though_its_supervisor_beats() {
         assert_eq!(detector.is_unfit(NodeId(2)), at == 18_000, "{at} ms");
         assert_eq!(detector.may_be_granted(NodeId(2)), at < 18_000, "{at} ms");
     }
-    // And if it is there in time, nothing has happened.
+    // A probe that passes in time restores the node.
     detector.probe_mut(NodeId(2)).unwrap().pass(Time(18_005 * MS));
     assert!(detector.may_be_granted(NodeId(2)));
 }
@@ -143,7 +143,7 @@ fn a_supervisor_that_others_hear_lives_as_long_as_they_do() {
         }
         assert_ne!(here.opinion(&row(NodeState::Up), Time(at * MS)), NodeState::Down, "{at} ms");
     }
-    // It dies. What is said of it again and again is no sign of life.
+    // The node dies. Relaying its last heartbeat repeatedly does not keep it alive.
     let down = (5_025..).step_by(25).find(|at| {
         listen(&mut here, *at, *at);
         listen(&mut there, *at, *at);

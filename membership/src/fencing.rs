@@ -1,17 +1,18 @@
-//! Fencing: making sure that a node which is DOWN can touch nothing shared any more.
+//! Fencing: ensuring that a DOWN node can no longer access shared resources.
 //!
-//! | part | owns |
+//! | module | role |
 //! |---|---|
-//! | [`device`] | what is configured: agents, levels, and the text that an agent reads |
-//! | [`fencer`] | pure: which agent runs for which node, what next when it fails, when a node is FENCED |
-//! | [`agent`] | runs one agent: a process, its time limit, its output |
-//! | `guard` | the task that runs the two for membership |
-//! | [`feeder`] | pure: whether this node's watchdog device is fed |
+//! | [`device`] | the configuration: agents, levels, and an agent's input |
+//! | [`fencer`] | pure state machine: which agent runs for which node, retries, and when a node is FENCED |
+//! | [`agent`] | runs one agent process, with a time limit and bounded output |
+//! | `task` | the tokio task that connects the fencer and the agents to membership |
+//! | [`feeder`] | pure state machine: whether this node's watchdog device is fed |
 //!
-//! An agent is any program that speaks as the stock `fence_*` programs do (ClusterLabs, FenceAgentAPI): it reads `key=value` lines, among
-//! them `action=off`, and ends with 0 if the node is off.
+//! An agent is any program with the interface of the stock `fence_*` programs (ClusterLabs, FenceAgentAPI): it reads `key=value`
+//! lines, including `action=off`, and exits with 0 if the node is off.
 //!
-//! Invariant: a node is called FENCED only after every device of one level has said so, or an operator has.
+//! Invariant: a node is FENCED only after every device of one level has succeeded, its watchdog must have reset it, or an
+//! operator has confirmed it.
 
 pub mod agent;
 pub mod device;

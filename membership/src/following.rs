@@ -1,4 +1,4 @@
-//! Views for a daemon that takes no part in the agreement: `ssid --data` follows the `ssid` of its node.
+//! Membership views for a daemon outside the Raft group: `ssid --data` follows the `ssid` of its node.
 
 use crate::history::History;
 use crate::peers;
@@ -12,17 +12,16 @@ use prost::Message as _;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 
-/// Follows the transitions that `control` knows, beginning with the table `first`, and tells `endpoint`
-/// the addresses of all peers and which of them are DOWN. The address of `control` must be known to `endpoint`. Goes on
-/// until nobody holds the history or a receiver of it; while `control` is away the last view stays. Must be called inside a
-/// tokio runtime.
+/// Follows the transitions of `control`, starting from the table `first`, and updates `endpoint` with all peers' addresses and
+/// DOWN states. `endpoint` must know the address of `control`. Runs until the history and all its receivers are dropped; while
+/// `control` is absent the last view stays. Must be called inside a tokio runtime.
 pub fn follow_transitions(endpoint: Endpoint, control: Peer, first: Table) -> History {
     apply(&endpoint, None, first.view());
     let history = History::new(first);
     let followed = history.clone();
     tokio::spawn(async move {
         let mut present = followed.view();
-        // The pause only matters while control does not answer: a request for what is new waits there.
+        // The request is a long poll, so this interval matters only while `control` is absent.
         let mut pace = tokio::time::interval(Duration::from_millis(50));
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while followed.is_watched() {

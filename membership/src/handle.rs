@@ -1,4 +1,4 @@
-//! What the rest of a daemon holds of membership.
+//! The membership API for the rest of the daemon.
 
 use crate::Error;
 use crate::command::{Act, Command, Describe, Drain, HoldShare, Life, LimitUser, Rename, ReturnPids};
@@ -16,12 +16,12 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-/// How long a change of the cluster may take to be agreed.
+/// The timeout for committing a change of the cluster table.
 pub const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
-/// Between two attempts while there is no master.
+/// The retry interval while there is no master.
 pub(crate) const ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A running membership. Clones are the same one.
+/// A handle to this node's running membership. Clones share it.
 #[derive(Clone)]
 pub struct Handle {
     shared: Arc<Shared>,
@@ -36,98 +36,98 @@ impl Handle {
         &self.shared
     }
 
-    /// This node's row, with its life and this run of its `ssid`.
+    /// This node's row, with its incarnation and the id of this run of `ssid`.
     pub fn local(&self) -> &Node {
         &self.shared.local
     }
 
-    /// The newest agreed view that this node knows.
+    /// The newest committed view known to this node.
     pub fn view(&self) -> Arc<View> {
         self.shared.history.view()
     }
 
-    /// Every agreed view from now on, in order; one who is slow sees the newest.
+    /// Watches the committed views, in order. A slow reader skips to the newest.
     pub fn watch(&self) -> watch::Receiver<Arc<View>> {
         self.shared.history.watch()
     }
 
-    /// Every transition behind `after`, each once and in order, with the view after it.
+    /// Streams every transition later than `after`, once and in order, each with the resulting view.
     pub fn transitions(&self, after: Epoch) -> Transitions {
         self.shared.history.transitions(after).until(self.shared.over.clone())
     }
 
-    /// The transitions that this node remembers, for who reads them in pages.
+    /// The transitions that this node retains, for paged reading.
     pub fn history(&self) -> History {
         self.shared.history.clone()
     }
 
-    /// Whether this node may serve. It may not while there is no master with a majority of the voters behind it.
+    /// This node's lease. It is not held while there is no master with a quorum.
     pub fn lease(&self) -> Lease {
         self.shared.lease.clone()
     }
 
-    /// How membership is; `None` if it has ended or is overloaded.
+    /// The membership status; `None` if membership has ended or is overloaded.
     pub async fn status(&self) -> Option<Status> {
         let (reply, status) = oneshot::channel();
         self.shared.inbox.try_send(Input::Status(reply)).ok()?;
         status.await.ok()
     }
 
-    /// Tells everybody whether `ssid --data` of this node is there; without it the node is STALLED.
+    /// Reports whether this node's `ssid --data` is available. Without it the node is STALLED.
     pub fn set_data_up(&self, up: bool) {
         self.shared.data_up.store(up, Ordering::Relaxed);
-        // Only to be looked at sooner: the next tick would see it too.
+        // Only speeds things up: the next tick would notice the flag too.
         let _ = self.shared.inbox.try_send(Input::Wake);
     }
 
-    /// Tells the master what has become of the data daemon. If it has failed, this node loses its lease and is declared DOWN.
+    /// Reports the data daemon's state to the master. If it has failed, this node loses its lease and is declared DOWN.
     pub fn set_data_daemon(&self, state: DataDaemon) {
         self.shared.data_daemon.store(state.into(), Ordering::Relaxed);
     }
 
-    /// Takes heartbeats that are signed with any of these keys, from now on.
+    /// Sets the keys with which incoming heartbeats may be signed.
     pub fn set_heartbeat_keys(&self, keys: Vec<[u8; 32]>) {
         *self.shared.keys.lock().unwrap_or_else(PoisonError::into_inner) = keys;
     }
 
-    /// Ends this node's life in the cluster: DOWN for everybody, its name and id kept. First its lease ends, as before any other DOWN.
+    /// Ends this incarnation: the node becomes DOWN, and keeps its name and id. Its lease ends first, as before any DOWN.
     ///
     /// # Errors
     /// [`Error::Undecided`] if there is no master with a majority in time.
     pub async fn leave(&self) -> Result<(), Error> {
         self.shared.leaving.store(true, Ordering::Release);
-        // Only to be looked at sooner: the next tick would see it too.
+        // Only speeds things up: the next tick would notice the flag too.
         let _ = self.shared.inbox.try_send(Input::Wake);
         let mut lease = self.lease();
         while lease.is_held() && lease.changed().await.is_some() {}
         self.decide(Act::Leave(self.life())).await.map(drop)
     }
 
-    /// Takes a spare block of pids for this node. It keeps the block, over its lives, until it gives it back.
+    /// Allocates a spare pid block to this node, which keeps it across incarnations until it returns it.
     ///
     /// # Errors
-    /// [`Error::Refused`] if this life is over, no block is left, or the node has the most that one may have; [`Error::Undecided`].
+    /// [`Error::Refused`] if this incarnation has ended, no block is left, or the node has the maximum; [`Error::Undecided`].
     pub async fn take_pids(&self) -> Result<PidBlock, Error> {
         self.decide(Act::TakePids(self.life())).await.map(|decided| PidBlock(granted(&decided)))
     }
 
-    /// Gives a spare block back: the kernel of this node has no task with an id of it.
+    /// Returns a spare pid block. No task on this node may have a pid in it.
     ///
     /// # Errors
-    /// [`Error::Refused`] if this life is over, or another node has the block; [`Error::Undecided`].
+    /// [`Error::Refused`] if this incarnation has ended, or another node has the block; [`Error::Undecided`].
     pub async fn return_pids(&self, block: PidBlock) -> Result<(), Error> {
         self.decide(Act::ReturnPids(ReturnPids { life: self.life(), block: block.0 })).await.map(drop)
     }
 
-    /// Takes a further range of object ids for this node, for good; its number ([`crate::ranges::object_ids`]).
+    /// Permanently allocates a range of object ids to this node, and returns its number ([`crate::ranges::object_ids`]).
     ///
     /// # Errors
-    /// [`Error::Refused`] if this life is over, or all ranges are given; [`Error::Undecided`].
+    /// [`Error::Refused`] if this incarnation has ended, or no range is left; [`Error::Undecided`].
     pub async fn take_objects(&self) -> Result<u32, Error> {
         self.decide(Act::TakeObjects(self.life())).await.map(|decided| granted(&decided))
     }
 
-    /// Says how many processes a user may have in the whole cluster; 0: as many as he likes.
+    /// Sets a user's cluster-wide process limit; 0 removes it.
     ///
     /// # Errors
     /// [`Error::Refused`] for root, or if too many users have a limit; [`Error::Undecided`].
@@ -135,11 +135,11 @@ impl Handle {
         self.decide(Act::LimitUser(LimitUser { uid, processes })).await.map(drop)
     }
 
-    /// Has this node hold so much of a user's limit, or what is free of it; gives the transition after which it does. Who wants less than it
-    /// held must have seen to it before that the user has no more here.
+    /// Sets this node's share of a user's limit to `processes`, or to as much as is free, and returns the epoch at which that
+    /// holds. Before lowering a share, the caller must ensure that the user has no more processes than that here.
     ///
     /// # Errors
-    /// [`Error::Refused`] if this life is over; [`Error::Undecided`]: it may come to pass all the same.
+    /// [`Error::Refused`] if this incarnation has ended; [`Error::Undecided`], after which the change may still commit.
     pub async fn hold_share(&self, uid: u32, processes: u32) -> Result<Epoch, Error> {
         let decided = self.decide(Act::HoldShare(HoldShare { life: self.life(), uid, processes })).await?;
         Ok(Epoch(decided.outcome.map_or(0, |outcome| outcome.number)))
@@ -149,7 +149,7 @@ impl Handle {
         Life { node: self.shared.local.id, life: self.shared.local.incarnation }
     }
 
-    /// Takes a node that is DOWN out of the table for good. One that votes is replaced first.
+    /// Permanently removes a DOWN node from the table. A voter is replaced first.
     ///
     /// # Errors
     /// [`Error::Refused`] if it is alive or unknown, [`Error::Undecided`] without a master in time.
@@ -157,15 +157,15 @@ impl Handle {
         self.decide(Act::Remove(node.0)).await.map(drop)
     }
 
-    /// Gives a node another name.
+    /// Renames a node.
     ///
     /// # Errors
-    /// [`Error::Refused`] if that is no name, or another's; [`Error::Undecided`].
+    /// [`Error::Refused`] if the name is invalid or in use; [`Error::Undecided`].
     pub async fn rename(&self, node: NodeId, name: &str) -> Result<(), Error> {
         self.decide(Act::Rename(Rename { node: node.0, name: name.into() })).await.map(drop)
     }
 
-    /// Says whether something new may be placed on a node.
+    /// Drains or undrains a node. No new work is placed on a drained node.
     ///
     /// # Errors
     /// [`Error::Refused`] if there is no such node; [`Error::Undecided`].
@@ -173,16 +173,16 @@ impl Handle {
         self.decide(Act::Drain(Drain { node: node.0, drained })).await.map(drop)
     }
 
-    /// Writes something down about a node, for everybody to read in its row; an empty value takes the key away.
+    /// Sets a property in a node's row. An empty value removes the key.
     ///
     /// # Errors
-    /// [`Error::Refused`] if it is too long or too much; [`Error::Undecided`].
+    /// [`Error::Refused`] if the property is too long, or the node has too many; [`Error::Undecided`].
     pub async fn set_info(&self, node: NodeId, key: &str, value: &str) -> Result<(), Error> {
         let property = Some(Property { key: key.into(), value: value.into() });
         self.decide(Act::Describe(Describe { node: node.0, property })).await.map(drop)
     }
 
-    /// Says how many nodes shall keep the log of the table: 1, 3, 5 or 7. The change follows by itself.
+    /// Sets the desired number of voters: 1, 3, 5 or 7. The master reconfigures in the background.
     ///
     /// # Errors
     /// [`Error::Refused`] for another number; [`Error::Undecided`].
@@ -190,7 +190,8 @@ impl Handle {
         self.decide(Act::WantVoters(wanted)).await.map(drop)
     }
 
-    /// Says up to how many nodes the master hears and reaches every node itself: 3 to 256. In a larger cluster the nodes watch one another.
+    /// Sets the largest cluster size, 3 to 256, at which the master monitors every node directly. A larger cluster uses observer
+    /// mode.
     ///
     /// # Errors
     /// [`Error::Refused`] for another number; [`Error::Undecided`].
@@ -206,34 +207,34 @@ impl Handle {
         self.decide(Act::Timeouts(timeouts)).await.map(drop)
     }
 
-    /// Has `new` keep the log of the table in the place of `old`; done on return.
+    /// Replaces the voter `old` by `new`, and waits until that is done.
     ///
     /// # Errors
-    /// [`Error::Refused`] if `old` does not, or `new` cannot; [`Error::Undecided`].
+    /// [`Error::Refused`] if `old` is not a voter, or `new` cannot become one; [`Error::Undecided`].
     pub async fn replace_voter(&self, old: NodeId, new: NodeId) -> Result<(), Error> {
         self.change(Ask::Replace(Replace { old: old.0, new: new.0 })).await.map(drop)
     }
 
-    /// Waits for the end of this node's membership and says why.
+    /// Waits until this node's membership ends, and returns the reason.
     pub async fn ended(&self) -> Ended {
         let mut ended = self.shared.ended.clone();
         let seen = ended.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
         seen.unwrap_or_else(|| Ended::Failed("its thread was stopped".into()))
     }
 
-    /// Ends the threads within a tick; the cluster is told nothing.
+    /// Stops the threads within one tick, without notifying the cluster.
     pub fn stop(&self) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         let _ = self.shared.inbox.try_send(Input::Wake);
     }
 
-    /// Has the table changed, once, however often it is asked for.
+    /// Commits an operation exactly once, across retries.
     pub(crate) async fn decide(&self, act: Act) -> Result<Decided, Error> {
         let command = Some(Command { at_ms: 0, act: Some(act) });
         self.change(Ask::Change(Change { command, session: random_number(), forwarded: false })).await
     }
 
-    /// Has a change decided, by whoever is master.
+    /// Sends a change request to the current master, with retries.
     pub(crate) async fn change(&self, ask: Ask) -> Result<Decided, Error> {
         let local = self.shared.local.node_id();
         let deadline = Instant::now() + CHANGE_DEADLINE;
@@ -249,7 +250,7 @@ impl Handle {
             }
             match answer.and_then(|answer| answer.say) {
                 Some(Say::Decided(decided)) => return Ok(decided),
-                // A leave that was carried out, whose answer was lost.
+                // The leave was committed, but its reply was lost.
                 Some(Say::Evicted(_)) if self.shared.leaving.load(Ordering::Relaxed) => {
                     return Ok(Decided::default());
                 }

@@ -1,4 +1,4 @@
-//! The heartbeat of a node's supervisor: one small datagram that proves itself.
+//! The UDP heartbeat that a node's `ssi-init` sends: one small authenticated datagram.
 //!
 //! All integers little-endian:
 //!
@@ -8,9 +8,9 @@
 //!  | "SSIh"| u8 = 1  |          | u32  | u64         | u64      | 16 bytes              |
 //! ```
 //!
-//! The code is the first half of HMAC-SHA256 under the cluster key over a fixed label, the cluster's name (its length
-//! as u32 in front) and all that stands before it. Invariant: whoever decodes one holds a datagram that somebody with the
-//! key of *this* cluster made; [`Replay`] adds that it was not seen before.
+//! The code is the first half of HMAC-SHA256, under the cluster key, over a fixed label, the cluster's name (prefixed by its
+//! length as u32) and the preceding bytes. Invariant: a decoded heartbeat was made by a holder of *this* cluster's key;
+//! [`ReplayGuard`] also rejects one that was seen before.
 
 mod echo;
 
@@ -21,7 +21,7 @@ use base::{Incarnation, NodeId};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-/// Bytes of one datagram.
+/// The size of a heartbeat datagram.
 pub const HEARTBEAT_BYTES: usize = SIGNED_BYTES + CODE_BYTES;
 
 const MAGIC: [u8; 4] = *b"SSIh";
@@ -30,14 +30,14 @@ const LABEL: &[u8] = b"ssi heartbeat 1";
 const SIGNED_BYTES: usize = 28;
 const CODE_BYTES: usize = 16;
 
-/// "This life of this node goes on."
+/// A sign of life from one incarnation of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Who lives.
+    /// The sending node.
     pub node: NodeId,
-    /// Which life of it.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// Grows with every datagram of this life.
+    /// Increases with every datagram of this incarnation.
     pub sequence: u64,
 }
 
@@ -47,7 +47,7 @@ impl Heartbeat {
         seal(self.bytes(MAGIC), key, cluster)
     }
 
-    /// All that is signed.
+    /// The signed bytes.
     fn bytes(&self, magic: [u8; 4]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(ECHO_BYTES);
         bytes.extend_from_slice(&magic);
@@ -58,7 +58,7 @@ impl Heartbeat {
         bytes
     }
 
-    /// The heartbeat in a datagram.
+    /// Verifies and decodes a datagram.
     ///
     /// # Errors
     /// [`Error::Heartbeat`] for anything that a holder of the key did not make for this cluster.
@@ -75,14 +75,14 @@ impl Heartbeat {
     }
 }
 
-/// Signs what a datagram says.
+/// Appends the authentication code.
 fn seal(mut bytes: Vec<u8>, key: &[u8; 32], cluster: &str) -> Vec<u8> {
     let code = signature(&bytes, key, cluster).finalize().into_bytes();
     bytes.extend_from_slice(&code[..CODE_BYTES]);
     bytes
 }
 
-/// What a datagram of `LENGTH` bytes says, if it is of this kind, and a holder of the key made it for this cluster.
+/// Checks a datagram's length, magic and authentication code, and returns its signed bytes.
 fn open<'a, const LENGTH: usize>(
     bytes: &'a [u8],
     magic: [u8; 4],
@@ -115,14 +115,14 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     field
 }
 
-/// The last heartbeat taken from one node: an older one is a replay (or was overtaken) and proves nothing.
+/// Replay protection for one node: rejects a heartbeat that is not newer than the last one accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Replay {
     newest: Option<(Incarnation, u64)>,
 }
 
 impl Replay {
-    /// True if `heartbeat` is newer than all before; it is then the newest.
+    /// Accepts and records `heartbeat` if it is newer than all earlier ones.
     pub fn admit(&mut self, heartbeat: &Heartbeat) -> bool {
         let stamp = (heartbeat.incarnation, heartbeat.sequence);
         let fresh = self.newest.is_none_or(|newest| stamp > newest);
@@ -132,12 +132,12 @@ impl Replay {
         fresh
     }
 
-    /// The life and the number of the newest.
+    /// The incarnation and sequence number of the newest heartbeat.
     pub fn newest(&self) -> Option<(Incarnation, u64)> {
         self.newest
     }
 
-    /// The newest life heard of.
+    /// The newest incarnation seen.
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.newest.map(|(incarnation, _)| incarnation)
     }

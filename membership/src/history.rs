@@ -1,7 +1,7 @@
-//! The history: the newest view and the transitions that led to it, for everybody in a daemon who wants to know.
+//! The newest membership view and the transitions that led to it, shared within a daemon.
 //!
-//! Invariant: whoever waits on [`Transitions`] sees every transition behind his starting point, once and in order, or is
-//! told that it lies too far back.
+//! Invariant: a reader of [`Transitions`] gets every transition after its starting point, once and in order, or an error if they
+//! are no longer kept.
 
 use crate::table::{Feed, Table};
 use crate::transition::Transition;
@@ -13,10 +13,10 @@ use tokio::sync::watch;
 /// Why there is no next transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Missed {
-    /// What lies before this number is forgotten here: begin again with the present view.
+    /// The requested transition is no longer kept. Restart from the current view.
     #[error("transitions before {oldest} are no longer kept; restart from the current membership view")]
     TooOld {
-        /// The oldest that is still known.
+        /// The oldest transition that is still kept.
         oldest: u64,
     },
     /// Membership of this node has ended.
@@ -24,7 +24,7 @@ pub enum Missed {
     Ended,
 }
 
-/// The newest view and how it came about. Clones are the same one.
+/// The newest view and its recent transitions. Clones share them.
 #[derive(Clone)]
 pub struct History {
     shared: Arc<Shared>,
@@ -47,7 +47,7 @@ impl History {
         self.shared.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes in what has happened; gives the new view, if there is one.
+    /// Applies an update, and returns the new view if there is one.
     pub fn take(&self, feed: &Feed) -> Option<Arc<View>> {
         let mut table = self.table_locked();
         if !table.take(feed) {
@@ -59,12 +59,12 @@ impl History {
         Some(view)
     }
 
-    /// The table as it is now.
+    /// A copy of the current table.
     pub fn table(&self) -> Table {
         self.table_locked().clone()
     }
 
-    /// What somebody lacks who knows everything up to `after`.
+    /// The update for a reader that has everything up to epoch `after`.
     pub fn feed(&self, after: u64) -> Feed {
         self.table_locked().feed(after)
     }
@@ -74,22 +74,22 @@ impl History {
         self.shared.views.borrow().clone()
     }
 
-    /// The newest view, and being told of newer ones.
+    /// Watches the newest view.
     pub fn watch(&self) -> watch::Receiver<Arc<View>> {
         self.shared.views.clone()
     }
 
-    /// True while somebody else holds this history, or watches it.
+    /// True while another clone or a watcher of this history exists.
     pub(crate) fn is_watched(&self) -> bool {
         Arc::strong_count(&self.shared) > 1 || self.shared.out.receiver_count() > 1
     }
 
-    /// Every transition behind `after`.
+    /// Streams every transition later than `after`.
     pub fn transitions(&self, after: Epoch) -> Transitions {
         Transitions { history: self.clone(), views: self.watch(), after: after.0, view: None, ended: None }
     }
 
-    /// The transition `number` and the view after it, made from `before` where that is at hand.
+    /// Transition `number` and the resulting view, which is derived from `before` if possible.
     fn step(&self, number: u64, before: Option<View>) -> Result<Option<(Arc<Transition>, View)>, Missed> {
         let table = self.table_locked();
         if number > table.view().epoch {
@@ -107,7 +107,7 @@ impl History {
     }
 }
 
-/// The transitions behind some point, one by one.
+/// A stream of transitions from a starting epoch.
 pub struct Transitions {
     history: History,
     views: watch::Receiver<Arc<View>>,
@@ -117,21 +117,21 @@ pub struct Transitions {
 }
 
 impl Transitions {
-    /// Ends with [`Missed::Ended`] when `ended` says so.
+    /// Makes the stream end with [`HistoryError::Ended`] once `ended` is true.
     #[must_use]
     pub fn until(mut self, ended: watch::Receiver<bool>) -> Transitions {
         self.ended = Some(ended);
         self
     }
 
-    /// The next transition and the view after it; waits for one. Cancel safe.
+    /// Waits for the next transition, and returns it with the resulting view. Cancel safe.
     ///
     /// # Errors
-    /// [`Missed::TooOld`]: it is forgotten here (at most [`HISTORY_MAX`](crate::table::HISTORY_MAX) are kept);
-    /// [`Missed::Ended`].
+    /// [`HistoryError::TooOld`] if it is no longer kept (at most [`HISTORY_MAX`](crate::table::HISTORY_MAX) are);
+    /// [`HistoryError::Ended`].
     pub async fn next(&mut self) -> Result<Arc<(Transition, View)>, Missed> {
         loop {
-            // Marked as seen before looking: what comes after the look wakes us.
+            // Mark the view as seen before checking, so that any later change wakes this task.
             self.views.borrow_and_update();
             let number = self.after.saturating_add(1);
             if let Some((step, view)) = self.history.step(number, self.view.clone())? {
@@ -143,7 +143,7 @@ impl Transitions {
         }
     }
 
-    /// The number of the last one seen.
+    /// The number of the last transition returned.
     pub fn seen(&self) -> Epoch {
         Epoch(self.after)
     }

@@ -1,4 +1,4 @@
-//! Becoming a node: the first table of a new cluster, and asking to be in one.
+//! Creating a cluster's first table, and joining an existing cluster.
 
 use crate::command::{Act, Command};
 use crate::handle::ATTEMPT_INTERVAL;
@@ -19,12 +19,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Where in a node's state directory the log of the table is.
+/// The directory of the table's Raft log, within a node's state directory.
 pub fn log_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("clms")
 }
 
-/// Writes the first view of a new cluster, whose node 1 is `first` (its id is ignored), and founds its log.
+/// Writes the first view of a new cluster, whose node 1 is `first` (its id is ignored), and creates its Raft log.
 ///
 /// # Errors
 /// [`Error::Refused`] if there is a table already, or if `first` or `pid_region` cannot be used; [`Error::Store`];
@@ -68,11 +68,11 @@ pub fn init_table_with(
     Ok(view)
 }
 
-/// Asks the cluster, through any member that listens at `seed`, to take this machine in as `row` (its id is ignored).
-/// The node is DOWN in the view until its membership is started. Asking again with the same name gives the same id.
+/// Joins the cluster as `row` (its id is ignored), through the member at `seed`. The node is DOWN in the view until its
+/// membership starts. Joining again under the same name gives the same id.
 ///
 /// # Errors
-/// [`Error::Refused`] with the cluster's reason; [`Error::Undecided`] if nobody decided in time.
+/// [`Error::Refused`] with the cluster's reason; [`Error::Undecided`] if the join was not committed in time.
 pub async fn join(
     endpoint: &Endpoint,
     seed: SocketAddr,
@@ -103,7 +103,7 @@ pub async fn join(
                 Some(Say::Refused(why)) => return Err(Error::Refused(why)),
                 _ => last = format!("the cluster of {seed} has no quorum"),
             },
-            // A member that is starting offers nothing yet; every other refusal is final.
+            // A member that is starting has no services yet; every other refusal is final.
             Err(error @ fabric::Error::Refused { why, .. }) if why != fabric::Refusal::NoService => {
                 return Err(Error::Refused(error.to_string()));
             }
@@ -112,7 +112,7 @@ pub async fn join(
     }
 }
 
-/// A log without a table is what is left of another cluster, or of an attempt that failed.
+/// Removes the Raft log. Without a table it is left over from another cluster, or from a failed attempt.
 pub(crate) fn remove_leftover(state_dir: &Path) -> Result<(), Error> {
     let path = log_dir(state_dir);
     match std::fs::remove_dir_all(&path) {
@@ -123,7 +123,7 @@ pub(crate) fn remove_leftover(state_dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// Writes the view that [`join`] gave, for [`Membership::start`](crate::Membership::start).
+/// Saves the view that [`join`] returned, for [`Membership::start`](crate::Membership::start).
 ///
 /// # Errors
 /// [`Error::Store`].
@@ -134,18 +134,18 @@ pub fn persist_joined(state_dir: &Path, view: &View) -> Result<(), Error> {
     saved::save(state_dir, &Table::from_view(view.clone()))
 }
 
-/// The newest agreed table on disk: the view and the last transitions.
+/// The newest committed table on disk: the view and the last transitions.
 ///
 /// # Errors
-/// No table, or a damaged one.
+/// The table is missing or corrupt.
 pub fn saved_table(state_dir: &Path) -> Result<Table, Error> {
     saved::load(state_dir)
 }
 
-/// The newest agreed view on disk, for verbs that work without a daemon.
+/// The newest committed view on disk, for commands that work without a daemon.
 ///
 /// # Errors
-/// No table, or a damaged one.
+/// The table is missing or corrupt.
 pub fn saved_view(state_dir: &Path) -> Result<View, Error> {
     Ok(saved::load(state_dir)?.view().clone())
 }

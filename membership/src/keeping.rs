@@ -1,8 +1,8 @@
-//! The disk's thread (`ssi-clms-disk`): the store of the log, and the file `table`.
+//! The disk thread (`ssi-clms-disk`), which writes the Raft store and the file `table`.
 //!
-//! Invariant: orders are carried out in their order, and what is told to be safe is; all that waits is made safe by one sync.
-//! After the first failure of the store nothing more is written to it. The log goes first: it is what a transition waits for. The file may be
-//! a little older than what was published, so it is written when some transitions have come together.
+//! Invariant: operations run in order, a write is reported only once it is durable, and one sync covers all queued writes. After
+//! the store's first failure nothing more is written to it. The log has priority, because transitions wait for it. The file may
+//! lag the published table, so several transitions share one write.
 
 use crate::core::Event;
 use crate::log_disk::LogDisk;
@@ -14,29 +14,28 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The file `table` is written so long after a transition.
+/// The delay between a transition and writing the file `table`.
 const SAVE_AFTER: Duration = Duration::from_millis(250);
 
-/// What the thread is told.
+/// A unit of work for the disk thread.
 pub(crate) enum Work {
     Log(Order),
     Table(Box<Table>),
 }
 
-/// What saves the table.
+/// A callback that saves the table.
 pub type Save = Box<dyn FnMut(&Table) -> Result<(), crate::Error> + Send>;
 
-/// Who has the disk: the thread's own.
+/// The state of the disk thread.
 pub(crate) struct Keeper<D> {
     pub(crate) store: Store<D>,
     pub(crate) me: Member,
-    /// Saves the table.
     pub(crate) save: Save,
     pub(crate) shared: Arc<Shared>,
 }
 
 impl Keeper<LogDisk> {
-    /// Starts the thread; it ends when the sender is gone.
+    /// Starts the thread, which exits when the returned sender is dropped.
     pub(crate) fn start(self, on_thread_start: fn()) -> std::io::Result<(Sender<Work>, JoinHandle<()>)> {
         let (orders, ordered) = channel();
         let thread = std::thread::Builder::new().name("ssi-clms-disk".into()).spawn(move || {
@@ -77,19 +76,19 @@ impl Keeper<LogDisk> {
 }
 
 impl<D: Disk> Keeper<D> {
-    /// It is only what the next start begins with: if it fails, the next transition is another chance.
+    /// The file is only a cache for the next start, so a failure is logged and the next transition retries.
     pub(crate) fn save(&mut self, table: &Table) {
         if let Err(error) = (self.save)(table) {
             tracing::warn!("{error}");
         }
     }
 
-    /// If the core is gone, nobody need know.
+    /// Sends an event to the core's thread, unless that has exited.
     fn tell(&self, event: Event) {
         drop(self.shared.inbox.send(Input::Event(event)));
     }
 
-    /// Carries out what is there, then makes all of it safe at once; gives the newest table, if there is one.
+    /// Executes all queued jobs, then syncs once. Returns the newest table among them, if any.
     pub(crate) fn carry_out(
         &mut self,
         first: Work,
@@ -100,7 +99,7 @@ impl<D: Disk> Keeper<D> {
         while let Some(work) = next {
             match work {
                 Work::Log(order) => ticket = self.obey(order)?.or(ticket),
-                // Only the newest is of use.
+                // Only the newest table needs saving.
                 Work::Table(newest) => table = Some(newest),
             }
             next = more();

@@ -1,6 +1,7 @@
-//! The lease: whether this node may serve at this moment.
+//! This node's lease: whether it may serve now.
 //!
-//! Invariant: it is looked up on the clock, not told by a thread: a node that was paused finds it gone.
+//! Invariant: every check compares the expiry with the clock and depends on no other thread, so a node that was paused finds its
+//! lease expired.
 
 use crate::clock::Clock;
 use base::Time;
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// This node's lease. Clones are the same one.
+/// This node's lease. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Lease {
     until: Arc<AtomicU64>,
@@ -17,7 +18,7 @@ pub struct Lease {
     clock: Clock,
 }
 
-/// The side that knows.
+/// The side that sets the lease's expiry.
 #[derive(Debug)]
 pub struct Lessor {
     until: Arc<AtomicU64>,
@@ -25,43 +26,43 @@ pub struct Lessor {
 }
 
 impl Lease {
-    /// A lease that is not held, and the one who can say otherwise.
+    /// Creates an expired lease and its writer.
     pub fn new() -> (Lessor, Lease) {
         Lease::on(Clock::default())
     }
 
-    /// The same, by this clock.
+    /// As [`Lease::new`], on the given clock.
     pub fn on(clock: Clock) -> (Lessor, Lease) {
         let until = Arc::new(AtomicU64::new(0));
         let (out, held) = watch::channel(false);
         (Lessor { until: until.clone(), held: out }, Lease { until, held, clock })
     }
 
-    /// True if this node may serve now: grant a lock, write to what is shared.
+    /// True if this node may serve now, such as by granting a lock or writing to shared storage.
     pub fn is_held(&self) -> bool {
         !self.left().is_zero()
     }
 
-    /// For how long it may still serve; zero: it may not.
+    /// The time left on the lease; zero if it has expired.
     pub fn left(&self) -> Duration {
         Time(self.until.load(Ordering::Acquire)).since(self.clock.now())
     }
 
-    /// Waits until the lease is gained, shortened or lost, and says whether it is held; `None`: membership of this node has ended.
-    /// It is told by a thread that may be late: before serving ask [`Lease::is_held`].
+    /// Waits until the lease is gained, shortened or lost, and returns whether it is held; `None` once membership has ended. The
+    /// notification may be late, so check [`Lease::is_held`] before serving.
     pub async fn changed(&mut self) -> Option<bool> {
         self.held.changed().await.ok()?;
         Some(*self.held.borrow_and_update())
     }
 
-    /// Waits until the lease is held; `false`: membership of this node has ended.
+    /// Waits until the lease is held. Returns `false` once membership has ended.
     pub async fn wait(&mut self) -> bool {
         self.held.wait_for(|held| *held).await.is_ok()
     }
 }
 
 impl Lessor {
-    /// The lease goes until then; `None`: it is over.
+    /// Sets the expiry; `None` ends the lease.
     pub fn set(&self, until: Option<Time>) {
         let end = until.map_or(0, |until| until.0);
         let is_shortened = self.until.swap(end, Ordering::Release) > end;

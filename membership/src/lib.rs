@@ -1,10 +1,10 @@
-//! CLMS: who is in the cluster.
+//! Cluster membership (OpenSSI's CLMS).
 //!
-//! Owns the cluster table: which nodes there are, which life of each, and whether it is UP, STALLED, DOWN or FENCED; its
-//! numbered transitions; detection by heartbeats and links; leases; join, leave, removal.
+//! Owns the cluster table: the nodes, their incarnations, and whether each is UP, STALLED, DOWN or FENCED. Also provides its
+//! numbered transitions, failure detection, leases, and joining, leaving and removal.
 //!
-//! Invariant: every node sees the same transitions in the same order and without holes. A life of a node that was DOWN in
-//! an agreed view is never UP again, and its lease was over before it was DOWN.
+//! Invariant: every node sees the same transitions, in the same order and without gaps. An incarnation that was DOWN in a
+//! committed view is never UP again, and its lease expired before it was DOWN.
 //!
 //! [`Core`] is the pure state machine (`handle(now, event) -> effects`); see docs/design/membership.md.
 

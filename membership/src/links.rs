@@ -1,13 +1,13 @@
-//! Links: what the fabric says about connections to other `ssid`s, as events for the core.
+//! Forwards the fabric's link events for other `ssid`s to the core.
 //!
-//! Invariant: no change of a link is lost; where the fabric had too many to tell, all are looked at anew.
+//! Invariant: no link change is lost. If the fabric's event queue overflows, the state of all links is read again.
 
 use crate::core::Event;
 use crate::shell::{Inbox, Input};
 use fabric::{Endpoint, LinkEvent, Peer, Role};
 use std::sync::mpsc;
 
-/// Tells the core of links to other `ssid`s, until the endpoint or the core is gone.
+/// Forwards link events until the endpoint or the core is gone.
 pub(crate) async fn watch(endpoint: Endpoint, inbox: Inbox) {
     let mut links = endpoint.links();
     let mut missed = true;
@@ -34,7 +34,7 @@ pub(crate) async fn watch(endpoint: Endpoint, inbox: Inbox) {
     }
 }
 
-/// None once the core is gone. A link event must not be lost, so a full inbox is waited for.
+/// Returns `None` once the core is gone. Waits if the inbox is full, because a link event must not be lost.
 async fn tell_link(inbox: &Inbox, peer: Peer, linked: bool) -> Option<()> {
     if peer.role != Role::Control {
         return Some(());

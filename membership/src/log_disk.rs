@@ -1,7 +1,7 @@
-//! The directory of the cluster table's log. A write that finds the disk full waits for room.
+//! The directory of the cluster table's log. A write that finds the disk full waits for space.
 //!
-//! To Raft that is a slow disk: the member acknowledges nothing meanwhile, and a master hands over. The node keeps its
-//! lease and learns the views from the master, as nodes without a vote do.
+//! To Raft that is a slow disk: the member acknowledges nothing meanwhile, and a master transfers leadership. The node keeps its
+//! lease and gets its views from the master, as non-voters do.
 
 use bytes::Bytes;
 use replog::{Directory, Disk};
@@ -14,7 +14,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct LogDisk {
     directory: Directory,
-    /// Ends the wait with the error.
+    /// Once set, a waiting write returns its error.
     stopping: Arc<AtomicBool>,
 }
 
@@ -79,7 +79,7 @@ impl Disk for LogDisk {
         self.with_room(|directory| directory.truncate(name, length))
     }
 
-    /// Never repeated: the second attempt would succeed without writing anything.
+    /// Never retried: a second sync would succeed without writing anything.
     fn sync(&mut self, name: &str) -> io::Result<()> {
         self.directory.sync(name)
     }

@@ -1,7 +1,7 @@
-//! What the log says: the table after all agreed entries, and who has been answered what.
+//! The Raft state machine: the cluster table, and the session table that deduplicates requests.
 //!
-//! Invariant: the same entries in the same order make the same machine, also through a snapshot; a request that is in the
-//! log twice is carried out once. What this version does not know it does not pass over: it would differ from the others.
+//! Invariant: the same entries in the same order produce the same state, also through a snapshot; a request that is in the log
+//! twice is executed once. An unknown command is never skipped, because this member would then diverge.
 
 use crate::command::{Command, Outcome};
 use crate::table::{HISTORY_MAX, Table};
@@ -9,17 +9,17 @@ use bytes::Bytes;
 use prost::Message;
 use replog::{Index, Origin, Sessions, Turn};
 
-/// The state machine.
+/// The replicated state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Machine {
-    /// The table.
+    /// The cluster table.
     pub table: Table,
-    /// The place of the last entry that is in it.
+    /// The index of the last applied entry.
     pub index: Index,
     sessions: Sessions,
 }
 
-/// [`Machine`] in a snapshot.
+/// The encoding of a `TableMachine` in a snapshot.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Resting {
     #[prost(bytes = "bytes", tag = "1")]
@@ -29,7 +29,8 @@ struct Resting {
 }
 
 impl Machine {
-    /// Carries out an agreed command; `None`, and nothing is changed, if a later version has written it: this one does not know what it means.
+    /// Applies a committed command. Returns `None`, and changes nothing, if a later version wrote a command that this one does
+    /// not know.
     pub fn apply(&mut self, index: Index, origin: Option<Origin>, command: &[u8]) -> Option<Outcome> {
         let command = Command::decode(command).ok().filter(|command| command.act.is_some())?;
         self.index = index;
@@ -40,22 +41,22 @@ impl Machine {
                 self.sessions.done(origin, index, outcome.encode_to_vec().into());
                 outcome
             }
-            // Its own words come back; they decode.
+            // This machine encoded the stored outcome, so it decodes.
             Turn::Repeat(outcome) => Outcome::decode(outcome).unwrap_or_default(),
             Turn::Stale => Outcome { refused: "superseded by a later request".into(), ..Outcome::default() },
         })
     }
 
-    /// The machine as bytes.
+    /// Encodes the state for a snapshot.
     pub fn encode(&self) -> Bytes {
         let (table, sessions) = (self.table.encode(HISTORY_MAX).into(), self.sessions.encode().into());
         Resting { table, sessions }.encode_to_vec().into()
     }
 
-    /// The machine from a snapshot that was made after `index`. No bytes are the machine before the first entry.
+    /// Decodes a snapshot made after `index`. Empty bytes give the initial state.
     ///
     /// # Errors
-    /// What is wrong with the bytes, as a sentence.
+    /// A description of what is wrong with the bytes.
     pub fn decode(index: Index, bytes: Bytes) -> Result<Machine, String> {
         if bytes.is_empty() {
             return Ok(Machine { index, ..Machine::default() });
@@ -99,7 +100,7 @@ mod tests {
     #[test]
     fn what_a_later_version_has_written_changes_nothing() {
         let mut machine = Machine::default();
-        // Field 4,000, which no act has.
+        // Field 4,000, which no operation uses.
         for later in [&[0x08, 1, 0x82, 0xfa, 1, 0][..], b"nonsense"] {
             assert_eq!(machine.apply(Index(3), None, later), None);
             assert_eq!(machine, Machine::default());

@@ -1,23 +1,23 @@
-//! The master's proof that it can exchange large packets with a node.
+//! Path probes: the master's check that it can exchange large packets with a node.
 //!
-//! Heartbeats are small and go one way. They arrive from a node that receives nothing, and over a path that drops packets of
-//! the interface's MTU. So now and then the master pads its message, and the node its reply. Both travel on the fabric, which
-//! goes round a single bad link.
+//! Heartbeats are small and go one way. They still arrive from a node that receives nothing, or over a path that drops packets of
+//! the interface's MTU. So the master periodically pads its message, and the node pads its reply. Both use the fabric, which
+//! routes around a single bad link.
 
 use base::Time;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// More than a jumbo frame.
+/// Larger than a jumbo frame.
 pub(crate) const PADDING: Bytes = Bytes::from_static(&[0; 10_000]);
-/// Between two attempts, where no other message goes to the node.
+/// The retry interval for a node that gets no other message from the master.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The probes of one node.
+/// The probe state of one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathProbe {
     passed: Option<Time>,
-    /// The last attempt since then.
+    /// The last attempt since a probe passed.
     sent: Option<Time>,
     failing_for: Duration,
 }
@@ -46,7 +46,7 @@ impl PathProbe {
         *self = PathProbe { passed: Some(now), ..PathProbe::default() };
     }
 
-    /// When the last one passed.
+    /// When the last probe passed.
     pub fn passed(&self) -> Option<Time> {
         self.passed
     }

@@ -1,13 +1,12 @@
-//! What a view means to an endpoint: where its peers are, and which of them fail at once.
+//! Applies a membership view to a fabric endpoint: peer addresses, and which peers are DOWN.
 
 use crate::wire::{Node, View};
 use base::NodeId;
 use fabric::{Endpoint, Peer, Role};
 use std::net::SocketAddr;
 
-/// Tells `endpoint`, which belongs to node `me`, the addresses that `view` has and `before` has not, and forgets nodes that only
-/// `before` has. An address that did not change is not told again: a node that is back may be elsewhere ([`reach`]), and no view
-/// shows that yet.
+/// Gives `endpoint`, which belongs to node `me`, the addresses that changed between `before` and `view`, and forgets removed
+/// nodes. An unchanged address is not set again, because a rejoining node may have moved ([`reach`]) before any view shows it.
 pub(crate) fn apply(endpoint: &Endpoint, me: NodeId, before: Option<&View>, view: &View) {
     for row in &view.nodes {
         let known = before.and_then(|before| before.node(row.node_id()));
@@ -28,7 +27,7 @@ pub(crate) fn apply(endpoint: &Endpoint, me: NodeId, before: Option<&View>, view
     }
 }
 
-/// Tells `endpoint` where a node is that no view shows there yet.
+/// Gives `endpoint` the addresses of a node that no view has yet.
 pub(crate) fn reach(endpoint: &Endpoint, row: &Node) {
     set_addresses(endpoint, row);
     endpoint.keep_connected(control(row.node_id()));

@@ -5,8 +5,8 @@
 //!  | "SSIp" request, "SSIr" reply | token | microseconds since 1970 |
 //! ```
 //!
-//! It needs no key, because machines that have not joined and ordinary users send it. So a reply is no larger than
-//! its request, is never answered itself, and reveals only the time.
+//! It needs no key, because ordinary users and machines that have not joined send it. So a reply is no larger than its request,
+//! never triggers another reply, and reveals only the time.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,48 +1,49 @@
-//! Limits of users over the whole cluster, and which node holds what share of them.
+//! Cluster-wide process limits of users, and each node's share of them.
 //!
 //! ```text
 //!   limit of a user = free + share of node 1 + share of node 2 + ...
 //! ```
 //!
-//! Each node's kernel enforces its share, so nobody is asked when a process starts. A node takes more before it runs short, and gives back.
+//! Each node's kernel enforces its share, so starting a process needs no message. A node requests more before it runs short, and
+//! returns what it does not need.
 //!
-//! Invariant: the shares of a user are never more than his limit, and only a living life has one: who is DOWN has no processes.
+//! Invariant: a user's shares never exceed the limit, and only live incarnations hold one, since a DOWN node has no processes.
 
 use base::NodeId;
 use std::collections::BTreeMap;
 
-/// Users that may have a limit.
+/// The maximum number of users with a limit.
 pub const LIMITS_MAX: usize = 1_024;
-/// Stands in the place of a node for the limit itself.
+/// The node id under which the limit itself is stored.
 const WHOLE: u32 = 0;
 
 /// A user's limit, or a node's share of it.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Portion {
-    /// The user.
+    /// The user id.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
-    /// The node; 0: this is the limit.
+    /// The node id, or 0 for the limit itself.
     #[prost(uint32, tag = "2")]
     pub node: u32,
-    /// Processes, their threads counted one by one, as fork(2) counts.
+    /// The number of processes. Each thread counts, as for fork(2).
     #[prost(uint32, tag = "3")]
     pub processes: u32,
 }
 
-/// A portion that changed.
+/// A change of a limit or share.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct PortionChange {
-    /// The user.
+    /// The user id.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
-    /// The node; 0: the limit.
+    /// The node id, or 0 for the limit itself.
     #[prost(uint32, tag = "2")]
     pub node: u32,
-    /// Processes before; 0: there was no such portion.
+    /// The old value; 0 if there was none.
     #[prost(uint32, tag = "3")]
     pub before: u32,
-    /// Processes after; 0: there is none.
+    /// The new value; 0 if there is none.
     #[prost(uint32, tag = "4")]
     pub after: u32,
 }
@@ -50,7 +51,7 @@ pub struct PortionChange {
 /// All limits and shares.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Quotas {
-    /// By user, then by node.
+    /// Sorted by user, then by node.
     #[prost(message, repeated, tag = "1")]
     pub portions: Vec<Portion>,
 }
@@ -61,7 +62,7 @@ impl Quotas {
         place.map_or(0, |at| self.portions[at].processes)
     }
 
-    /// How many processes a user may have; `None`: as many as he likes.
+    /// A user's process limit; `None` if there is none.
     pub fn limit(&self, uid: u32) -> Option<u32> {
         Some(self.portion(uid, WHOLE)).filter(|limit| *limit > 0)
     }
@@ -72,7 +73,7 @@ impl Quotas {
         limits.map(|limit| (limit.uid, limit.processes))
     }
 
-    /// What a node may let a user have.
+    /// A node's share of a user's limit.
     pub fn share(&self, uid: u32, node: NodeId) -> u32 {
         if node.0 == WHOLE { 0 } else { self.portion(uid, node.0) }
     }
@@ -83,16 +84,16 @@ impl Quotas {
         shares.map(|share| (NodeId(share.node), share.processes))
     }
 
-    /// What no node has of a user's limit.
+    /// The part of a user's limit that no node holds.
     pub fn free(&self, uid: u32) -> u32 {
         let given: u32 = self.shares(uid).map(|(_, share)| share).sum();
         self.portion(uid, WHOLE).saturating_sub(given)
     }
 
-    /// Gives a user a limit, another one, or none (0). Shares that are too large for it become smaller alike.
+    /// Sets a user's limit, or removes it (0). Shares that exceed the new limit shrink proportionally.
     ///
     /// # Errors
-    /// Why not, as a sentence.
+    /// The reason for the refusal.
     pub(crate) fn set_limit(&mut self, uid: u32, processes: u32) -> Result<(), String> {
         if uid == 0 {
             return Err("root cannot be limited: the nodes depend on its processes".into());
@@ -110,14 +111,14 @@ impl Quotas {
         Ok(())
     }
 
-    /// Gives a node the share that it wants, or what is free of it.
+    /// Sets a node's share to `wanted`, or to as much as is free, and returns it.
     pub(crate) fn hold(&mut self, uid: u32, node: NodeId, wanted: u32) -> u32 {
         let granted = wanted.min(self.free(uid) + self.share(uid, node));
         self.put(uid, node.0, granted);
         granted
     }
 
-    /// Takes the shares of these nodes back.
+    /// Frees the shares of the nodes for which `is_over` holds.
     pub(crate) fn forget(&mut self, is_over: impl Fn(NodeId) -> bool) {
         self.portions.retain(|portion| portion.node == WHOLE || !is_over(NodeId(portion.node)));
     }
@@ -132,7 +133,7 @@ impl Quotas {
         }
     }
 
-    /// What leads from these to `after`.
+    /// The differences between these quotas and `after`.
     pub(crate) fn changes_to(&self, after: &Quotas) -> Vec<PortionChange> {
         let mut changes: BTreeMap<(u32, u32), (u32, u32)> = BTreeMap::new();
         for old in &self.portions {
@@ -145,14 +146,14 @@ impl Quotas {
         differ.map(|((uid, node), (before, after))| PortionChange { uid, node, before, after }).collect()
     }
 
-    /// Takes a change on; its reverse takes it back.
+    /// Applies a change. Applying its reverse undoes it.
     pub(crate) fn set(&mut self, change: &PortionChange) {
         self.put(change.uid, change.node, change.after);
     }
 }
 
 impl PortionChange {
-    /// What takes it back.
+    /// The change that undoes this one.
     pub(crate) fn reverse(self) -> PortionChange {
         PortionChange { before: self.after, after: self.before, ..self }
     }

@@ -1,29 +1,29 @@
-//! Ranges of numbers that nodes own: spare blocks of pids, and ranges of object ids.
+//! Id ranges that nodes own: spare pid blocks and object id ranges.
 //!
 //! | | pids | object ids |
 //! |---|---|---|
 //! | a range | block `b`: 1,024 ids from `b * 1024` | range `r`: 2^40 ids from `r << 40` |
-//! | belongs to | a node, as its home region does: a later life has them too | a node, for good: the objects stay on its disk |
-//! | given | from the top of all pids down, above the home region of the node that joined last | upwards from 0 |
-//! | given back | by a living life of the node that has it, when no process bears an id of it | never |
+//! | owner | a node, across incarnations, like its home region | a node, permanently: the objects stay on its disk |
+//! | allocated | downwards from the highest pid, above the home region of the newest node | upwards from 0 |
+//! | returned | by a live incarnation of the owner, when no pid in it is in use | never |
 //!
-//! Invariant: a number is in one range that one node has, or in none. A block changes hands only when its holder's kernel has no task with an id
-//! of it. So no two processes of one number: every process that left its origin has a shadow there which bears the number as long as it
-//! lives. A dead node's blocks wait for its later life, as its home region does; the blocks of a node that was removed stay its own,
-//! like its number: nobody gets them.
+//! Invariant: an id belongs to at most one node. A block changes owner only when its owner's kernel has no task with a pid in it.
+//! So no two processes share a pid, because every process that left its origin node has a shadow there that holds the pid while
+//! it lives. A dead node's blocks wait for its next incarnation, like its home region. A removed node's blocks are never reused,
+//! like its id.
 
 use base::regions::{PID_BLOCK, PID_BLOCKS};
 use base::{NodeId, ObjectId, Pid, PidBlock};
 use std::ops::Range;
 
-/// Spare blocks that one node may have.
+/// The maximum number of spare pid blocks per node.
 pub const PID_BLOCKS_MAX: usize = 64;
-/// Ranges of object ids that the cluster may have given.
+/// The maximum number of object id ranges in a cluster.
 pub const OBJECT_RANGES_MAX: usize = 4_096;
-/// Bits of an object id that count within a range.
+/// The number of low bits of an object id that index within its range.
 pub const OBJECT_RANGE_BITS: u32 = 40;
 
-/// Who has which range.
+/// The owners of all allocated ranges.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Ranges {
     /// Spare blocks of pids, by number.
@@ -34,30 +34,30 @@ pub struct Ranges {
     pub objects: Vec<Grant>,
 }
 
-/// One range, and who has it.
+/// One range and its owner.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Grant {
     /// The number of the range.
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// The node; it may have been removed since.
+    /// The owning node, which may have been removed since.
     #[prost(uint32, tag = "2")]
     pub node: u32,
 }
 
-/// One range that changed hands.
+/// A change of one range's owner.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct RangeChange {
-    /// Its number.
+    /// The number of the range.
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// It is a range of object ids; otherwise a block of pids.
+    /// True for an object id range, false for a pid block.
     #[prost(bool, tag = "2")]
     pub objects: bool,
-    /// Who had it; 0: nobody.
+    /// The old owner; 0 for none.
     #[prost(uint32, tag = "3")]
     pub before: u32,
-    /// Who has it; 0: nobody.
+    /// The new owner; 0 for none.
     #[prost(uint32, tag = "4")]
     pub after: u32,
 }
@@ -69,12 +69,12 @@ pub fn object_ids(number: u32) -> Range<u64> {
 }
 
 impl Ranges {
-    /// The node that has the spare block with `pid`.
+    /// The node that owns the spare block containing `pid`.
     pub fn pid_holder(&self, pid: Pid) -> Option<NodeId> {
         holder(&self.pids, PidBlock::of(pid).0)
     }
 
-    /// The node that gives out `object`.
+    /// The node that allocates `object`.
     pub fn object_holder(&self, object: ObjectId) -> Option<NodeId> {
         holder(&self.objects, u32::try_from(object.0 >> OBJECT_RANGE_BITS).ok()?)
     }
@@ -89,18 +89,18 @@ impl Ranges {
         self.objects.iter().filter(move |grant| grant.node == node.0).map(|grant| grant.number)
     }
 
-    /// The blocks that may be given while `taken` ids from 0 on are home regions or node-local: those above them, but none of the
-    /// lower half of all pids, which further nodes find free.
+    /// The blocks available for allocation when the first `taken` pids are home regions or node-local. The lower half of all pids
+    /// is excluded too, to leave room for new nodes.
     pub fn pool(taken: u32) -> Range<u32> {
         taken.div_ceil(PID_BLOCK).max(PID_BLOCKS / 2)..PID_BLOCKS
     }
 
-    /// The highest block of the pool that nobody has.
+    /// The highest unallocated block of the pool.
     pub(crate) fn free_block(&self, taken: u32) -> Option<PidBlock> {
         Ranges::pool(taken).rev().find(|number| holder(&self.pids, *number).is_none()).map(PidBlock)
     }
 
-    /// True if a block reaches into these ids.
+    /// True if an allocated pid block overlaps `ids`.
     pub fn touches(&self, ids: &Range<u32>) -> bool {
         self.pids
             .iter()
@@ -108,14 +108,14 @@ impl Ranges {
             .any(|block| !block.is_empty() && block.start < ids.end && ids.start < block.end)
     }
 
-    /// What leads from these to `after`.
+    /// The differences between these ranges and `after`.
     pub(crate) fn changes_to(&self, after: &Ranges) -> Vec<RangeChange> {
         let mut changes = differences(&self.pids, &after.pids, false);
         changes.extend(differences(&self.objects, &after.objects, true));
         changes
     }
 
-    /// Takes a change on; its reverse takes it back.
+    /// Applies a change. Applying its reverse undoes it.
     pub(crate) fn set(&mut self, change: &RangeChange) {
         let grants = if change.objects { &mut self.objects } else { &mut self.pids };
         let grant = (change.after != 0).then_some(Grant { number: change.number, node: change.after });
@@ -129,7 +129,7 @@ impl Ranges {
 }
 
 impl RangeChange {
-    /// The way back.
+    /// The change that undoes this one.
     pub(crate) fn reverse(&self) -> RangeChange {
         RangeChange { before: self.after, after: self.before, ..*self }
     }

@@ -1,6 +1,6 @@
-//! The heartbeat receiver: a thread of its own (`ssi-heartbeat`) that does nothing but read all that has come and say so
-//! with the time, at least once in [`Timings::tick`](crate::Timings). It decides nothing. After a few datagrams it rests for half a tick, and
-//! has what came meanwhile at once: the core is not woken for each.
+//! The heartbeat receiver thread (`ssi-heartbeat`). It drains the socket and reports the heartbeats and the time to the core, at
+//! least once per [`Timings::tick`](crate::Timings), and decides nothing. After a small batch it sleeps for half a tick, so that
+//! the core is not woken for each datagram.
 
 use crate::Error;
 use crate::callers::Callers;
@@ -16,17 +16,17 @@ use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
 
-/// Bytes of the socket's buffer as it is asked for; the kernel doubles them.
+/// The requested size of the socket buffer; the kernel doubles it.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The least that the kernel counts for a datagram in that buffer.
+/// The minimum that the kernel charges to that buffer for a datagram.
 const DATAGRAM_COST_MIN: usize = 512;
-/// Datagrams read before the core is told: as many as the buffer can hold. So whatever had arrived before the reading
-/// began has been read after it, even while a flood keeps the socket from ever being empty.
+/// The maximum datagrams read per report: as many as the buffer can hold. So everything that arrived before the read began is in
+/// the batch, even while a flood keeps the socket from ever being empty.
 const BATCH_MAX: usize = 2 * BUFFER_BYTES / DATAGRAM_COST_MIN;
-/// After more datagrams at once than this there is no rest: the buffer must not overflow.
+/// After a batch larger than this the thread does not sleep, so that the buffer cannot overflow.
 const CALM_MAX: usize = BATCH_MAX / 8;
 
-/// What the thread needs.
+/// The state of the receiver thread.
 pub(crate) struct Receiver {
     pub(crate) callers: Arc<Callers>,
     pub(crate) inbox: Inbox,
@@ -51,14 +51,14 @@ impl Receiver {
             let tick = *self.callers.tick.lock().unwrap_or_else(PoisonError::into_inner);
             let timeout = Timespec { tv_sec: 0, tv_nsec: i64::from(tick.subsec_nanos()) };
             let mut waiting = [PollFd::new(&self.callers.socket, PollFlags::IN)];
-            // An interrupted wait is as good as one that ran out: the socket is read in any case.
+            // An interrupted wait is treated like a timeout: the socket is read in any case.
             let _ = poll(&mut waiting, Some(&timeout));
-            // The time before reading: what comes while we are kept from the processor after it is not overlooked.
+            // Take the time before reading, so that datagrams that arrive during a later preemption do not count as missing.
             let at = clock::now();
             let read = self.drain(&mut beats);
             let heard = Event::Heard { beats: std::mem::take(&mut beats), at };
             let told = self.inbox.try_send(Input::Event(heard));
-            // The core is behind: it hears of these with the next ones.
+            // The core's inbox is full, so report these with the next batch.
             if let Err(TrySendError::Full(Input::Event(Event::Heard { beats: unheard, .. }))) = told {
                 beats = unheard;
             }
@@ -69,9 +69,9 @@ impl Receiver {
         }
     }
 
-    /// Reads what has come; gives how many datagrams that were, also those that are no heartbeats.
+    /// Reads the pending datagrams, and returns their number, including invalid ones.
     fn drain(&self, beats: &mut Vec<Heartbeat>) -> usize {
-        // One byte more than a heartbeat has, so that a longer datagram is seen to be longer.
+        // One spare byte, to detect an oversized datagram.
         let mut datagram = [0; HEARTBEAT_BYTES + 1];
         for read in 0..BATCH_MAX {
             match self.callers.socket.recv_from(&mut datagram) {
@@ -85,11 +85,11 @@ impl Receiver {
                         self.callers.note(&beat, from);
                         beats.push(beat);
                     }
-                    // Anybody can send datagrams: not worth a line each in the log.
+                    // Any host can send datagrams, so log these only at debug level.
                     Err(error) => tracing::debug!("{error}"),
                 },
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return read,
-                // A pending ICMP error of another socket's doing; the next call reads on.
+                // A pending ICMP error from an earlier send; keep reading.
                 Err(_) => {}
             }
         }
@@ -98,7 +98,7 @@ impl Receiver {
 }
 
 impl Receiver {
-    /// While the cluster's key changes, a heartbeat may be signed with either.
+    /// During a rekey, a heartbeat may be signed with either key.
     fn decode(&self, datagram: &[u8]) -> Result<Heartbeat, Error> {
         let keys = self.callers.keys.lock().unwrap_or_else(PoisonError::into_inner);
         let mut outcome = Err(Error::Heartbeat("there is no key"));
@@ -112,7 +112,7 @@ impl Receiver {
     }
 }
 
-/// Asks the kernel to run this thread before ordinary ones; without the right to it is as it was.
+/// Sets this thread to nice -10, if permitted.
 pub(crate) fn prefer_this_thread() {
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), -10);
 }

@@ -10,8 +10,8 @@ use std::path::Path;
 /// Added to the epoch, so that it exceeds any that a lost node has seen. Fencing tokens derive from it.
 const EPOCH_GAP: u64 = 1 << 20;
 
-/// Starts a new log from this node's saved table, with `local` as the only voter, at the addresses of that row. All
-/// nodes keep their numbers, and are DOWN. It can be repeated.
+/// Starts a new log from this node's saved table, with `local` as the only voter, at the addresses of that row. All nodes keep
+/// their ids, and are DOWN. Safe to repeat.
 ///
 /// # Errors
 /// No table, one without this node, or a state directory that cannot be written.

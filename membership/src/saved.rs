@@ -1,14 +1,14 @@
-//! The table as a node last knew it, on its disk: what it starts with, and what `ssi` and `ssid --data` read without asking.
-//! One small file, replaced as a whole. What a voter promises is in the log's store beside it, in `clms/`.
+//! The file that caches a node's last known table. The node starts from it, and `ssi` and `ssid --data` read it without
+//! contacting `ssid`. It is small and replaced atomically. The Raft state is stored beside it, in `clms/`.
 //!
 //! ```text
 //!  0       4             8            12          20                     20 + length
-//!  | magic | version u32 | length u32 | check u64 | table (tagged) ...   |
+//!  | magic | version u32 | length u32 | check u64 | table (protobuf) ... |
 //!  | "SSIt"| 2           |            |           |                      |
 //! ```
 //!
-//! Little-endian. `check` is the first 8 bytes of SHA-256 over the table. Invariant: the file is a whole old table
-//! or a whole new one, whatever happens when; and once [`save`] has returned it is the new one.
+//! Little-endian. `check` is the first 8 bytes of SHA-256 over the table. Invariant: after any crash the file holds a complete
+//! old or new table, and the new one once [`save`] has returned.
 
 use crate::Error;
 use crate::table::Table;
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: [u8; 4] = *b"SSIt";
 const VERSION: u32 = 2;
-/// Transitions that are kept in it, for those who wait for the next one over a restart of the daemon.
+/// The transitions kept in the file, so that readers can resume after a daemon restart.
 const TRANSITIONS_MAX: usize = 256;
 const HEADER_BYTES: usize = 20;
 
@@ -32,7 +32,7 @@ pub fn path(state_dir: &Path) -> PathBuf {
 /// Replaces the file; durable on return.
 ///
 /// # Errors
-/// [`Error::Store`]; the old table is then still whole.
+/// [`Error::Store`]; the old table is then intact.
 pub fn save(state_dir: &Path, table: &Table) -> Result<(), Error> {
     let path = path(state_dir);
     write_whole(state_dir, &path, &encode(table)).map_err(|source| Error::Store {
@@ -45,7 +45,7 @@ pub fn save(state_dir: &Path, table: &Table) -> Result<(), Error> {
 /// Reads the file.
 ///
 /// # Errors
-/// [`Error::NoTable`] if there is none, [`Error::Store`] if it cannot be read, [`Error::Damaged`] if it is not whole.
+/// [`Error::NoTable`] if there is none, [`Error::Store`] if it cannot be read, [`Error::Damaged`] if it is corrupt.
 pub fn load(state_dir: &Path) -> Result<Table, Error> {
     let path = path(state_dir);
     match std::fs::read(&path) {

@@ -1,4 +1,4 @@
-//! The service MEMBERSHIP: takes requests of peers to the core, and passes on to the master what only it can decide.
+//! The MEMBERSHIP fabric service: passes peers' requests to the core, and forwards join requests to the master.
 
 use crate::core::Event;
 use crate::shell::{Input, Shared};
@@ -13,17 +13,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long a request for a newer view waits for one before it is answered with the present one.
+/// How long a long poll for a newer view waits before it returns an empty update.
 pub const NEWER_WAIT: Duration = Duration::from_secs(4);
-/// The deadline of a change that is passed on to the master.
+/// The timeout of a change that is forwarded to the master.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(2);
 
-/// A message of the log that could not be sent for so long is worth nothing any more.
+/// A one-way message that cannot be sent within this time is obsolete, and is dropped.
 const SEND_DEADLINE: Duration = Duration::from_millis(500);
-/// The number of the table's log among a node's logs.
+/// The log id of the cluster table's Raft group.
 const LOG: u64 = 0;
 
-/// Answers requests.
+/// The handler of the MEMBERSHIP service.
 pub(crate) struct Desk {
     shared: Arc<Shared>,
 }
@@ -46,7 +46,7 @@ impl Desk {
         };
         let answer = self.shared.ask_core(from, request).await;
         match (change, &answer.say) {
-            // Only a machine that is no node yet cannot ask the master itself.
+            // Forward only for a machine that is not a node yet, and so cannot reach the master itself.
             (Some(change), Some(Say::NotMaster(master))) if *master != 0 && from.0 == 0 => {
                 let ask = Ask::Change(Change { forwarded: true, ..change });
                 self.shared.ask_peer(NodeId(*master), ask).await.unwrap_or(answer)
@@ -55,19 +55,19 @@ impl Desk {
         }
     }
 
-    /// What is new since `epoch`; nothing, if that does not happen for a while.
+    /// Waits for transitions after `epoch`. Returns an empty update on timeout.
     async fn news(&self, epoch: u64) -> Feed {
         let mut views = self.shared.history.watch();
-        // Running out of time is an answer too.
+        // A timeout is not an error.
         let _ = tokio::time::timeout(NEWER_WAIT, views.wait_for(|view| view.epoch > epoch)).await;
         self.shared.history.feed(epoch)
     }
 
-    /// A message of another voter's log.
+    /// Passes a Raft message to the core.
     fn take_log(&self, from: Peer, bytes: Bytes) {
         match replog::wire::decode(bytes) {
             Ok((LOG, envelope)) if envelope.from.node == from.node && from.role == Role::Control => {
-                // A full inbox loses it as a cut link would.
+                // A full inbox drops the message, like a lossy link.
                 let _ = self.shared.inbox.try_send(Input::Event(Event::Log(envelope)));
             }
             Ok((_, envelope)) => tracing::warn!("{from} claims to be {}", envelope.from),
@@ -82,7 +82,7 @@ impl Service for Desk {
         if let Ok(Request { ask: Some(Ask::Log(bytes)), .. }) = &mut decoded
             && from.node != NEWCOMER
         {
-            // Taken in here, so that they stay in their order.
+            // Queue Raft messages synchronously, to keep their order.
             self.take_log(from, std::mem::take(bytes));
             return Reply::Now(Message {
                 head: Say::Nothing(()).answer().encode_to_vec().into(),
@@ -100,7 +100,7 @@ impl Service for Desk {
 }
 
 impl Shared {
-    /// Asks this node's core.
+    /// Sends a request to this node's core, and waits for the reply.
     pub(crate) async fn ask_core(&self, from: NodeId, request: Request) -> Answer {
         let (reply, answer) = oneshot::channel();
         if self.inbox.try_send(Input::Request { from, request, reply }).is_err() {
@@ -109,7 +109,7 @@ impl Shared {
         answer.await.unwrap_or_else(|_| Say::Refused("this node's membership has ended".into()).answer())
     }
 
-    /// Asks another node's core; `None` if it cannot be reached.
+    /// Sends a request to another node's core; `None` if it cannot be reached.
     pub(crate) async fn ask_peer(&self, node: NodeId, ask: Ask) -> Option<Answer> {
         let request = self.request(ask);
         let message = Message { head: Bytes::from(request.encode_to_vec()), bulk: Bytes::new() };
@@ -119,18 +119,18 @@ impl Shared {
         Answer::decode(call.await.ok()?.head).ok()
     }
 
-    /// A request in this node's name.
+    /// Builds a request from this node.
     pub(crate) fn request(&self, ask: Ask) -> Request {
         let epoch = self.history.view().epoch;
         Request { sender: self.local.id, incarnation: self.local.incarnation, epoch, ask: Some(ask) }
     }
 
-    /// Says something to another voter's log. It may be lost; logs repeat what matters.
+    /// Sends a Raft message. It may be lost; Raft retransmits what it needs.
     pub(crate) fn send_log(&self, envelope: &Envelope) {
         self.tell(envelope.to.node, &self.request(Ask::Log(replog::wire::encode(LOG, envelope).into())));
     }
 
-    /// Sends what nobody answers, and what may be lost. All that goes to one node goes in one order: in the log a sign of life that overtakes
+    /// Sends a one-way message, which may be lost. All messages to one node stay in order, because a Raft heartbeat that overtook
     /// entries would look like a gap.
     pub(crate) fn tell(&self, node: NodeId, request: &Request) {
         let message = Message { head: Bytes::from(request.encode_to_vec()), bulk: Bytes::new() };

@@ -1,4 +1,4 @@
-//! The shell: runs the core on a thread of its own (`ssi-membership`) with a real clock, disk and fabric.
+//! The runtime: drives the core on its own thread (`ssi-membership`) with a real clock, disk and fabric.
 //!
 //! ```text
 //!  ssi-heartbeat --Heard--+
@@ -7,8 +7,8 @@
 //!  ssi-clms-disk --Stored-+                             +--> ssi-clms-disk: log, table
 //! ```
 //!
-//! Invariant: effects are carried out in their order by one thread, which waits for nothing but its inbox; if the log's
-//! disk fails this node's membership ends, because it could break its word.
+//! Invariant: one thread executes the effects in order, and blocks only on its inbox. If the log's disk fails, this node's
+//! membership ends, because it could no longer keep Raft's guarantees.
 
 mod driven;
 mod inbox;
@@ -44,13 +44,13 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::task::Waker;
 use tokio::sync::watch;
 
-/// A snapshot of the table is made when the log behind the last one weighs so many bytes.
+/// The Raft log size, in bytes, that triggers a snapshot.
 const SNAPSHOT_AFTER_BYTES: usize = 1 << 20;
 
-/// What membership is told when it starts.
+/// The settings for starting membership.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node's row as it should appear: its id, how it is reached, what it gives, and its present life.
+    /// This node's row as it should appear: its id, addresses, resources and current incarnation.
     pub local: Node,
     /// The directory that holds the file `table` and the log's store `clms/`.
     pub state_dir: PathBuf,
@@ -60,25 +60,25 @@ pub struct Config {
     pub cluster: String,
     /// See [`Timings`].
     pub timings: Timings,
-    /// How nodes that are DOWN are fenced, when this node is master; empty: they are not.
+    /// How this node fences DOWN nodes when it is master. If empty, no agents run.
     pub fencing: Plan,
-    /// Called first by each thread that detection depends on: to ask the kernel for a better place than nice -10, which
-    /// they ask for themselves.
+    /// Called first on each thread that failure detection depends on, to raise its priority beyond the nice -10 that it requests
+    /// itself.
     pub on_thread_start: fn(),
 }
 
-/// Why this node's membership is over.
+/// Why this node's membership ended.
 #[derive(Clone, Debug)]
 pub enum Ended {
-    /// This life was declared DOWN in this view: end its processes; a later life rejoins when it starts.
+    /// This view declared the incarnation DOWN. Its processes must be killed; the node rejoins as a new incarnation.
     Evicted(Arc<View>),
-    /// It left.
+    /// The node left the cluster.
     Left,
-    /// It cannot go on (its disk fails); start again.
+    /// Membership cannot continue, as after a disk failure, and must be restarted.
     Failed(String),
 }
 
-/// What threads, tasks and handles share.
+/// The state shared by membership's threads, tasks and handles.
 pub(crate) struct Shared {
     pub(crate) local: Node,
     pub(crate) endpoint: Endpoint,
@@ -90,14 +90,15 @@ pub(crate) struct Shared {
     pub(crate) stopping: Arc<AtomicBool>,
     pub(crate) leaving: AtomicBool,
     pub(crate) data_up: AtomicBool,
-    /// A [`DataDaemon`].
+    /// A `DataDaemonState`.
     pub(crate) data_daemon: AtomicI32,
     /// The keys with which heartbeats may be signed.
     pub(crate) keys: Arc<Mutex<Vec<[u8; 32]>>>,
 }
 
 impl Shared {
-    /// What is shared, who fills it, and what comes into the inbox. Whoever drives the core himself is woken by `bell`.
+    /// Creates the shared state, its publishers and the inbox's receiver. A simulation passes its own clock, and a waker for new
+    /// inputs.
     pub(crate) fn new(
         local: Node,
         endpoint: Endpoint,
@@ -133,8 +134,8 @@ impl Shared {
 pub struct Membership;
 
 impl Membership {
-    /// Starts membership from the table in the state directory. Must be called inside a tokio runtime, which carries
-    /// its messages. The node rejoins by itself if the table knows an earlier life of it.
+    /// Starts membership from the table in the state directory. Must be called inside a tokio runtime, which carries its
+    /// messages. The node rejoins automatically if the table has an earlier incarnation of it.
     ///
     /// # Errors
     /// No table, a damaged one, one without this node, or a thread that cannot be started.
@@ -188,7 +189,7 @@ impl Membership {
     }
 }
 
-/// Opens the store of the log. Every node has one: it may be asked to vote at any time.
+/// Opens or creates the Raft store. Every node has one, because it may become a voter at any time.
 fn open_log(
     dir: &Path,
     node: NodeId,
@@ -208,7 +209,7 @@ fn open_log(
     }
 }
 
-/// A life that the cluster has outlived already would only be told so, again and again.
+/// Refuses an incarnation older than the table's, which would only be evicted repeatedly.
 fn check_life(view: &View, local: &Node) -> Result<(), Error> {
     let known = view.node(local.node_id()).map_or(0, |row| row.incarnation);
     if local.incarnation < known {
@@ -217,7 +218,7 @@ fn check_life(view: &View, local: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-/// A number that differs between runs of a daemon; if the machine gives no randomness, the time does.
+/// A random number, or the time if the kernel provides no randomness.
 pub(crate) fn random_number() -> u64 {
     getrandom::u64().unwrap_or_else(|_| {
         let since = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

@@ -1,13 +1,13 @@
 //! The cluster table as a state machine: commands in, transitions out.
 //!
 //! ```text
-//!   Command --apply--> Outcome, and at most one Transition --advance--> the next View
-//!                      Feed (transitions, or a whole view) --take-----> the same View, elsewhere
+//!   Command --apply--> CommandOutcome, and at most one Transition --advance--> the next View
+//!                      TableUpdate (transitions, or a whole view) --take-----> the same View, on another node
 //! ```
 //!
-//! Invariants: a command that changes anything makes exactly one transition, whose number is one more than the last; one
-//! that changes nothing or is refused makes none. The same commands make the same table. The last [`HISTORY_MAX`]
-//! transitions are part of the table.
+//! Invariants: a command that changes anything makes exactly one transition, numbered one more than the last; one that changes
+//! nothing or is refused makes none. The same commands make the same table. The last [`HISTORY_MAX`] transitions are part of the
+//! table.
 
 mod granting;
 pub mod rules;
@@ -24,30 +24,30 @@ use size::Size;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Transitions that are remembered.
+/// The number of transitions kept.
 pub const HISTORY_MAX: usize = 4_096;
-/// Transitions in one feed.
+/// The maximum number of transitions in one update.
 pub const FEED_MAX: usize = 64;
 
-/// The table.
+/// The current membership view and its recent transitions.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Table {
     view: View,
     history: VecDeque<Arc<Transition>>,
 }
 
-/// What somebody lacks who knows less than another.
+/// What an older copy of the table needs to catch up.
 #[derive(Clone, PartialEq, Message)]
 pub struct Feed {
     /// The next transitions, in order.
     #[prost(message, repeated, tag = "1")]
     pub steps: Vec<Transition>,
-    /// The present view, where they reach too far back.
+    /// The current view, if the needed transitions are no longer kept.
     #[prost(message, optional, tag = "2")]
     pub view: Option<View>,
 }
 
-/// [`Table`] as it rests.
+/// The stored encoding of a [`Table`].
 #[derive(Clone, PartialEq, Message)]
 struct Resting {
     #[prost(message, optional, tag = "1")]
@@ -56,7 +56,7 @@ struct Resting {
     history: Vec<Transition>,
 }
 
-/// What a command does to a draft.
+/// Describes what a command did to the draft view.
 struct Done {
     kind: ChangeKind,
     why: String,
@@ -71,58 +71,58 @@ impl Done {
 }
 
 impl Feed {
-    /// True if one of the views that it leads to from `view` is watched, or may be.
+    /// True if any view that this update leads to from `view` is, or may be, in observer mode.
     pub fn passes_watching(&self, view: &View) -> bool {
         let mut size = Size::of(view);
         let mut steps = self.steps.iter().filter(|step| step.number > view.epoch);
         self.view.is_some() || steps.any(|step| size.advance(step).is_watched())
     }
 
-    /// True if there is nothing in it.
+    /// True if the update carries nothing.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty() && self.view.is_none()
     }
 }
 
 impl Table {
-    /// True if the present view, or one before it that is remembered, is watched.
+    /// True if the current view, or any retained earlier one, is in observer mode.
     pub fn was_watched(&self) -> bool {
         let mut size = Size::of(&self.view);
         size.is_watched() || self.history.iter().rev().any(|step| size.retreat(step).is_watched())
     }
 
-    /// A table that begins with `view`; what led to it is not known.
+    /// A table that starts at `view`, with no history.
     pub fn from_view(view: View) -> Table {
         Table { view, history: VecDeque::new() }
     }
 
-    /// The present view.
+    /// The current view.
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// True before anything was founded.
+    /// True before the cluster is created.
     pub fn is_empty(&self) -> bool {
         self.view.epoch == 0
     }
 
-    /// The number of the oldest transition that is remembered; one more than the epoch if there is none.
+    /// The number of the oldest retained transition; one more than the epoch if there is none.
     pub fn oldest(&self) -> u64 {
         self.history.front().map_or(self.view.epoch.saturating_add(1), |step| step.number)
     }
 
-    /// The transition `number`, if it is remembered.
+    /// Transition `number`, if it is retained.
     pub fn transition(&self, number: u64) -> Option<&Arc<Transition>> {
         let place = usize::try_from(number.checked_sub(self.oldest())?).ok()?;
         self.history.get(place)
     }
 
-    /// The transitions that are remembered, the oldest first.
+    /// The retained transitions, oldest first.
     pub fn transitions(&self) -> impl DoubleEndedIterator<Item = &Arc<Transition>> {
         self.history.iter()
     }
 
-    /// The view after transition `number`, if everything since is remembered.
+    /// The view after transition `number`, if all later transitions are retained.
     pub fn view_at(&self, number: u64) -> Option<View> {
         let mut view = self.view.clone();
         for step in self.history.iter().rev() {
@@ -133,7 +133,7 @@ impl Table {
         (view.epoch == number).then_some(view)
     }
 
-    /// Carries out a command.
+    /// Applies a command.
     pub fn apply(&mut self, command: &Command) -> Outcome {
         let mut draft = self.view.clone();
         let done = match command.act.as_ref().map(|act| carry_out(&mut draft, act, command.at_ms)) {
@@ -148,7 +148,7 @@ impl Table {
         let row = |node: NodeId| nodes.binary_search_by_key(&node.0, |row| row.id);
         quotas.forget(|node| !row(node).is_ok_and(|at| nodes[at].is_alive()));
         if draft != self.view {
-            // A table that is founded again from what was last known goes on from there.
+            // A table that is recreated from a saved view continues from that view's epoch.
             draft.epoch = if self.is_empty() { draft.epoch.max(1) } else { self.view.epoch + 1 };
             if !draft.lives().eq(self.view.lives()) {
                 draft.era = draft.epoch;
@@ -162,7 +162,7 @@ impl Table {
         Outcome { number: self.view.epoch, node: done.node, refused: String::new(), granted: done.granted }
     }
 
-    /// Takes in what another knows; false if there was nothing new.
+    /// Applies an update. Returns false if it had nothing new.
     pub fn take(&mut self, feed: &Feed) -> bool {
         let before = self.view.epoch;
         for step in &feed.steps {
@@ -177,7 +177,7 @@ impl Table {
         self.view.epoch > before
     }
 
-    /// Takes in what another copy of this table has, and gives it as a feed.
+    /// Catches up with a newer copy of this table, and returns the update that was applied.
     pub fn catch_up(&mut self, newer: &Table) -> Option<Feed> {
         let mut whole = Feed::default();
         while self.view.epoch < newer.view.epoch {
@@ -191,7 +191,7 @@ impl Table {
         (!whole.is_empty()).then_some(whole)
     }
 
-    /// What somebody lacks who knows everything up to `after`; at most [`FEED_MAX`] steps of it.
+    /// The update for a copy at epoch `after`, with at most [`FEED_MAX`] transitions.
     pub fn feed(&self, after: u64) -> Feed {
         if after >= self.view.epoch {
             return Feed::default();
@@ -212,17 +212,17 @@ impl Table {
         self.history.push_back(step);
     }
 
-    /// The table as bytes, with at most `most` transitions.
+    /// Encodes the table with at most `most` transitions.
     pub fn encode(&self, most: usize) -> Vec<u8> {
         let skipped = self.history.len().saturating_sub(most);
         let history = self.history.iter().skip(skipped).map(|step| Transition::clone(step)).collect();
         Resting { view: Some(self.view.clone()), history }.encode_to_vec()
     }
 
-    /// The table from bytes.
+    /// Decodes a table.
     ///
     /// # Errors
-    /// What is wrong with them, as a sentence.
+    /// A description of what is wrong with the bytes.
     pub fn decode(bytes: &[u8]) -> Result<Table, String> {
         let resting = Resting::decode(bytes).map_err(|error| error.to_string())?;
         let view = resting.view.ok_or("it holds no view")?;
@@ -241,7 +241,7 @@ impl Table {
     }
 }
 
-/// Does to a draft what a command wants.
+/// Applies an operation to the draft view.
 fn carry_out(draft: &mut View, act: &Act, at_ms: u64) -> Result<Done, String> {
     use ChangeKind as Kind;
     use NodeState::{Down, Stalled, Up};
@@ -306,7 +306,7 @@ fn carry_out(draft: &mut View, act: &Act, at_ms: u64) -> Result<Done, String> {
     }
 }
 
-/// Does to a draft what a command wants that is not about a life.
+/// Applies the administrative operations, which concern no incarnation.
 fn settle(draft: &mut View, act: &Act) -> Result<Done, String> {
     use ChangeKind as Kind;
     let done = Done::ok;
@@ -353,7 +353,7 @@ fn settle(draft: &mut View, act: &Act) -> Result<Done, String> {
     }
 }
 
-/// Does to a draft what a command wants that is about ranges of numbers, or about limits.
+/// Applies the operations on id ranges and process limits.
 fn grant(draft: &mut View, act: &Act) -> Result<Done, String> {
     let done =
         |node: u32, granted: u32, why: String| Ok(Done { kind: ChangeKind::Ranges, node, why, granted });

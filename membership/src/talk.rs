@@ -1,75 +1,75 @@
-//! What nodes say to one another about membership: requests of the service MEMBERSHIP on the fabric, and their answers.
+//! The requests and replies of the MEMBERSHIP fabric service.
 //!
-//! Every request says who speaks, which life of it, and the epoch it has. A life that was declared DOWN gets
-//! [`Say::Evicted`] as the answer to whatever it asks.
+//! Every request carries its sender's node id, incarnation and epoch. An incarnation that was declared DOWN gets
+//! `ReplyBody::Evicted` in reply to any request.
 
 use crate::command::{Command, Outcome};
 use crate::table::Feed;
 use crate::wire::{Node, View};
 use bytes::Bytes;
 
-/// A request.
+/// A membership request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    /// The node that speaks; 0 for a machine that is joining.
+    /// The sending node; 0 for a machine that is joining.
     #[prost(uint32, tag = "1")]
     pub sender: u32,
-    /// Which life of it.
+    /// The sender's incarnation.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// The newest epoch that it knows to be agreed.
+    /// The newest epoch that the sender knows to be committed.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
-    /// What it wants.
+    /// The request's content.
     #[prost(oneof = "Ask", tags = "4, 5, 6, 7, 8, 9, 10")]
     pub ask: Option<Ask>,
 }
 
-/// What is wanted.
+/// The kinds of request.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Ask {
-    /// The master is there; this is new, and so long you may serve.
+    /// The master's heartbeat, with new transitions and a lease.
     #[prost(message, tag = "4")]
     Lead(Lead),
-    /// A life of a known node wants to be in the view.
+    /// An incarnation of a known node asks to be in the view.
     #[prost(message, tag = "5")]
     Hello(Hello),
-    /// The table shall be changed.
+    /// Changes the table.
     #[prost(message, tag = "6")]
     Change(Change),
-    /// Another node shall keep the log in the place of one that does.
+    /// Replaces a voter.
     #[prost(message, tag = "7")]
     Replace(Replace),
-    /// What is new? (asked by `ssid --data` of its own `ssid`).
+    /// Requests newer transitions, as `ssid --data` does of its own `ssid`.
     #[prost(message, tag = "8")]
     Newer(Newer),
-    /// A message of one voter's log to another's: `replog::wire`. It is not answered.
+    /// A one-way Raft message, encoded by `replog::wire`.
     #[prost(bytes = "bytes", tag = "9")]
     Log(Bytes),
-    /// A note of one station to another's ([`crate::watch::wire`]). It is not answered.
+    /// A one-way message of observer mode, encoded by `observers::wire`.
     #[prost(bytes = "bytes", tag = "10")]
     Note(Bytes),
 }
 
-/// The master's beat.
+/// The master's heartbeat to one node.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Lead {
-    /// The term in which it is master.
+    /// The master's term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// The life of the node that it speaks to, as the table has it.
+    /// The receiver's incarnation, according to the table.
     #[prost(uint64, tag = "2")]
     pub life: u64,
-    /// What that node does not know yet, as far as the master knows.
+    /// The transitions that the receiver lacks, as far as the master knows.
     #[prost(message, optional, tag = "3")]
     pub feed: Option<Feed>,
-    /// `sent` of the newest answer that the master has of it; 0: none.
+    /// The `sent` time of the receiver's newest reply; 0 if there is none.
     #[prost(fixed64, tag = "4")]
     pub echo: u64,
-    /// For so long after `echo` it may serve, microseconds; 0: no longer than it knows already.
+    /// The lease, in microseconds from `echo`; 0 for no renewal.
     #[prost(uint64, tag = "5")]
     pub grant_us: u64,
-    /// Nodes whose supervisors the master does not hear: who else does?
+    /// Nodes whose UDP heartbeats the master misses, and which the receiver should relay.
     #[prost(uint32, repeated, tag = "6")]
     pub missed: Vec<u32>,
     /// Makes this a path probe, whose reply is padded too.
@@ -77,195 +77,195 @@ pub struct Lead {
     pub padding: Bytes,
 }
 
-/// What `ssid` has seen of its node's data daemon.
+/// The state of a node's data daemon, as its `ssid` sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum DataDaemon {
-    /// It sends heartbeats, or has not missed them for long. An older `ssid` always says this.
+    /// It sends heartbeats, or has not missed them for long. An older `ssid` always reports this.
     Working = 0,
-    /// It has sent none yet.
+    /// It has sent no heartbeat yet.
     Starting = 1,
     /// It hangs or is absent, and restarting it has not helped. Other nodes wait for it until this one is DOWN.
     Failed = 2,
 }
 
-/// How a node is, by its own account.
+/// A node's report of its own condition.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Condition {
-    /// Its `ssid --data` is there.
+    /// Its `ssid --data` is available.
     #[prost(bool, tag = "1")]
     pub data_up: bool,
-    /// This run of its `ssid`.
+    /// The id of this run of its `ssid`.
     #[prost(fixed64, tag = "2")]
     pub daemon: u64,
     /// See [`Node::lock_version`].
     #[prost(uint32, tag = "3")]
     pub lock_version: u32,
-    /// Whether its data daemon is given up.
+    /// The state of its data daemon.
     #[prost(enumeration = "DataDaemon", tag = "4")]
     pub data_daemon: i32,
 }
 
-/// "Here I am (again)."
+/// A node's announcement that it has started, or that the view describes it wrongly.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hello {
     /// The row that the sender wants to have.
     #[prost(message, optional, tag = "1")]
     pub row: Option<Node>,
-    /// How it is.
+    /// The sender's condition.
     #[prost(message, optional, tag = "2")]
     pub condition: Option<Condition>,
 }
 
-/// A change of the table.
+/// A request to change the table.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Change {
-    /// What shall be; the time in it is the master's.
+    /// The command. The master sets its timestamp.
     #[prost(message, optional, tag = "1")]
     pub command: Option<Command>,
-    /// A number of this request: one that is sent again bears the same, and is carried out once.
+    /// The request's id. A retry has the same id, and is executed once.
     #[prost(fixed64, tag = "2")]
     pub session: u64,
-    /// True if another member passes it on to the one it thinks is master: it is not passed on again.
+    /// True if a member forwarded the request to the presumed master. It is not forwarded again.
     #[prost(bool, tag = "3")]
     pub forwarded: bool,
 }
 
-/// One voter for another.
+/// A request to replace a voter.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Replace {
-    /// The node that votes no more.
+    /// The voter to remove.
     #[prost(uint32, tag = "1")]
     pub old: u32,
-    /// The node that takes its place.
+    /// The node that replaces it.
     #[prost(uint32, tag = "2")]
     pub new: u32,
 }
 
-/// Waiting for what is new.
+/// A request for newer transitions.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Newer {
-    /// Everything up to this epoch is known.
+    /// The sender has everything up to this epoch.
     #[prost(uint64, tag = "1")]
     pub than: u64,
 }
 
-/// An answer.
+/// A reply to a membership request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Answer {
-    /// What is answered.
+    /// The reply's content.
     #[prost(oneof = "Say", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub say: Option<Say>,
 }
 
-/// What is answered.
+/// The kinds of reply.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Say {
-    /// To [`Ask::Lead`].
+    /// The reply to `RequestBody::Lead`.
     #[prost(message, tag = "1")]
     Followed(Followed),
-    /// The sender's life was declared DOWN (or removed) in this view.
+    /// The sender's incarnation is DOWN, or removed, in this view.
     #[prost(message, tag = "2")]
     Evicted(View),
-    /// To [`Ask::Change`] and [`Ask::Replace`]: it is agreed.
+    /// The reply to `RequestBody::Change` and `RequestBody::Replace`: the change is committed.
     #[prost(message, tag = "3")]
     Decided(Decided),
-    /// It will not be done, and why.
+    /// The request is refused, for the given reason.
     #[prost(string, tag = "4")]
     Refused(String),
-    /// Only the master can decide that; its number, 0 if there is none now. Or it may have been decided: ask again.
+    /// Retry at the master with this id, or 0 if there is none now. The change may already have been committed.
     #[prost(uint32, tag = "5")]
     NotMaster(u32),
-    /// To [`Ask::Hello`]: heard.
+    /// The reply to `RequestBody::Hello`.
     #[prost(message, tag = "6")]
     Noted(Noted),
-    /// To [`Ask::Newer`].
+    /// The reply to `RequestBody::Newer`.
     #[prost(message, tag = "7")]
     News(Feed),
-    /// To [`Ask::Log`] and [`Ask::Note`]: nothing.
+    /// The empty reply to a one-way request.
     #[prost(message, tag = "8")]
     Nothing(()),
 }
 
-/// What a node has, and how it is.
+/// A node's reply to the master's heartbeat.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Followed {
-    /// The newest term of a master that it knows.
+    /// The newest term that the node knows.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// The epoch that it knows.
+    /// The newest epoch that the node knows.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// Which life of it answers.
+    /// The node's incarnation.
     #[prost(uint64, tag = "3")]
     pub incarnation: u64,
-    /// How it is.
+    /// The node's condition.
     #[prost(message, optional, tag = "4")]
     pub condition: Option<Condition>,
-    /// When it answers, by its own clock.
+    /// When the reply was sent, on the node's clock.
     #[prost(fixed64, tag = "5")]
     pub sent: u64,
-    /// The identity of the disk on which it would keep the log: the lower half.
+    /// The low half of the node's Raft disk id.
     #[prost(fixed64, tag = "6")]
     pub disk_low: u64,
-    /// And the upper.
+    /// The high half of the node's Raft disk id.
     #[prost(fixed64, tag = "7")]
     pub disk_high: u64,
-    /// Living nodes whose supervisors it still waits to hear: while there are any it should not be made a voter.
+    /// The number of live nodes whose UDP heartbeats the node still awaits. It should not become a voter until this is 0.
     #[prost(uint32, tag = "8")]
     pub unheard: u32,
-    /// The newest heartbeats of those whom the master misses.
+    /// The newest heartbeats of the nodes that the master misses.
     #[prost(message, repeated, tag = "9")]
     pub heard: Vec<Hearsay>,
-    /// Empty unless it answers a path probe. Absent from an older `ssid`.
+    /// Empty unless this replies to a path probe. Absent from an older `ssid`.
     #[prost(bytes = "bytes", optional, tag = "10")]
     pub padding: Option<Bytes>,
 }
 
-/// A heartbeat that came to somebody else.
+/// A UDP heartbeat that another node received.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Hearsay {
-    /// Whose it is.
+    /// The node that sent the heartbeat.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Which life of it.
+    /// That node's incarnation.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// Its number.
+    /// The heartbeat's sequence number.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// So long ago it came, microseconds.
+    /// The time since it arrived, in microseconds.
     #[prost(uint64, tag = "4")]
     pub ago_us: u64,
 }
 
-/// Heard.
+/// The reply to a hello.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Noted {
-    /// The master's number, 0 if there is none now.
+    /// The master's node id; 0 if there is none now.
     #[prost(uint32, tag = "1")]
     pub master: u32,
-    /// What the sender does not know yet.
+    /// The transitions that the sender of the hello lacks.
     #[prost(message, optional, tag = "2")]
     pub feed: Option<Feed>,
 }
 
-/// What was agreed.
+/// The reply to a committed change.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Decided {
-    /// What came of it.
+    /// The command's outcome.
     #[prost(message, optional, tag = "1")]
     pub outcome: Option<Outcome>,
-    /// For one that joins: the view.
+    /// For a joining machine: the view.
     #[prost(message, optional, tag = "2")]
     pub view: Option<View>,
-    /// For one that joins with a token: the cluster key, wrapped for its eyes only.
+    /// For a machine that joins with a token: the cluster key, wrapped under its joining key.
     #[prost(bytes = "bytes", tag = "3")]
     pub key: Bytes,
 }
 
 impl Say {
-    /// The answer that says this.
+    /// Wraps this body in a reply.
     pub fn answer(self) -> Answer {
         Answer { say: Some(self) }
     }

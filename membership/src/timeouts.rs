@@ -12,7 +12,7 @@ const FAILURE_MAX_MS: u32 = 300_000;
 /// The settings, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Timeouts {
-    /// How long a node's processes keep running without contact to a quorum.
+    /// How long a node's processes keep running without contact with a quorum.
     #[prost(uint32, tag = "1")]
     pub lease_ms: u32,
     /// How long a node may be silent before it is declared DOWN.
@@ -84,7 +84,7 @@ impl Timeouts {
         (self.io_ms > 0).then(|| ms(self.io_ms))
     }
 
-    /// These settings as they are stored in place of `old`.
+    /// These settings as stored when they replace `old`, whose longest lease they remember.
     pub(crate) fn replacing(self, old: Timeouts) -> Timeouts {
         Timeouts { former_lease_ms: old.former_lease_ms.max(old.lease_ms), ..self }
     }
@@ -94,17 +94,17 @@ impl Timeouts {
         ms(self.lease_ms) / 8
     }
 
-    /// Between two path probes of a node.
+    /// The interval between two path probes of a node.
     pub(crate) fn probe_interval(&self) -> Duration {
         (ms(self.failure_ms) / 4).max(Duration::from_secs(2))
     }
 
-    /// What is added to each lease.
+    /// The time added to each lease.
     pub(crate) fn lease_extension(&self) -> Duration {
         ms(self.lease_ms.saturating_sub(LEASE_MIN_MS))
     }
 
-    /// What is added to the silence after which a node is DOWN.
+    /// The time added to the silence after which a node is DOWN.
     pub(crate) fn grace(&self) -> Duration {
         ms(self.failure_ms.saturating_sub(FAILURE_MIN_MS))
     }

@@ -1,60 +1,61 @@
-//! All lengths of time that membership waits, in one place.
+//! Membership's protocol intervals and timeouts.
 
 use crate::wire::View;
 use std::time::Duration;
 
-/// Even under long timeouts, a silent node is STALLED after five of these.
+/// The longest heartbeat interval. Even under long timeouts, a silent node is STALLED after five of these.
 const INTERVAL_MAX: Duration = Duration::from_millis(400);
 
-/// The lengths of time. The defaults make a node DOWN within one second of its last sign of life, the election of a
-/// new master included.
+/// The protocol's intervals and timeouts. With the defaults a node is DOWN within one second of its last sign of life, including
+/// the election of a new master.
 ///
-/// Invariant: `lease < down_after`, and `lease < election_min` by more than clocks can drift apart in that time.
+/// Invariant: `lease < down_after`, and `lease < election_min` by more than the clock drift over that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// Between two heartbeats of a supervisor, and between two beats of the master.
+    /// The interval between UDP heartbeats, and between the master's heartbeats.
     pub interval: Duration,
-    /// How often the core looks at the clock.
+    /// The interval between the core's ticks.
     pub tick: Duration,
-    /// A node whose supervisor is silent for so long is DOWN, unless its `ssid` answers; and no node is DOWN for silence
-    /// so soon after it was granted a lease.
+    /// A node without UDP heartbeats for this long is DOWN, unless its `ssid` replies. No node is DOWN for silence within this
+    /// time of being granted a lease.
     pub down_after: Duration,
-    /// A supervisor silent for so long is DOWN, whatever its `ssid` says: it hangs, and every process with it.
+    /// A node without UDP heartbeats for this long is DOWN even if its `ssid` replies: `ssi-init` hangs, and every process with
+    /// it.
     pub hung_after: Duration,
-    /// An answer of a node's `ssid` proves for so long that the node lives.
+    /// How long a reply from a node's `ssid` counts as a sign of life.
     pub witness: Duration,
-    /// A node may serve for so long after it said what the master answered. The master itself: after it asked what a
-    /// majority of the voters answered.
+    /// The length of a lease, from when the node sent the message that the master acknowledged. The master's own runs from when
+    /// it sent what a quorum acknowledged.
     pub lease: Duration,
-    /// A node that has heard no master for so long asks the voters; so does one without a lease.
+    /// A node with no master heartbeat for this long sends hellos to the voters; so does one without a lease.
     pub master_after: Duration,
-    /// A node whose `ssid` is connected but has not answered the master for so long is STALLED.
+    /// A node whose `ssid` is connected but has not replied to the master for this long is STALLED.
     pub stall_after: Duration,
-    /// A node whose `ssid` has answered no path probe for so long, or for a little more than the failure timeout if that is
-    /// longer, loses its lease although its supervisor beats. It leaves time to replace an `ssid` that hangs.
+    /// A node whose path probe has failed for this long, or for a little more than the failure timeout if that is longer, loses
+    /// its lease despite its heartbeats. This leaves time to replace a hung `ssid`.
     pub stuck_after: Duration,
-    /// When one node is found dead, others that will be within this time are waited for: one cut is one transition.
+    /// Failures detected within this time of each other share one transition.
     pub settle: Duration,
-    /// A voter that has heard a master elects no other for so long.
+    /// The minimum election timeout: a voter grants no vote for this long after a master's message.
     pub election_min: Duration,
-    /// To this a random part of `election_spread` is added before a voter stands itself.
+    /// A voter campaigns after `election_min` plus a random fraction of this.
     pub election_spread: Duration,
-    /// A voter that is DOWN for so long is replaced, if there is another node.
+    /// A voter that is DOWN for this long is replaced, if another node is available.
     pub heal_after: Duration,
-    /// Between two attempts to change the voters, or to fence a node.
+    /// The base retry interval for changing the voters, and for fencing a node.
     pub again: Duration,
-    /// A life that this run of `ssid` has never heard is not fenced so soon after the run began: all may have lost their power, and its
-    /// machine be slower to start.
+    /// For this long after `ssid` starts, it fences no incarnation that it has never heard from: after a power failure that
+    /// machine may just be slower to boot.
     pub startup: Duration,
-    /// Between two hellos of a node that is not in the view as it should be.
+    /// The interval between the hellos of a node that the view does not describe correctly.
     pub hello: Duration,
-    /// If we ourselves were away for longer than this we were paused or overloaded: others get that time on top.
+    /// A gap longer than this between local events counts as a pause or overload, and is credited to the other nodes.
     pub late_after: Duration,
 }
 
 impl Timings {
-    /// The times for a cluster with this view. Under long timeouts it sends fewer messages, which an idle node pays for
-    /// in wake-ups, and waits longer for each. No time that leases or elections rely on changes.
+    /// The timings for a cluster with this view. Under long timeouts it sends fewer messages, which cost an idle node wake-ups,
+    /// and waits longer for each. No time that leases or elections rely on changes.
     #[must_use]
     pub fn for_view(self, view: &View) -> Timings {
         let interval = view.timeouts().heartbeat_interval().min(INTERVAL_MAX);
@@ -71,12 +72,12 @@ impl Timings {
         }
     }
 
-    /// Between two Raft heartbeats: at least two fit into the master's own lease.
+    /// The interval between Raft heartbeats: at least two fit into the master's own lease.
     pub(crate) fn log_interval(&self) -> Duration {
         if self.interval < self.lease / 2 { self.interval } else { self.interval / 2 }
     }
 
-    /// A node whose supervisor is silent for so long is STALLED: a few lost heartbeats do not suffice.
+    /// A node without UDP heartbeats for this long is STALLED; a few lost ones do not suffice.
     pub(crate) fn stall_silence(&self) -> Duration {
         self.down_after.max(self.interval * 5)
     }

@@ -1,21 +1,21 @@
-//! Join tokens: what lets one machine in, once, without the cluster key.
+//! Join tokens, which let a machine join without having the cluster key.
 //!
 //! ```text
-//!   ssi addnode            a ticket {id, expires, uses} goes into the cluster table; the token is printed
-//!   every member           takes, beside the cluster key, the joining key of each open ticket from who dials it ([`Tickets::keys`])
-//!   ssi node join --token  dials a seed under the joining key; Join {row, ticket id, machine, proof}
-//!   master                 checks proof, expiry and uses, spends the ticket and adds the row in one transition; answers with
+//!   ssi addnode            adds a ticket {id, expires, uses} to the cluster table, and prints the token
+//!   every member           accepts the joining key of each open ticket, besides the cluster key (Tickets::keys)
+//!   ssi node join --token  dials a seed under the joining key; sends {row, ticket id, machine id, proof}
+//!   seed and master        check proof, expiry and uses; spend the ticket and add the row in one transition; reply with
 //!                          the cluster key wrapped under the joining key
 //! ```
 //!
-//! The joining key is HMAC-SHA256(cluster key, purpose, id, expiry): whoever holds the cluster key can make it from the ticket, so the table
-//! holds no secret, and who reads the table cannot join. The cluster key cannot be made from it.
+//! The joining key is HMAC-SHA256(cluster key, purpose, id, expiry). Any holder of the cluster key can derive it from the ticket,
+//! so the table holds no secret, and reading the table does not allow joining. The cluster key cannot be derived from it.
 //!
-//! What this is worth: a token that was used, has expired or was revoked opens nothing, unlike the key file. Until then who has it can
-//! join and do nothing else: the fabric serves it membership only, and membership hears nothing but its entry. But a machine that has
-//! joined has the cluster key. So a token must be carried like a password, for as long as it is open. A change of the cluster key voids all tokens.
+//! Unlike the key file, a token is worthless once it is used, expired or revoked. Until then its holder can only join: the fabric
+//! offers it only membership, and membership accepts only its join request. But a machine that has joined has the cluster key, so
+//! an open token must be guarded like a password. A rekey voids all tokens.
 //!
-//! Invariant: a ticket lets in as many machines as it has uses, each as often as it asks; never one more.
+//! Invariant: a ticket admits at most as many machines as it has uses; each of them may retry any number of times.
 
 mod text;
 mod ticket;
@@ -29,20 +29,20 @@ use sha2::Sha256;
 use std::fmt;
 use std::net::SocketAddr;
 
-/// Seeds that a token may name.
+/// The maximum number of seeds in a token.
 pub const SEEDS_MAX: usize = 8;
-/// Bytes of a cluster's name in a token.
+/// The maximum size of a cluster's name in a token, in bytes.
 pub const CLUSTER_BYTES_MAX: usize = 64;
 
 const KEY_PURPOSE: &[u8] = b"ssi: the joining key of a ticket, 1";
 const PROOF_PURPOSE: &[u8] = b"ssi: a machine joins with a ticket, 1";
 
-/// Names a ticket. Random; not secret.
+/// Identifies a ticket. Random, but not secret.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TicketId(pub [u8; 16]);
 
 impl TicketId {
-    /// A new one, from the kernel's randomness.
+    /// Generates a random id.
     ///
     /// # Errors
     /// [`TokenError::NoRandomness`].
@@ -52,7 +52,7 @@ impl TicketId {
         Ok(TicketId(bytes))
     }
 
-    /// The id in the bytes of a message.
+    /// Parses an id; `None` unless there are 16 bytes.
     pub fn read(bytes: &[u8]) -> Option<TicketId> {
         bytes.try_into().ok().map(TicketId)
     }
@@ -70,43 +70,43 @@ impl fmt::Debug for TicketId {
     }
 }
 
-/// Why a token is none, or lets nobody in. It never quotes the token.
+/// Why a token is invalid or refused. The message never quotes the token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It does not begin as one.
+    /// The token lacks the prefix.
     #[error("a join token begins with {PREFIX:?}")]
     Prefix,
-    /// A character that no token has.
+    /// The character at this position is invalid.
     #[error("character {0} of the token is invalid (expected a to z, 2 to 7)")]
     Character(usize),
-    /// It is too long.
+    /// The token is too long.
     #[error("the token has {0} characters; the maximum is {TEXT_BYTES_MAX}")]
     Length(usize),
-    /// Its checksum is wrong.
+    /// The checksum is wrong.
     #[error("the token is mistyped, or a part of it is missing (its checksum is wrong)")]
     Checksum,
-    /// It is of a later version of this software.
+    /// The token has an unsupported version.
     #[error("the token has version {0}; only version 1 is supported")]
     Version(u8),
-    /// Its fields make no sense, though its checksum is right.
+    /// A field is invalid, although the checksum is right.
     #[error("the token contains an invalid {0}")]
     Field(&'static str),
     /// There is no such ticket.
     #[error("ticket {0} is not known: it was used up or revoked, or belongs to another cluster")]
     Unknown(TicketId),
-    /// Its time is over.
+    /// The ticket has expired.
     #[error("ticket {0} has expired; make another one with `ssi addnode`")]
     Expired(TicketId),
-    /// It has let in as many machines as it may.
+    /// The ticket has no uses left.
     #[error("ticket {0} was used already; make another one with `ssi addnode`")]
     Used(TicketId),
-    /// Who asks does not hold the joining key, or the request was changed.
+    /// The sender does not hold the joining key, or the request was altered.
     #[error("the proof for ticket {0} is wrong")]
     Proof(TicketId),
-    /// There are too many.
+    /// Too many tickets are open.
     #[error("{TICKETS_MAX} tickets are open: wait until some expire, or revoke some")]
     TooMany,
-    /// The machine gives no random bytes.
+    /// The kernel provides no random bytes.
     #[error("cannot get random bytes for a ticket")]
     NoRandomness,
 }
@@ -114,15 +114,15 @@ pub enum TokenError {
 /// What a machine needs to join. It is a secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    /// The ticket that it spends.
+    /// The ticket that this token spends.
     pub id: TicketId,
     /// The joining key.
     pub key: ClusterKey,
-    /// When it expires, seconds since 1970.
+    /// The expiry, in seconds since 1970.
     pub expires: u64,
     /// The cluster's name.
     pub cluster: String,
-    /// Where members listen.
+    /// The addresses of members to contact.
     pub seeds: Vec<SocketAddr>,
 }
 
@@ -132,11 +132,11 @@ impl fmt::Debug for Token {
     }
 }
 
-/// A machine that joins names itself by this random number, so that it may ask again.
+/// The random id that a joining machine chooses, so that its retries are recognized.
 pub type MachineNumber = [u8; 16];
 
 impl Token {
-    /// The token of a ticket, for a machine that can reach one of `seeds`.
+    /// Creates the token of a ticket, for a machine that can reach one of `seeds`.
     ///
     /// # Errors
     /// [`TokenError::Field`]: no seed, too many, or a name that does not fit.
@@ -163,12 +163,12 @@ impl Token {
         })
     }
 
-    /// What proves to the master that the machine with this number, and this row, was let in by whoever made the ticket.
+    /// The MAC that proves that the machine with this id and row holds the token.
     pub fn proof(&self, machine: &MachineNumber, row: &[u8]) -> [u8; 32] {
         prove(&self.key, self.id, machine, row).finalize().into_bytes().into()
     }
 
-    /// The cluster key in the master's answer.
+    /// Unwraps the cluster key from the reply to a join.
     ///
     /// # Errors
     /// [`TokenError::Field`] if it was not wrapped for this token.
@@ -186,7 +186,7 @@ pub fn joining_key(key: &ClusterKey, id: TicketId, expires: u64) -> ClusterKey {
     ClusterKey::from_bytes(mac.finalize().into_bytes().into())
 }
 
-/// The answer to a machine that was let in: the cluster key for its eyes only.
+/// Wraps the cluster key under the ticket's joining key, for an admitted machine.
 ///
 /// # Errors
 /// [`TokenError::NoRandomness`].

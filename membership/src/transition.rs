@@ -1,7 +1,7 @@
-//! Transitions: the numbered steps of the cluster table. The number of a transition is the epoch of the view after it.
+//! Transitions: the numbered changes of the cluster table. A transition's number is the epoch of the resulting view.
 //!
-//! Invariants: numbers have no holes; a transition holds what it changed before and after, so a view can be taken one step
-//! on or one step back, and whoever starts from the same view and takes the same transitions has the same view.
+//! Invariants: numbers have no gaps; a transition holds the old and new values of what it changed, so it can be applied or
+//! undone; the same transitions on the same view give the same view.
 
 use crate::quota::PortionChange;
 use crate::ranges::RangeChange;
@@ -9,13 +9,13 @@ use crate::token::TicketChange;
 use crate::wire::{Node, NodeState, View};
 use base::{Epoch, NodeId};
 
-/// Bytes of the reason in a change.
+/// The maximum size of a change's reason, in bytes.
 pub const WHY_BYTES_MAX: usize = 200;
 
-/// One step of the cluster table.
+/// One change of the cluster table.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Transition {
-    /// Its number, from 1: the epoch of the view after it.
+    /// The transition's number, from 1: the epoch of the resulting view.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// When the master proposed it: milliseconds since 1970, never less than the one before.
@@ -24,16 +24,16 @@ pub struct Transition {
     /// What changed, by node.
     #[prost(message, repeated, tag = "3")]
     pub changes: Vec<Change>,
-    /// What stood beside the rows before; `None` if that did not change.
+    /// The old view header; `None` if it did not change.
     #[prost(message, optional, tag = "4")]
     pub charter_before: Option<Charter>,
-    /// What stands beside them after.
+    /// The new view header; `None` if it did not change.
     #[prost(message, optional, tag = "5")]
     pub charter_after: Option<Charter>,
-    /// What happened to tickets, by their names.
+    /// The changed tickets, by id.
     #[prost(message, repeated, tag = "6")]
     pub tickets: Vec<TicketChange>,
-    /// Ranges of pids and object ids that changed hands.
+    /// The pid blocks and object id ranges that changed owner.
     #[prost(message, repeated, tag = "7")]
     pub ranges: Vec<RangeChange>,
     /// Limits of users, and nodes' shares of them, that changed.
@@ -41,19 +41,19 @@ pub struct Transition {
     pub quotas: Vec<PortionChange>,
 }
 
-/// What happened to one node (or through it, to the cluster).
+/// A change of one node, or a cluster-wide change attributed to it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Change {
-    /// The node; 0 if it is about none.
+    /// The node id; 0 if the change concerns no node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// The life of it that this is about.
+    /// The incarnation concerned.
     #[prost(uint64, tag = "2")]
     pub life: u64,
-    /// What happened.
+    /// The kind of change.
     #[prost(enumeration = "ChangeKind", tag = "3")]
     pub kind: i32,
-    /// Why, as a sentence for operators; empty if the kind says it all.
+    /// The reason, for operators; empty if the kind suffices.
     #[prost(string, tag = "4")]
     pub why: String,
     /// The row before; `None`: there was none, or no row changed.
@@ -64,59 +64,59 @@ pub struct Change {
     pub after: Option<Node>,
 }
 
-/// What can happen.
+/// The kinds of change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum ChangeKind {
-    /// The cluster was founded.
+    /// The cluster was created.
     Founded = 0,
     /// A machine became a node.
     Joined = 1,
-    /// A life began.
+    /// An incarnation started.
     Up = 2,
-    /// A daemon is away: grants are frozen.
+    /// A daemon is absent, and lock grants are frozen.
     Stalled = 3,
-    /// The daemons are there again.
+    /// The daemons are available again.
     Recovered = 4,
-    /// A life is over.
+    /// An incarnation was declared DOWN.
     Down = 5,
-    /// A life that was over cannot touch anything shared any more.
+    /// A DOWN incarnation can no longer access shared resources.
     Fenced = 6,
-    /// A life ended at its own wish.
+    /// An incarnation ended at its own request.
     Left = 8,
-    /// A node was taken out of the table.
+    /// A node was removed from the table.
     Removed = 9,
-    /// It has another name.
+    /// A node was renamed.
     Renamed = 10,
-    /// Nothing new is placed on it.
+    /// A node was drained, so no new work is placed on it.
     Drained = 11,
-    /// Something may be placed on it again.
+    /// A node accepts new work again.
     Undrained = 12,
-    /// Something was written down about it.
+    /// A node's property changed.
     Described = 13,
-    /// It is the CLMS master now.
+    /// A node became the master.
     Master = 14,
-    /// Others keep the log of the table.
+    /// The voters changed.
     Voters = 15,
     /// A setting of the cluster changed.
     Setting = 16,
-    /// Its `ssid` was started again: what the one before knew alone is gone.
+    /// A node's `ssid` restarted, and lost its volatile state.
     Restarted = 17,
-    /// A token was made, with which machines may join.
+    /// A join token was created.
     Invited = 18,
-    /// A token was taken back.
+    /// A join token was revoked.
     Revoked = 24,
-    /// A life that is over could not be fenced so far.
+    /// Fencing of a DOWN incarnation has failed so far.
     NotFenced = 19,
-    /// Pids or object ids were given to a node, or given back.
+    /// Pids or object ids were allocated or returned.
     Ranges = 20,
-    /// A user got another limit, or none.
+    /// A user's process limit was set or removed.
     Limited = 30,
-    /// A node holds another share of a user's limit.
+    /// A node's share of a user's limit changed.
     Shared = 31,
 }
 
-/// Everything of a view but its rows and its number.
+/// A view's cluster-wide settings, without its rows and epoch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Charter {
     /// The cluster's name.
@@ -152,12 +152,12 @@ pub struct Charter {
 }
 
 impl Transition {
-    /// The epoch of the view after it.
+    /// The epoch of the resulting view.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.number)
     }
 
-    /// The step from `old` to `new`, whose epochs are neighbours. `subject` is the node that it is about where no row changed.
+    /// The transition from `old` to `new`, whose epochs are consecutive. `subject` is the node concerned if no row changed.
     pub fn between(
         old: &View,
         new: &View,
@@ -207,14 +207,14 @@ impl Transition {
     }
 }
 
-/// At most [`WHY_BYTES_MAX`] bytes of a reason, cut between letters.
+/// Truncates a reason to [`WHY_BYTES_MAX`] bytes, at a character boundary.
 pub(crate) fn shortened(why: &str) -> &str {
     let at = (0..=WHY_BYTES_MAX.min(why.len())).rev().find(|&at| why.is_char_boundary(at));
     &why[..at.unwrap_or(0)]
 }
 
 impl Change {
-    /// The node that it is about.
+    /// The node concerned.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.node)
     }
@@ -231,7 +231,7 @@ impl Change {
 }
 
 impl ChangeKind {
-    /// The word for it in tables and logs.
+    /// The kind's name in tables and logs.
     pub fn word(self) -> &'static str {
         match self {
             ChangeKind::Founded => "founded",
@@ -262,7 +262,7 @@ impl ChangeKind {
 }
 
 impl View {
-    /// Everything but rows and number.
+    /// This view's cluster-wide settings.
     pub fn charter(&self) -> Charter {
         Charter {
             cluster: self.cluster.clone(),
@@ -296,7 +296,7 @@ impl View {
         (self.direct_max, self.timeouts) = (direct_max, timeouts);
     }
 
-    /// Takes one step on; false, and nothing is changed, if it is not the next one.
+    /// Applies a transition. Returns false, and changes nothing, unless it is the next one.
     #[must_use]
     pub fn advance(&mut self, step: &Transition) -> bool {
         if self.epoch.checked_add(1) != Some(step.number) {
@@ -313,7 +313,7 @@ impl View {
         true
     }
 
-    /// Takes the last step back; false, and nothing is changed, if it was another.
+    /// Undoes a transition. Returns false, and changes nothing, unless it was the last one.
     #[must_use]
     pub fn retreat(&mut self, step: &Transition) -> bool {
         if self.epoch != step.number || step.number == 0 {

@@ -1,9 +1,9 @@
-//! Watching at scale: who hears whom, what many watchers' alarms mean, and how the master reaches ten thousand nodes.
+//! Observer mode: failure detection and lease renewal for up to ten thousand nodes.
 //!
-//! Up to [`pace::DIRECT_MAX`] nodes every voter hears every node itself ([`crate::detection`]). In larger clusters each node has K = 10
-//! watchers, and a tree carries the master's beats. See docs/design/membership.md.
+//! Up to `timings::DIRECT_MAX` nodes the cluster is in direct mode, where every voter monitors every node ([`crate::detection`]).
+//! In larger clusters each node has K = 10 observers, and a tree carries the master's heartbeats. See docs/design/membership.md.
 //!
-//! Invariant: all of it is pure; what a node does is a function of the view, of what it was told, and of the time it was told.
+//! Invariant: all of this module is pure; a node's output depends only on the view, its inputs and their times.
 
 pub mod beats;
 pub mod cut;

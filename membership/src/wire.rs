@@ -1,4 +1,4 @@
-//! The cluster table as it travels and rests: tagged messages, stable field numbers.
+//! The protobuf form of the cluster table, on the wire and on disk. Field numbers are stable.
 
 use crate::Timeouts;
 use crate::quota::Quotas;
@@ -9,30 +9,30 @@ use base::regions::PID_LIMIT;
 use base::{Epoch, Incarnation, NodeId, Pid, PidRegions};
 use std::net::SocketAddr;
 
-/// Nodes are watched by one another only where there are so many voters.
+/// Observer mode needs at least this many voters.
 const WATCHED_VOTERS_MIN: usize = 3;
 
-/// What a node is believed to be by everybody, in one view.
+/// A node's state in a committed view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum NodeState {
-    /// Both daemons are connected and the supervisor heartbeats.
+    /// Both daemons are connected, and `ssi-init` sends heartbeats.
     Up = 0,
-    /// A daemon is away, the supervisor still heartbeats: grants are frozen, nothing is torn down.
+    /// A daemon is absent, but heartbeats continue. Lock grants are frozen, and nothing is torn down.
     Stalled = 1,
-    /// The supervisor has been silent past its lease: its processes have ended for everybody else.
+    /// The node has been silent past its lease, and all other nodes treat its processes as ended.
     Down = 2,
-    /// DOWN, and known to be unable to touch anything shared.
+    /// DOWN, and known to be unable to access shared resources.
     Fenced = 3,
 }
 
 /// One row of the cluster table.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Node {
-    /// The node's number, from 1.
+    /// The node id, from 1.
     #[prost(uint32, tag = "1")]
     pub id: u32,
-    /// Its name, unique in the cluster.
+    /// The node's name, unique in the cluster.
     #[prost(string, tag = "2")]
     pub name: String,
     /// `ip:port` of `ssid` on the fabric.
@@ -56,79 +56,79 @@ pub struct Node {
     /// State in this view.
     #[prost(enumeration = "NodeState", tag = "9")]
     pub state: i32,
-    /// The life of the node that this row speaks of.
+    /// The incarnation that this row describes.
     #[prost(uint64, tag = "10")]
     pub incarnation: u64,
-    /// The run of `ssid` in it that was last heard of: another number after each restart; 0 before the first.
+    /// The id of the last known run of `ssid`. It changes with each restart, and is 0 before the first.
     #[prost(fixed64, tag = "20")]
     pub daemon: u64,
-    /// The newest version of lock managers' messages that this run speaks; 0: the first that there was.
+    /// The newest lock manager protocol version that this run supports; 0 is the first version.
     #[prost(uint32, tag = "21")]
     pub lock_version: u32,
-    /// Nothing new shall be placed on it.
+    /// True if no new work may be placed on the node.
     #[prost(bool, tag = "11")]
     pub drained: bool,
-    /// What its owner has written down about it, by key.
+    /// The node's properties, sorted by key.
     #[prost(message, repeated, tag = "12")]
     pub info: Vec<Property>,
-    /// What the last fencing of it has come to.
+    /// The result of the node's last fencing.
     #[prost(message, optional, tag = "13")]
     pub fencing: Option<FenceResult>,
-    /// It has a watchdog device: so long after its lease it can touch nothing shared, whatever its software does. Milliseconds by its own
-    /// clock; 0: it has none.
+    /// With a watchdog device: the milliseconds after its lease, on its own clock, by which the node is reset whatever its
+    /// software does. 0 without one.
     #[prost(uint64, tag = "14")]
     pub harmless_ms: u64,
-    /// Its last life ended at its own wish.
+    /// True if the last incarnation ended at its own request.
     #[prost(bool, tag = "15")]
     pub left: bool,
 }
 
-/// What fencing of a life has come to.
+/// The recorded result of fencing an incarnation.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct FenceResult {
-    /// Which life.
+    /// The incarnation concerned.
     #[prost(uint64, tag = "1")]
     pub life: u64,
     /// When it was proposed, by the master's wall clock: milliseconds since 1970.
     #[prost(uint64, tag = "2")]
     pub at_ms: u64,
-    /// That life can touch nothing shared any more; otherwise fencing has failed so far.
+    /// True if the incarnation is fenced; false if fencing has failed so far.
     #[prost(bool, tag = "3")]
     pub done: bool,
-    /// What did it, or failed last: agents, `watchdog`, `operator`.
+    /// What fenced the node, or failed last: agent names, `watchdog` or `operator`.
     #[prost(string, tag = "4")]
     pub by: String,
     /// The exit status of the last agent; `None`: it was killed, was never started, or there was none.
     #[prost(int32, optional, tag = "5")]
     pub status: Option<i32>,
-    /// What the agents said.
+    /// The agents' output.
     #[prost(string, tag = "6")]
     pub said: String,
 }
 
-/// One thing that is written down about a node.
+/// A key-value property of a node.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Property {
-    /// Under which name.
+    /// The property's name.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// What.
+    /// The property's value.
     #[prost(string, tag = "2")]
     pub value: String,
 }
 
 impl Node {
-    /// The node's number as an identity.
+    /// The node id, as a `NodeId`.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.id)
     }
 
-    /// The life that this row speaks of.
+    /// The incarnation that this row describes.
     pub fn incarnation(&self) -> Incarnation {
         Incarnation(self.incarnation)
     }
 
-    /// Where `ssid` listens; `None` if the table holds something that is no address.
+    /// Where `ssid` listens; `None` if the stored address is invalid.
     pub fn control_addr(&self) -> Option<SocketAddr> {
         self.control_address.parse().ok()
     }
@@ -144,7 +144,7 @@ impl Node {
     }
 }
 
-/// The agreed table of one epoch: every node that is told of this epoch is told exactly this.
+/// A membership view: the committed table at one epoch, identical on every node.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct View {
     /// The number of this view.
@@ -153,41 +153,41 @@ pub struct View {
     /// The cluster's name.
     #[prost(string, tag = "2")]
     pub cluster: String,
-    /// The CLMS master when the view was agreed.
+    /// The master when the view was committed.
     #[prost(uint32, tag = "3")]
     pub master: u32,
     /// All nodes that ever joined and were not removed, by id.
     #[prost(message, repeated, tag = "4")]
     pub nodes: Vec<Node>,
-    /// Ids in each home region.
+    /// The number of pids in each home region.
     #[prost(uint32, tag = "5")]
     pub pid_region: u32,
     /// The node that created the filesystem. Any replica of the metadata may lead it now.
     #[prost(uint32, tag = "6")]
     pub mds: u32,
-    /// The largest id ever given out: ids are not used twice, also not after a removal.
+    /// The highest node id ever allocated. Ids are never reused, even after a removal.
     #[prost(uint32, tag = "7")]
     pub last_id: u32,
-    /// The number of the last view in which a life of a node, or a run of its `ssid`, began or ended: who misses views still knows since when
-    /// those who live do.
+    /// The last epoch in which an incarnation, or a run of an `ssid`, started or ended. A reader that skips views can still tell
+    /// since when the set of live ones is unchanged.
     #[prost(uint64, tag = "20")]
     pub era: u64,
-    /// The nodes that keep the log of the table, by id; empty before the first of them has said so.
+    /// The Raft voters, by id; empty until a master has recorded them.
     #[prost(uint32, repeated, tag = "8")]
     pub voters: Vec<u32>,
-    /// How many of them there shall be: 1, 3, 5 or 7.
+    /// The desired number of voters: 1, 3, 5 or 7.
     #[prost(uint32, tag = "9")]
     pub voters_wanted: u32,
-    /// Up to so many nodes the master hears and reaches every node itself; 0, in a table of an older version: the default.
+    /// The largest cluster size that uses direct mode. 0, in a table from an older version, means the default.
     #[prost(uint32, tag = "25")]
     pub direct_max: u32,
-    /// Tickets for machines that may join. No secret is in them.
+    /// The join tickets, which hold no secret.
     #[prost(message, required, tag = "21")]
     pub tickets: Tickets,
-    /// Spare blocks of pids and ranges of object ids that nodes have.
+    /// The allocated spare pid blocks and object id ranges.
     #[prost(message, required, tag = "22")]
     pub ranges: Ranges,
-    /// What users may have in the whole cluster, and how nodes share it.
+    /// Users' cluster-wide process limits, and the nodes' shares of them.
     #[prost(message, required, tag = "30")]
     pub quotas: Quotas,
     /// See [`View::timeouts()`].
@@ -206,25 +206,25 @@ impl View {
         Epoch(self.epoch)
     }
 
-    /// The number of the last view in which a life, or a run of an `ssid`, began or ended.
+    /// The last epoch in which an incarnation, or a run of an `ssid`, started or ended.
     pub fn era(&self) -> Epoch {
         Epoch(self.era)
     }
 
-    /// Who lives in this view: node, life, run of its `ssid`.
+    /// The node id, incarnation and `ssid` run of each live node.
     pub fn lives(&self) -> impl Iterator<Item = (NodeId, Incarnation, u64)> + '_ {
         let alive = self.nodes.iter().filter(|node| node.is_alive());
         alive.map(|node| (node.node_id(), node.incarnation(), node.daemon))
     }
 
-    /// Up to so many nodes the master hears and reaches every node itself.
+    /// The largest cluster size that uses direct mode.
     pub fn direct_max(&self) -> u32 {
         if self.direct_max == 0 { DIRECT_MAX } else { self.direct_max }
     }
 
-    /// True if the nodes of this view are watched by one another and reached by a tree ([`crate::watch`]), false if the master hears and
-    /// reaches each itself. It goes by the nodes in the table, whether they live or not: so only who joins or is removed
-    /// changes it. With fewer than three voters a master could be alone, and nobody left to tell it whom it does not hear.
+    /// True in observer mode, where nodes observe one another and a tree carries the leases. False in direct mode, where the
+    /// master monitors and contacts every node. All nodes in the table count, alive or not, so failures never change the mode.
+    /// Observer mode needs three voters: with fewer, a master could be left alone, with no observer to report failures.
     pub fn is_watched(&self) -> bool {
         is_watched(self.nodes.len(), self.voters.len(), self.direct_max)
     }
@@ -234,30 +234,30 @@ impl View {
         self.nodes.iter().find(|node| node.id == id.0)
     }
 
-    /// The row of the node called `name`, or whose number `name` spells.
+    /// The row of the node with this name or decimal id.
     pub fn find(&self, name: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.name == name || node.id.to_string() == name)
     }
 
-    /// The node that hands out `pid`; `None` for a node-local id, and for one of a region or block that nobody has.
+    /// The node that allocates `pid`; `None` for a node-local pid, or one in an unowned region or block.
     pub fn origin(&self, pid: Pid) -> Option<NodeId> {
         self.ranges.pid_holder(pid).or_else(|| self.regions().origin(pid))
     }
 
-    /// Where the home regions of all nodes that ever joined end.
+    /// The first pid after the home regions of all nodes that ever joined.
     pub fn homes_end(&self) -> u32 {
         let highest = self.nodes.iter().map(|node| node.id).max().unwrap_or(0).max(self.last_id);
         highest.saturating_add(1).saturating_mul(self.regions().size()).min(PID_LIMIT)
     }
 
-    /// Spare blocks of pids that may be taken still.
+    /// The number of unallocated spare pid blocks.
     pub fn pid_blocks_free(&self) -> u32 {
         let pool = Ranges::pool(self.homes_end());
         let taken = self.ranges.pids.iter().filter(|grant| pool.contains(&grant.number)).count();
         (pool.len() - taken) as u32
     }
 
-    /// How pids are cut into home regions in this cluster.
+    /// The division of pids into home regions in this cluster.
     pub fn regions(&self) -> PidRegions {
         PidRegions::new(self.pid_region).unwrap_or_else(|| PidRegions::new(16_384).expect("a power of two"))
     }

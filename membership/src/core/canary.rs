@@ -1,29 +1,29 @@
-//! Bugs on request, so that the oracles of the simulation can be seen to catch them. They are compiled into tests only.
+//! Canaries: deliberate bugs that prove that the simulation's checks can fail.
 //!
-//! Invariant: outside the crate's own tests there is one canary, and it does not sing.
+//! Invariant: outside this crate's tests the only variant is `None`.
 
-/// Which bug.
+/// The bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Canary {
-    /// None.
+    /// No bug.
     #[default]
     None,
     /// A master grants leases that outlast its own.
     #[cfg(test)]
     GrantsBlindly,
-    /// A node goes on serving when its lease is over.
+    /// A node keeps serving after its lease has expired.
     #[cfg(test)]
     KeepsItsLease,
-    /// A master declares others DOWN without asking the log.
+    /// A master declares nodes DOWN without going through the Raft log.
     #[cfg(test)]
     DecidesAlone,
-    /// A master that was elected early declares others DOWN at once, as if the master before were dead for sure.
+    /// A master that was elected early declares nodes DOWN at once, although the previous master may be alive.
     #[cfg(test)]
     JudgesAtOnce,
-    /// A master forgets leases that were given in the other way, or by the master before it, when it goes over to the tree or back.
+    /// When it enters or leaves observer mode, a master ignores leases granted in the other mode or by the previous master.
     #[cfg(test)]
     GoesOverBlindly,
-    /// No bug: a member of a version that does not know [`Act::DirectMax`](crate::Act::DirectMax).
+    /// Not a bug: simulates an older version that does not know `Operation::DirectMax`.
     #[cfg(test)]
     IsOlder,
 }

@@ -1,17 +1,18 @@
-//! Echoes: the master answers heartbeats with leases. So the processes of a node whose `ssid` is away go on, and those of one that was cut off do not.
+//! The master's lease replies to UDP heartbeats. They keep a node's processes running while its `ssid` is absent, but not while
+//! the node is partitioned.
 //!
-//! Invariant: an echo is a lease like that of a `Lead`, under the same rules (docs/design/membership.md, Leases).
+//! Invariant: these leases follow the same rules as those in a `MasterHeartbeat` (docs/design/membership.md, Leases).
 
 use super::{Core, Effect};
 use crate::heartbeat::Echo;
 use base::Time;
 
 impl Core {
-    /// Answers the heartbeats that were heard last, if this master grants leases itself.
+    /// Replies to the last batch of heartbeats, if this master grants leases directly.
     pub(super) fn echo(&mut self, now: Time) {
         let (beats, at) = std::mem::take(&mut self.unanswered);
         let own = self.log.followed_until().unwrap_or_default();
-        // They were sent before now, and count as heard at `at`, which may be earlier.
+        // The heartbeats were sent before now, and count as received at `at`, which may be earlier.
         let full = self.config.timings.lease.saturating_sub(now.since(at));
         let granted = full.min(own.since(now));
         if granted.is_zero() {

@@ -1,4 +1,4 @@
-//! What a core is told, and what it wants done.
+//! The membership core's settings, inputs and outputs.
 
 use crate::command::Fenced;
 use crate::heartbeat::{Echo, Heartbeat};
@@ -11,176 +11,176 @@ use bytes::Bytes;
 use replog::{Envelope, Member, Order, Recovered, SnapshotMeta, Ticket};
 use std::time::Duration;
 
-/// What a core is told when it starts.
+/// The settings of a membership core.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The row that this node wants to have; its id is this node, its incarnation this life.
+    /// This node's row as it should appear in the table, with its id and current incarnation.
     pub row: Node,
-    /// This run of `ssid`; another number after each start.
+    /// The id of this run of `ssid`, which changes with each start.
     pub daemon: u64,
     /// See [`Timings`].
     pub timings: Timings,
-    /// This node and its disk, as the log knows them.
+    /// This node's Raft identity.
     pub member: Member,
-    /// Nodes that are DOWN are fenced, as far as there is something that can.
+    /// Whether DOWN nodes are fenced, where a fence device or watchdog exists.
     pub fencing: bool,
-    /// A snapshot of the table is made when the log behind the last one weighs so many bytes.
+    /// The Raft log size, in bytes, that triggers a snapshot.
     pub snapshot_after_bytes: usize,
 }
 
-/// What a node has on its disk when it starts.
+/// The state that a node reads from its disk at start-up.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OnDisk {
-    /// The log.
+    /// The recovered Raft state.
     pub log: Recovered,
-    /// The table as it was last known.
+    /// The last saved table.
     pub table: Table,
 }
 
-/// Names a request until it is answered.
+/// Identifies a request until its reply is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// What can happen.
+/// An input to the core.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// The clock was looked at.
+    /// A timer tick.
     Tick {
-        /// The wall clock: milliseconds since 1970. It is only written down.
+        /// The wall clock in milliseconds since 1970, for timestamps only.
         wall_ms: u64,
     },
-    /// Everything that the heartbeat socket had at `at` has been read.
+    /// The heartbeat socket was drained of everything that arrived before `at`.
     Heard {
-        /// Authentic heartbeats, in the order of arrival.
+        /// Authenticated heartbeats, in order of arrival.
         beats: Vec<Heartbeat>,
-        /// Before the reading.
+        /// The time just before the socket was read.
         at: Time,
     },
     /// The link to a peer's `ssid` came up or was lost.
     Link {
-        /// The node.
+        /// The peer's node.
         peer: NodeId,
-        /// Up or lost.
+        /// True if the link is up.
         linked: bool,
     },
-    /// A request of an authenticated peer (or of this very node).
+    /// A request from an authenticated peer, or from this node.
     Request {
-        /// To answer with.
+        /// The id to reply to.
         id: RequestId,
-        /// Who asks, as the fabric knows it.
+        /// The sender, as authenticated by the fabric.
         from: NodeId,
-        /// What.
+        /// The decoded request.
         request: Request,
     },
-    /// The answer to an [`Effect::Ask`].
+    /// The reply to an [`Effect::Ask`].
     Answered {
-        /// Who answers.
+        /// The replying node.
         from: NodeId,
-        /// What.
+        /// The decoded reply.
         answer: Answer,
     },
-    /// `ssid --data` of this node is there, or is not.
+    /// This node's `ssid --data` became available or unavailable.
     DataUp(bool),
-    /// What its heartbeats say of it.
+    /// The data daemon's state, as its heartbeats show it.
     DataDaemon(DataDaemon),
-    /// A message of another voter's log; its sender is authentic.
+    /// A Raft message from an authenticated sender.
     Log(Envelope),
-    /// The write with this ticket, and all before it, are on disk.
+    /// This write and all earlier ones are durable.
     Stored(Ticket),
-    /// Nothing can be written any more, and why.
+    /// The store has failed permanently, for the given reason.
     StoreFailed(String),
-    /// What [`Order::ReadSnapshot`] asked for.
+    /// The result of `DiskOp::ReadSnapshot`.
     SnapshotRead(Bytes),
-    /// The snapshot is on disk.
+    /// The requested snapshot is durable.
     SnapshotMade(SnapshotMeta),
-    /// It could not be written; it is asked for again later.
+    /// The snapshot could not be written; the core retries later.
     SnapshotFailed,
-    /// What [`Effect::Fence`] has come to.
+    /// The result of an [`Effect::Fence`].
     Fenced(Fenced),
 }
 
-/// What must be done, in the order given.
+/// An output of the core. Effects must be executed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Give this to the disk; what follows need not wait for it.
+    /// Queue this disk operation. Later effects need not wait for it.
     Store(Order),
-    /// Say this to another voter's log.
+    /// Send this Raft message.
     Log(Envelope),
-    /// This has happened.
+    /// Publish these committed transitions.
     Publish(Feed),
-    /// Until then this node may serve; `None`: it may not.
+    /// Set this node's lease expiry; `None` if it has no lease.
     Lease(Option<Time>),
-    /// Say this to the supervisor whose heartbeat it answers.
+    /// Send this lease reply to the `ssi-init` that sent the heartbeat.
     Echo(Echo),
-    /// Calls to this peer shall fail at once, or may succeed again.
+    /// Make calls to this peer fail at once, or allow them again.
     Down {
-        /// The peer.
+        /// The peer's node.
         peer: NodeId,
-        /// Fail, or succeed.
+        /// True if calls must fail.
         down: bool,
     },
-    /// This node says that it is back, and where: calls must reach it before any view says so.
+    /// Connect to a rejoining node at this row's addresses, which no view has yet.
     Reach(Node),
-    /// Send a request; its answer, if one comes, is an [`Event::Answered`].
+    /// Send a request. Its reply, if any, arrives as [`Event::Answered`].
     Ask {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The request to send.
         request: Request,
     },
-    /// Send a request that nobody answers: an [`Ask::Note`](crate::talk::Ask::Note).
+    /// Send a one-way request: a `RequestBody::Note`.
     Tell {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The request to send.
         request: Request,
     },
-    /// Answer a request.
+    /// Reply to a request.
     Answer {
-        /// Which.
+        /// The request's id.
         id: RequestId,
-        /// With what.
+        /// The reply to send.
         answer: Answer,
     },
-    /// See to it that this life, which is over, cannot touch anything shared; then tell [`Event::Fenced`].
+    /// Fence this DOWN incarnation, then report [`Event::Fenced`].
     Fence {
-        /// The node.
+        /// The node to fence.
         node: NodeId,
-        /// The life.
+        /// The incarnation to fence.
         life: u64,
     },
-    /// This life was declared DOWN in this view: its processes must end, a later life may come back.
+    /// This view declares this incarnation DOWN. Its processes must be killed; the node may rejoin as a new incarnation.
     Evicted(View),
-    /// A later version wrote an entry of the log that this one does not know: this node cannot be master before it is upgraded.
+    /// A later version wrote a log entry that this version does not know. This node cannot be master until it is upgraded.
     Outdated,
-    /// This node cannot keep its word any more (its disk fails): its membership must end.
+    /// This node's disk has failed, so it cannot keep Raft's guarantees and its membership must stop.
     Failed(String),
 }
 
-/// How membership is, for operators.
+/// The membership status, for operators.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
-    /// True if this node has a lease: there is a master with a majority of the voters behind it, and it knows this node.
+    /// True if this node has a lease: a master with a quorum exists and knows this node.
     pub quorum: bool,
-    /// The master, if one is heard.
+    /// The master, if it was heard from recently.
     pub master: Option<NodeId>,
-    /// The newest term of a master that is known.
+    /// The newest known term.
     pub term: u64,
-    /// The newest agreed view.
+    /// The epoch of the newest committed view.
     pub epoch: Epoch,
-    /// How long this node may still serve; `None`: it may not.
+    /// The time left on this node's lease; `None` if it has none.
     pub lease: Option<Duration>,
-    /// What this node hears of the others, by id.
+    /// This node's observations of each node, by id.
     pub nodes: Vec<NodeStatus>,
 }
 
-/// What this node hears of another.
+/// This node's observations of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// The other.
+    /// The observed node.
     pub node: NodeId,
-    /// How long ago its supervisor was heard; `None` for this node itself.
+    /// The age of the node's last UDP heartbeat; `None` for this node itself.
     pub heartbeat_age: Option<Duration>,
-    /// The link to its `ssid` is up.
+    /// True if the link to the node's `ssid` is up.
     pub linked: bool,
 }

@@ -1,6 +1,6 @@
-//! A node's side: hearing the master, the lease that it gives, and asking for one where there is none.
+//! The follower's side: handling the master's heartbeats and leases, and sending hellos when there is no master.
 //!
-//! Invariant: a lease is counted from when this node said what the master answered, on this node's own clock.
+//! Invariant: a lease runs from when this node sent the message that the master acknowledged, on this node's clock.
 
 use super::event::Effect;
 use super::{Core, lives_in};
@@ -12,17 +12,17 @@ use base::{NodeId, Time};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// After so many hellos without a master everybody is asked, not only the voters.
+/// While no master is known, one hello in this many goes to all nodes instead of only the voters.
 const HELLOS_TO_VOTERS: u32 = 5;
 
-/// What is known of the master.
+/// What this node knows about the master.
 #[derive(Clone, Debug)]
 pub(super) struct Following {
     pub(super) master: Option<NodeId>,
     pub(super) term: u64,
-    /// Who brought its last beat down the tree.
+    /// The tree parent that delivered the master's last heartbeat.
     pub(super) informant: Option<NodeId>,
-    /// When it was last heard.
+    /// When the master's last heartbeat arrived.
     pub(super) heard: Time,
     pub(super) lease: Option<Time>,
     next_hello: Time,
@@ -44,7 +44,7 @@ impl Following {
 }
 
 impl Core {
-    /// The master beats.
+    /// Handles a heartbeat from the master.
     pub(super) fn led(&mut self, now: Time, from: NodeId, mut lead: Lead) -> Followed {
         if lead.term >= self.following.term {
             self.following.term = lead.term;
@@ -69,7 +69,7 @@ impl Core {
         }
     }
 
-    /// Living nodes whose supervisors this node must hear before it may be master, and has not heard yet.
+    /// The number of live nodes whose UDP heartbeats this node must still receive before it can be master.
     fn unheard(&self) -> u32 {
         let view = self.view();
         let others = view.nodes.iter().filter(|row| row.is_alive() && row.node_id() != self.me());
@@ -85,7 +85,7 @@ impl Core {
         }
     }
 
-    /// Takes in what another says is agreed.
+    /// Applies committed transitions that another node sent.
     pub(super) fn learn(&mut self, now: Time, feed: &Feed) {
         let cluster = feed.view.as_ref().map_or(&self.view().cluster, |view| &view.cluster);
         if *cluster != self.view().cluster {
@@ -97,7 +97,7 @@ impl Core {
         }
     }
 
-    /// What is known has moved on by this; `watched`: over a view whose master led by the tree.
+    /// Publishes an update of the table. `watched` is true if it passed through a view in observer mode.
     pub(super) fn publish(&mut self, now: Time, feed: Feed, watched: bool) {
         let view = self.known.view().clone();
         self.learn_end(&view);
@@ -105,9 +105,9 @@ impl Core {
         self.out.push(Effect::Publish(feed));
     }
 
-    /// Peers that are DOWN fail at once. Not before this run has heard of a master: until then the table may be old, and
-    /// two nodes that each think the other DOWN could not elect one. For the same reason voters are reached while no master is
-    /// heard, and the master always: it may be DOWN in the table while its new life waits to be agreed.
+    /// Makes calls to DOWN peers fail at once, but only after this run has heard from a master. Until then the table may be
+    /// stale, and two nodes that each consider the other DOWN could not hold an election. For the same reason voters stay
+    /// reachable while there is no master. The master always does: it may be DOWN in the table until its new incarnation commits.
     pub(super) fn update_downs(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let master = self.master(now);
         let view = self.known.view();
@@ -128,7 +128,7 @@ impl Core {
         self.downs = downs;
     }
 
-    /// A node that is not in the view as it should be, or hears no master, says hello until that is put right.
+    /// Sends hellos while this node has no master, or the view does not describe it correctly.
     pub(super) fn say_hello(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let master = self.master(now);
         let lives = lives_in(self.view(), self.me(), self.config.row.incarnation);
@@ -144,7 +144,8 @@ impl Core {
         effects.extend(to.map(|to| Effect::Ask { to, request: request.clone() }));
     }
 
-    /// True if the view says of this node what is so. Answers that go up the tree do not tell the master how a node is.
+    /// True if the view matches this node's condition. Acknowledgements through the tree do not carry the condition to the
+    /// master.
     fn is_as_known(&self) -> bool {
         let row = self.view().node(self.me()).filter(|_| self.view().is_watched());
         row.is_none_or(|row| {

@@ -1,7 +1,7 @@
-//! Who keeps the log: the first nodes that can, an odd number of them, and another for one that is lost.
+//! Choosing the voters: an odd number of the lowest eligible nodes, with a replacement for each failed one.
 //!
-//! Invariant: a voter that is only DOWN is replaced by one that is UP, never by nobody; the number of voters is odd except
-//! while a node that was put out is the only reason that it is not.
+//! Invariant: a DOWN voter is replaced by an UP node, never merely dropped; the number of voters is odd, except transiently when
+//! a node is removed.
 
 use super::Core;
 use super::event::RequestId;
@@ -15,19 +15,19 @@ use replog::Member;
 use std::collections::BTreeSet;
 
 impl Core {
-    /// The voters as the log has them now.
+    /// The current Raft voters; empty during joint consensus.
     pub(crate) fn log_voters(&self) -> BTreeSet<Member> {
         let voters = self.log.voters();
         if voters.is_joint() { BTreeSet::new() } else { voters.voters.clone() }
     }
 
-    /// True if the log counts on this node.
+    /// True if `node` is a Raft member, or a voter in the view.
     pub(super) fn keeps_log(&self, node: NodeId) -> bool {
         let is_member = self.log.voters().members().iter().any(|member| member.node == node);
         is_member || self.known.view().voters.contains(&node.0)
     }
 
-    /// A node that votes shall be removed: it is, when another votes in its place or the rest is enough.
+    /// Queues the removal of a voter, which happens once it has been replaced or the others suffice.
     pub(super) fn remove_voter(&mut self, id: RequestId, session: u64, node: NodeId) -> Option<Say> {
         let mut draft = self.known.view().clone();
         draft.voters.clear();
@@ -39,7 +39,7 @@ impl Core {
         None
     }
 
-    /// Changes the voters where they are not as they should be.
+    /// Starts a reconfiguration if the voters differ from the desired set.
     pub(super) fn heal(&mut self, now: Time) {
         self.finish_removals(now);
         self.note_losses(now);
@@ -54,7 +54,7 @@ impl Core {
         }
     }
 
-    /// Has the log be kept by others.
+    /// Proposes a Raft reconfiguration.
     pub(super) fn change_voters(&mut self, now: Time, voters: BTreeSet<Member>, asked: Option<RequestId>) {
         let request = self.expect(Purpose::Voters(asked));
         let learners = BTreeSet::new();
@@ -84,7 +84,7 @@ impl Core {
         }
     }
 
-    /// The member that a node would be, as it says itself.
+    /// A node's Raft identity, as the node last reported it.
     fn member(&self, node: NodeId) -> Option<Member> {
         if node == self.me() {
             return Some(self.config.member);
@@ -93,7 +93,7 @@ impl Core {
         (follower.disk.0 != 0).then_some(Member { node, disk: follower.disk })
     }
 
-    /// True if `node` hears all supervisors: as a master it would miss any of them at once.
+    /// True if `node` receives every node's UDP heartbeats, so that as master it would detect failures at once.
     fn hears_all(&self, node: NodeId) -> bool {
         let follower = self.reign.as_ref().and_then(|reign| reign.followers.get(&node));
         follower.is_some_and(|follower| follower.unheard == 0)
@@ -114,7 +114,7 @@ impl Core {
         let stays = present.iter().filter(|member| !self.is_leaving(member.node) && !wiped(member));
         let mut voters: BTreeSet<Member> = stays.copied().collect();
         let rows = self.known.view().nodes.iter().filter(|row| row.state() == NodeState::Up && !row.drained);
-        // Only these are served by the others' supervisors before they vote.
+        // Only master candidates receive the others' UDP heartbeats before they vote.
         let court = court::of(self.known.view());
         let able =
             rows.map(crate::Node::node_id).filter(|node| court.contains(node) && self.hears_all(*node));
@@ -147,7 +147,7 @@ impl Core {
         voters
     }
 
-    /// The voters with `new` in the place of `old`, or why not.
+    /// The voters with `old` replaced by `new`, or why that is impossible.
     pub(super) fn replacement(&self, old: NodeId, new: NodeId) -> Result<BTreeSet<Member>, String> {
         let mut voters = self.log.voters().voters.clone();
         let place = voters.iter().find(|member| member.node == old).copied();

@@ -1,8 +1,8 @@
-//! The master's side: beats and leases for all nodes, and changes of the table that others ask for.
+//! The master's side: heartbeats and leases for all nodes, and requests to change the table.
 //!
-//! Invariants: a lease that is granted ends before the master's own does, and the master's own ends before another declares anybody
-//! DOWN for silence; no lease is granted to a life whose end is proposed. Whoever asked for a change is answered when it is agreed,
-//! or when nobody here can know.
+//! Invariants: a granted lease ends before the master's own, and that ends before a successor declares any node DOWN for silence;
+//! no lease is granted to an incarnation that is proposed DOWN. A change request gets its reply once it commits, or once its
+//! outcome is unknown.
 
 use super::event::{Effect, RequestId};
 use super::{Core, lives_in};
@@ -16,57 +16,57 @@ use replog::{DiskId, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Changes asked of the master that may be under way at once.
+/// The maximum number of changes in progress at the master.
 pub const CHANGES_MAX: usize = 64;
 
-/// Why something was proposed.
+/// Why a command was proposed.
 #[derive(Clone, Debug)]
 pub(super) enum Purpose {
-    /// The master's own doing.
+    /// The master's own initiative.
     Opinion,
-    /// These lives shall be over.
+    /// To declare these incarnations DOWN.
     Doom(Vec<(NodeId, u64)>),
-    /// Somebody asked for it.
+    /// A node requested it.
     Asked(RequestId),
-    /// Others shall vote; somebody may have asked for it.
+    /// A change of voters, possibly on request.
     Voters(Option<RequestId>),
 }
 
-/// What a master knows beyond the log.
+/// A master's volatile state.
 #[derive(Clone, Debug)]
 pub(super) struct Reign {
     pub(super) followers: BTreeMap<NodeId, Follower>,
     pub(super) next_beat: Time,
     told: u64,
-    /// Until when the master before may have granted leases, at the latest.
+    /// The latest time at which the previous master may have granted a lease.
     pub(super) inherited: Time,
-    /// Before then nobody is declared DOWN for silence that was not heard by watchers: leases of the master before may be held.
+    /// In direct mode no node is declared DOWN for silence before this time, because the previous master's leases may still run.
     pub(super) judges_from: Time,
-    /// Lives that the station has given up and whose end is not proposed yet.
+    /// Incarnations that the cut detector found failed, and that are not yet proposed DOWN.
     pub(super) sentenced: BTreeSet<(NodeId, Incarnation)>,
-    /// Lives whose end is proposed.
+    /// Incarnations that are proposed DOWN.
     pub(super) doomed: BTreeSet<(NodeId, u64)>,
-    /// Removals that wait until the node votes no more.
+    /// Removals that wait until the node is no longer a voter.
     pub(super) removals: Vec<(RequestId, u64, NodeId)>,
-    /// When the first of those was found dead who are to be declared.
+    /// When the first failure of the pending batch was detected.
     pub(super) fading_since: Option<Time>,
-    /// Since when voters are DOWN.
+    /// Since when each failed voter has been DOWN.
     pub(super) lost: BTreeMap<NodeId, Time>,
     pub(super) heal_at: Time,
-    /// Lives that are being fenced, and when that is tried again.
+    /// Incarnations being fenced, and when to repeat each request.
     pub(super) fencing: BTreeMap<(NodeId, u64), Time>,
 }
 
-/// One node, as the master hears it.
+/// The master's record of one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Follower {
     epoch: u64,
     life: u64,
     said: Time,
-    /// When it last answered.
+    /// When the node last replied.
     pub(super) heard: Time,
     pub(super) disk: DiskId,
-    /// Living nodes whose supervisors it does not hear yet.
+    /// The number of live nodes whose UDP heartbeats the node does not receive yet.
     pub(super) unheard: u32,
 }
 
@@ -90,14 +90,14 @@ impl Reign {
 }
 
 impl Core {
-    /// True if this node leads the log, a quorum follows it, and it has everything that is agreed at hand.
+    /// True if this node is the Raft leader, a quorum follows it, and it has applied every committed entry.
     pub(super) fn is_ready(&self, now: Time) -> bool {
         self.log.followed_until().is_some_and(|until| now < until)
             && self.restoring.is_none()
             && self.machine.index >= self.log.commit()
     }
 
-    /// Does what a master must do.
+    /// Performs the master's duties, or gives them up after losing leadership.
     pub(super) fn lead(&mut self, now: Time) {
         if !self.log.is_leader() {
             if let Some(reign) = self.reign.take() {
@@ -112,10 +112,10 @@ impl Core {
             return;
         }
         if self.reign.is_none() {
-            // The master before may live although its connections are closed, and may have granted leases until now.
+            // The previous master may be alive despite its closed connections, and may have granted leases until now.
             let early = self.log.reigns_early() && !self.canary.judges_at_once();
             let wait = if early { self.config.timings.election_min } else { Duration::ZERO };
-            // If it led by the tree until it lost its office, those leases are longer than it takes to elect another.
+            // Leases that it granted through the tree last longer than an election.
             let judges_from = if now < self.tree_leases { self.tree_leases + wait } else { now + wait };
             self.reign = Some(Reign::new(now, now + wait, judges_from));
             self.detector.ask_again(now);
@@ -144,7 +144,7 @@ impl Core {
         }
     }
 
-    /// This node is master no more: what it was asked for, others decide.
+    /// After losing mastership, redirects all pending requests to the next master.
     fn give_up(&mut self, now: Time, reign: &Reign) {
         let master = self.master(now).map_or(0, |id| id.0);
         self.answers.extend(reign.removals.iter().map(|(id, ..)| (*id, Say::NotMaster(master))));
@@ -155,7 +155,8 @@ impl Core {
         }
     }
 
-    /// Whom the master's beats go to: who lives, or says that it lives again. In a watched view, of those that live, the court.
+    /// The receivers of master heartbeats: live and rejoining nodes. In observer mode, the live ones are limited to the master
+    /// candidates.
     fn audience(&self) -> Vec<Node> {
         let view = self.known.view();
         let court = view.is_watched().then(|| court::of(view));
@@ -185,7 +186,7 @@ impl Core {
         self.probe_others(now, &audience);
     }
 
-    /// Whom this master does not hear, though others may: in a watched view that is the stations' business.
+    /// The nodes whose UDP heartbeats this master misses, though other nodes may receive them. Empty in observer mode.
     fn missed(&self) -> Vec<u32> {
         let rows = self.known.view().nodes.iter().filter(|row| row.node_id() != self.me());
         let rows = rows.filter(|row| row.is_alive() || self.detector.returning(row).is_some());
@@ -196,7 +197,7 @@ impl Core {
     fn lead_for(&mut self, row: &Node) -> Lead {
         let id = row.node_id();
         let follower = self.reign.as_ref().and_then(|reign| reign.followers.get(&id)).copied();
-        // Whoever has not said yet what it knows gets nothing: a whole view would take its history away.
+        // Send no update until the node has reported its epoch: a whole view would erase its history.
         let feed = follower.map(|follower| self.known.feed(follower.epoch)).filter(|feed| !feed.is_empty());
         let follower = follower.filter(|follower| follower.life == row.incarnation).unwrap_or_default();
         let mut lead = Lead { term: self.log.term().0, life: row.incarnation, feed, ..Lead::default() };
@@ -212,7 +213,7 @@ impl Core {
         lead
     }
 
-    /// True if this master may grant a lease to that life itself.
+    /// True if this master may grant that incarnation a lease directly.
     pub(super) fn may_be_granted(&self, node: NodeId, life: u64) -> bool {
         let view = self.known.view();
         let doomed = self.reign.as_ref().is_none_or(|reign| reign.doomed.contains(&(node, life)));
@@ -222,7 +223,7 @@ impl Core {
             && self.detector.may_be_granted(node)
     }
 
-    /// A node has answered this master's beat.
+    /// Handles a node's reply to a master heartbeat.
     pub(super) fn followed(&mut self, now: Time, from: NodeId, followed: &Followed) {
         let life = self.known.view().node(from).map(|row| row.incarnation);
         if life == Some(followed.incarnation)
@@ -241,7 +242,7 @@ impl Core {
         if first && followed.epoch < self.known.view().epoch {
             reign.next_beat = now;
         }
-        // An answer that was overtaken by a later one says nothing new.
+        // Ignore a reply that a later one overtook.
         if first || followed.sent > follower.said.0 {
             *follower = Follower {
                 epoch: followed.epoch,
@@ -254,7 +255,7 @@ impl Core {
         }
     }
 
-    /// Somebody asks for a change of the table.
+    /// Handles a request to change the table.
     pub(super) fn change(&mut self, now: Time, id: RequestId, from: NodeId, change: Change) -> Option<Say> {
         let Some(act) = change.command.and_then(|command| command.act) else {
             return Some(Say::Refused(
@@ -269,7 +270,7 @@ impl Core {
         }
         let leaves = matches!(&act, Act::Leave(life) if life.node == self.me().0);
         if leaves && self.log.voters().voters.len() > 1 {
-            // Another becomes master first, at once: nobody is without one. Who leaves asks again.
+            // Transfer mastership first, so that the cluster is never without a master. The leaving node retries.
             self.drive(now, replog::Event::Transfer(None));
             return Some(Say::NotMaster(0));
         }
@@ -284,7 +285,7 @@ impl Core {
         }
     }
 
-    /// Why this node cannot decide anything now.
+    /// The refusal to send if this node cannot accept a change now.
     fn not_master(&self, now: Time) -> Option<Say> {
         if self.mastership(now).is_none() || self.machine.table.is_empty() {
             let master = self.master(now).filter(|&id| id != self.me());
@@ -294,7 +295,7 @@ impl Core {
             .then(|| Say::Refused("too many cluster changes are in progress; try again".into()))
     }
 
-    /// Somebody wants another node to vote in the place of one that does.
+    /// Handles a request to replace a voter.
     pub(super) fn replace(&mut self, now: Time, id: RequestId, replace: Replace) -> Option<Say> {
         if let Some(say) = self.not_master(now) {
             return Some(say);
@@ -308,7 +309,7 @@ impl Core {
         }
     }
 
-    /// Something that was proposed is agreed.
+    /// Completes a proposal that has committed.
     pub(super) fn decided(&mut self, request: u64, outcome: Option<Outcome>) {
         match self.proposed.remove(&request) {
             Some(Purpose::Doom(lives)) => {
@@ -327,7 +328,7 @@ impl Core {
         }
     }
 
-    /// The log did not take it, or cannot say what became of it.
+    /// Handles a proposal that Raft rejected, or whose outcome is unknown.
     pub(super) fn rejected(&mut self, now: Time, request: u64, refusal: &Refusal) {
         let Some(purpose) = self.proposed.remove(&request) else { return };
         if matches!(purpose, Purpose::Voters(_))
@@ -338,7 +339,7 @@ impl Core {
         if matches!(purpose, Purpose::Doom(_)) {
             self.tell_station(now, station::Event::Failed);
         }
-        // A doomed life stays doomed for the rest of the reign: its end may still be agreed.
+        // An incarnation that was proposed DOWN gets no lease for the rest of this term, because the proposal may still commit.
         let (Purpose::Asked(id) | Purpose::Voters(Some(id))) = purpose else { return };
         let master = self.following.master.filter(|&id| id != self.me()).map_or(0, |id| id.0);
         self.answers.push((
@@ -353,19 +354,19 @@ impl Core {
         ));
     }
 
-    /// True if nothing of the master's own is on its way to be agreed.
+    /// True if none of the master's own proposals is pending.
     pub(super) fn is_quiet(&self) -> bool {
         !self.proposed.values().any(|purpose| matches!(purpose, Purpose::Opinion | Purpose::Doom(_)))
     }
 
-    /// What fencing of a life has come to.
+    /// Proposes to record a fencing result.
     pub(super) fn fenced(&mut self, now: Time, fenced: Fenced) {
         if self.mastership(now).is_some() {
             self.propose(now, Act::Fenced(fenced), None, Purpose::Opinion);
         }
     }
 
-    /// Has everybody fenced who is DOWN.
+    /// Requests fencing of the DOWN nodes.
     fn fence(&mut self, now: Time) {
         if !self.config.fencing {
             return;
@@ -374,7 +375,7 @@ impl Core {
         let Some(reign) = &mut self.reign else { return };
         let rows = self.known.view().nodes.iter();
         let down = rows.filter(|row| row.state() == crate::NodeState::Down && row.incarnation > 1);
-        // What ended at its own wish has ended; where a later life has begun the earlier one's machine was started anew.
+        // A node that left needs no fencing, and neither does one that has restarted as a later incarnation.
         let down = down.filter(|row| !row.left && !self.detector.is_outlived(row));
         let starting = now.since(self.began) < self.config.timings.startup;
         let down = down.filter(|row| !starting || self.detector.has_heard(row));
@@ -390,7 +391,7 @@ impl Core {
         }
     }
 
-    /// True if the present life of `node` is in the table as living.
+    /// True if `node` is UP or STALLED in the table.
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
         self.known.view().node(node).is_some_and(|row| lives_in(self.known.view(), node, row.incarnation))
     }

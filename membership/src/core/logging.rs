@@ -1,8 +1,8 @@
-//! The core's log: what it is told, what it wants, and what comes of agreed entries.
+//! Drives the embedded Raft core, and applies its committed entries.
 //!
-//! Invariant: entries reach the machine in order; while a snapshot is being read they wait, and none is made. A member that does not know
-//! an entry, because a later version wrote it, carries out none behind it: it keeps the log and votes, has the table from the master like
-//! those that keep no log, and gives mastership away. Its next version begins where it stopped.
+//! Invariant: entries are applied in order. While a snapshot is being read they wait, and no snapshot is made. A member that
+//! meets an unknown entry, written by a later version, applies nothing after it. It still stores the log and votes, gets the
+//! table from the master as non-voters do, and transfers mastership away. After an upgrade it resumes where it stopped.
 
 use super::Core;
 use super::event::Effect;
@@ -15,7 +15,7 @@ use prost::Message;
 use replog::{Committed, Order, Origin, Payload, Proposal};
 
 impl Core {
-    /// Tells the log something and takes up what it wants.
+    /// Passes an event to the Raft core and handles its effects.
     pub(super) fn drive(&mut self, now: Time, event: replog::Event) {
         let mut wanted = Vec::new();
         self.log.handle(now, event, &mut wanted);
@@ -28,13 +28,13 @@ impl Core {
         use replog::Effect as Log;
         let order = match effect {
             Log::Disk(order) => order,
-            // The machine is not what the log says before the snapshot is read: it would be lost for ever. It is asked for again.
+            // The state machine lags the log, so a snapshot would lose entries permanently. Raft retries later.
             Log::MakeSnapshot(_) if self.restoring.is_some() || self.outdated => {
                 return self.drive(now, replog::Event::SnapshotFailed);
             }
             Log::MakeSnapshot(meta) => Order::SaveSnapshot { meta, bytes: self.machine.encode() },
             Log::Restore(meta) => {
-                // What waits for an older snapshot is in this one.
+                // This snapshot covers any entries that waited for an older one.
                 self.restoring = Some(Vec::new());
                 self.machine.index = meta.stamp.index;
                 Order::ReadSnapshot
@@ -43,7 +43,7 @@ impl Core {
             Log::Commit(entries) => return self.agreed(entries),
             Log::Rejected { request, refusal } => return self.rejected(now, request.0, &refusal),
             Log::Accepted { .. } | Log::ReadReady { .. } | Log::Leadership { .. } | Log::Voters(_) => return,
-            // It is seen in the log's state, once.
+            // `Core::finish_event` reports this once, from the Raft core's state.
             Log::Halted(_) => return,
         };
         self.out.push(Effect::Store(order));
@@ -74,7 +74,7 @@ impl Core {
         }
     }
 
-    /// The snapshot that was asked for is here.
+    /// Restores the state machine from the snapshot that was read, and applies the waiting entries.
     pub(super) fn take_snapshot(&mut self, now: Time, bytes: Bytes) {
         let Some(waiting) = self.restoring.take() else { return };
         match Machine::decode(self.machine.index, bytes) {
@@ -87,7 +87,7 @@ impl Core {
         self.agreed(waiting);
     }
 
-    /// Has the log agree on something.
+    /// Proposes an operation to the Raft log.
     pub(super) fn propose(&mut self, now: Time, act: Act, session: Option<u64>, purpose: Purpose) {
         let (wall_ms, at) = self.wall;
         let at_ms = wall_ms.saturating_add(u64::try_from(now.since(at).as_millis()).unwrap_or(0));
@@ -97,14 +97,14 @@ impl Core {
         self.drive(now, replog::Event::Propose(vec![Proposal { request, origin, bytes }]));
     }
 
-    /// A number for something that is asked of the log.
+    /// Allocates a Raft request id and records its purpose.
     pub(super) fn expect(&mut self, purpose: Purpose) -> replog::RequestId {
         self.next_proposal += 1;
         self.proposed.insert(self.next_proposal, purpose);
         replog::RequestId(self.next_proposal)
     }
 
-    /// What the log says and is not published yet.
+    /// Publishes the transitions that were applied from the log but not yet published.
     pub(super) fn publish_log(&mut self, now: Time) {
         if self.machine.table.view().epoch <= self.known.view().epoch {
             return;

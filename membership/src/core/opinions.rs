@@ -1,6 +1,6 @@
-//! From what the master hears to what it proposes.
+//! Turns the master's observations into proposals.
 //!
-//! Invariants: the master proposes what it hears once at a time; all lives that are found dead together are one command.
+//! Invariants: one batch of these proposals is pending at a time; incarnations that are found failed together share one command.
 
 use super::Core;
 use super::leading::Purpose;
@@ -17,7 +17,7 @@ const UNREACHABLE: &str =
 const NO_DATA_DAEMON: &str = "its data daemon hangs or cannot start";
 const STALLED: &str = "a daemon of it is away or does not answer";
 
-/// What the rows should become.
+/// The state changes to propose.
 #[derive(Default)]
 struct Opinions {
     silent: Vec<Life>,
@@ -35,7 +35,7 @@ fn life(row: &Node) -> Life {
 }
 
 impl Core {
-    /// Proposes that the table shall say what is heard.
+    /// Proposes the changes that make the table match the master's observations.
     pub(super) fn form_opinions(&mut self, now: Time) {
         if !self.is_quiet() {
             return;
@@ -53,7 +53,7 @@ impl Core {
             self.judge(row, now, &mut opinions);
         }
         if self.known.view().is_watched() {
-            // Those that the station gave up it gave up together, when their leases were over.
+            // The cut detector already batches failures, and waits for their leases to expire.
             self.reign.iter_mut().for_each(|reign| reign.sentenced.clear());
         } else {
             self.wait_for_fading(now, &mut opinions.silent);
@@ -137,8 +137,8 @@ impl Core {
         }
     }
 
-    /// Those who will be found dead in a moment are waited for, so that one cut is one transition; and for a while those who live and have not answered of
-    /// late: they may hear whom this master does not.
+    /// Delays DOWN for nodes that are about to time out as well, so that one partition makes one transition. Also waits briefly
+    /// for live nodes that owe a reply, because they may relay heartbeats that this master misses.
     fn wait_for_fading(&mut self, now: Time, silent: &mut Vec<Life>) {
         if silent.is_empty() {
             return self.reign.iter_mut().for_each(|reign| reign.fading_since = None);

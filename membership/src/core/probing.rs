@@ -1,4 +1,4 @@
-//! The master's [path probes](crate::path_probe), and what it does about nodes that are heard but unfit.
+//! The master's path probes, and the removal of nodes that send heartbeats but are unfit.
 //!
 //! Invariants: an unfit node is DOWN only after its lease has ended; a master whose probes reach no majority of the voters
 //! removes no node, since the fault may be its own.
@@ -21,8 +21,8 @@ impl Core {
         probe.map(|probe| probe.send(now)).map_or(Bytes::new(), |()| PADDING)
     }
 
-    /// In a large cluster most nodes get no message from the master. They are probed in turn, one in each beat, and
-    /// every second while they are STALLED or have not answered.
+    /// In observer mode most nodes get no message from the master. They are probed in turn, one per master heartbeat, and every
+    /// second while they are STALLED or have not replied.
     pub(super) fn probe_others(&mut self, now: Time, audience: &[Node]) {
         if !self.view().is_watched() {
             return;
@@ -47,7 +47,7 @@ impl Core {
         }
     }
 
-    /// A node wants to rejoin, and has to pass a probe first.
+    /// Resets the probe of a rejoining node, which must pass a new one first.
     pub(super) fn probe_again(&mut self, now: Time, node: NodeId) {
         self.detector.probe_mut(node).into_iter().for_each(|probe| *probe = Default::default());
         self.reign.iter_mut().for_each(|reign| reign.next_beat = now);

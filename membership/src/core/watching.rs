@@ -1,15 +1,15 @@
-//! A watched view: how the core runs this node's [`Station`](crate::watch::Station), and when the master goes over to it and back.
+//! Observer mode: how the core drives this node's `ObserverNode`, and how the master switches between modes.
 //!
-//! Every node has a station all the time, and does what it is told by one: so nobody but the master needs to know how the cluster is led.
-//! Where the view is not watched its rings are empty, and its tree has no master.
+//! Every node always runs an `ObserverNode` and obeys its messages, so only the master needs to know the mode. In direct mode the
+//! rings are empty and the tree has no root.
 //!
 //! ```text
-//!   master, view not watched:  Lead to all that live, with leases                 supervisors serve the court
-//!   master, view watched:      Lead to the court, without leases; Beats to all    supervisors serve their watchers
+//!   direct mode:    MasterHeartbeat with leases to all live nodes                        UDP heartbeats go to the candidates
+//!   observer mode:  MasterHeartbeat without leases to the candidates; TreeHeartbeat to all   UDP heartbeats go to the observers
 //! ```
 //!
-//! Invariants: this node leads the tree only while it is a master that a majority follows, in a view that names it master; leases that
-//! were given the one way are over before anybody is declared DOWN who is judged the other way ([`Core::tree_leases`], [`Office::inherited`]).
+//! Invariants: this node is the tree's root only while a quorum follows it and the view names it master; leases granted in one
+//! mode expire before a node is declared DOWN in the other (`Core::tree_leases`, `MasterTerm::inherited`).
 
 use super::Core;
 use super::event::Effect;
@@ -26,13 +26,13 @@ use prost::Message as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a lease may be held that was renewed by the tree, by any clock.
+/// The longest that a lease renewed through the tree can last, on any clock.
 fn longest(pace: &Pace) -> Duration {
     pace.lease + pace.drift
 }
 
 impl Core {
-    /// Tells the station something and takes up what it wants.
+    /// Passes an event to the `ObserverNode` and handles its effects.
     pub(super) fn tell_station(&mut self, now: Time, event: station::Event<'_>) {
         let not_before = self.extended_leases_end();
         let is_masters_tick = matches!(event, station::Event::Tick) && self.station.cut().is_some();
@@ -51,7 +51,7 @@ impl Core {
                     self.out.push(Effect::Tell { to, request });
                 }
                 station::Effect::Apply(transition) => {
-                    // Whoever sent it has it from the master; what does not decode is asked for, as if it had been lost.
+                    // The transition comes from the master. One that does not decode is treated as lost, and requested later.
                     if let Ok(step) = crate::Transition::decode(transition.body) {
                         self.learn(now, &Feed { steps: vec![step], view: None });
                     }
@@ -76,8 +76,8 @@ impl Core {
         }
     }
 
-    /// When all extended leases have ended of which this master has no record: those granted by an earlier master, under
-    /// an earlier setting, or through the tree before the view stopped being watched.
+    /// When all extended leases have ended of which this master has no record: those granted by an earlier master, under an
+    /// earlier setting, or through the tree before the cluster left observer mode.
     pub(super) fn extended_leases_end(&self) -> Time {
         let extension = self.timeouts.longest_extension();
         let Some(reign) = self.reign.as_ref().filter(|_| !extension.is_zero()) else { return Time(0) };
@@ -85,7 +85,7 @@ impl Core {
         reign.judges_from.max(self.timeouts_since + longest(&self.pace)).max(by_tree) + extension
     }
 
-    /// A note of another station has come.
+    /// Handles a message from another `ObserverNode`.
     pub(super) fn noted(&mut self, now: Time, from: NodeId, note: &[u8]) {
         let Ok(say) = Say::read(note) else { return };
         if let Say::Beat(beat) = &say
@@ -100,7 +100,7 @@ impl Core {
         self.tell_station(now, station::Event::Note { from, say });
     }
 
-    /// The view is another one, to which `feed` led; `watched`: or one before it was watched.
+    /// Adapts to the new view that `feed` produced. `watched` is true if an earlier view was in observer mode.
     pub(super) fn moved(&mut self, now: Time, feed: &Feed, watched: bool) {
         if self.view().node(self.me()).is_some_and(|row| row.daemon == self.config.daemon) {
             self.recorded_in = self.recorded_in.or(Some(self.view().epoch));
@@ -116,7 +116,7 @@ impl Core {
         if (is_watched || watched) && !self.canary.goes_over_blindly() {
             self.tree_leases = self.tree_leases.max(now + longest(&self.pace));
         }
-        // Of a watched view it hears only whom it watches.
+        // In observer mode a node receives only its subjects' heartbeats.
         let in_court = !is_watched && court::of(self.view()).contains(&self.me());
         if in_court && !std::mem::replace(&mut self.in_court, in_court) {
             self.detector.attend();
@@ -132,7 +132,7 @@ impl Core {
         self.tell_station(now, station::Event::Roster(Arc::new(roster)));
     }
 
-    /// Leads the tree, or does so no more.
+    /// Takes or gives up the root of the tree.
     pub(super) fn steer(&mut self, now: Time) {
         let view = self.known.view();
         let is_watched = view.is_watched();
@@ -152,14 +152,14 @@ impl Core {
         }
         self.tell_station(now, station::Event::Lead(office));
         if let Some(reign) = &mut self.reign {
-            // Nobody is given up on what was heard in another office; but what is proposed may still be agreed.
+            // Discard verdicts from an earlier term. Pending proposals may still commit, so those stay.
             reign.sentenced.clear();
             let doomed = reign.doomed.iter().map(|(node, life)| (*node, Incarnation(*life))).collect();
             self.tell_station(now, station::Event::Doomed(doomed));
         }
     }
 
-    /// What the master of a watched view thinks of the life in `row`, which is UP or STALLED in it.
+    /// The state that the master assigns, in observer mode, to the live incarnation in `row`.
     pub(super) fn watched_opinion(&self, row: &Node, now: Time) -> NodeState {
         let life = (row.node_id(), row.incarnation());
         let sentenced = self.reign.as_ref().is_some_and(|reign| reign.sentenced.contains(&life));

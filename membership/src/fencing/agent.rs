@@ -1,7 +1,7 @@
-//! An agent: one process that is told what to do on its standard input, has a time limit, and ends with 0 if it was done.
+//! Runs a fence agent: a process that reads its request on standard input, has a time limit, and exits with 0 on success.
 //!
-//! Invariant: a run ends within its time limit, whatever the agent does: then it and its children are killed (it leads a process group
-//! of its own). What is kept of its output is bounded; what is beyond that is read and dropped, so that it never blocks.
+//! Invariant: a run ends within its time limit, when the agent's whole process group is killed. Output beyond the limit is read
+//! and dropped, so the agent never blocks on it.
 
 use super::device::{Action, Device};
 use super::fencer::{Effect, Event, RunId};
@@ -14,27 +14,27 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-/// Bytes that are kept of what an agent writes.
+/// The maximum bytes kept of an agent's output.
 pub const OUTPUT_BYTES_MAX: usize = 4_096;
-/// How long its output is waited for once it has ended (a child of it may hold the pipe).
+/// How long to wait for output after the agent exits, since a child may hold the pipe open.
 const DRAIN: Duration = Duration::from_millis(200);
 
-/// How a run ended.
+/// The result of one agent run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The exit code; none if it was killed, or never ran.
+    /// The exit code; `None` if the agent was killed or never ran.
     pub code: Option<i32>,
-    /// What it wrote last: its errors, or else its output.
+    /// The agent's standard error or, if that is blank, its standard output.
     pub words: String,
-    /// Why it failed, if it is not the exit code that says so.
+    /// The reason for a failure that has no exit code.
     pub fault: Option<String>,
 }
 
 impl Report {
-    /// What [`super::Fencer`] is told.
+    /// The result to pass to [`super::Fencer`].
     ///
     /// # Errors
-    /// Why the node cannot be called off.
+    /// Why the node cannot be considered off.
     pub fn result(&self) -> Result<(), String> {
         let words = if self.words.is_empty() { String::new() } else { format!(" ({})", self.words) };
         match (&self.fault, self.code) {
@@ -45,7 +45,7 @@ impl Report {
         }
     }
 
-    /// The answer to [`Action::Status`]: on, off, or unknown.
+    /// The result of [`Action::Status`]: on, off, or unknown.
     pub fn power(&self) -> Option<bool> {
         match (&self.fault, self.code) {
             (None, Some(0)) => Some(true),
@@ -59,7 +59,7 @@ impl Report {
     }
 }
 
-/// Runs the device's agent for the node called `name`, to its end or to its time limit.
+/// Runs the device's agent for the node called `name`, until it exits or times out.
 pub async fn run(device: &Device, action: Action, name: &str) -> Report {
     let mut command = Command::new(&device.agent);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -74,7 +74,7 @@ pub async fn run(device: &Device, action: Action, name: &str) -> Report {
         Ok((status, words)) => report(status, words),
         Err(_) => {
             drop(group);
-            // It was killed: this ends at once, and leaves no zombie.
+            // The agent was killed, so this reaps it at once.
             let _ = child.wait().await;
             Report::failed(format!("it did not end within {} s and was killed", device.timeout.as_secs()))
         }
@@ -88,7 +88,7 @@ fn report(status: std::io::Result<ExitStatus>, words: String) -> Report {
     }
 }
 
-/// The process group of an agent; killed when this is dropped: nothing of an agent outlives its run.
+/// An agent's process group, which is killed on drop so that no process outlives the run.
 struct Group(Option<Pid>);
 
 impl Group {
@@ -100,7 +100,7 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(group) = self.0.take() {
-            // It fails if all of them have ended: that is as well.
+            // Fails harmlessly if all processes have exited.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
@@ -112,7 +112,7 @@ async fn talk(child: &mut Child, request: String) -> (std::io::Result<ExitStatus
     let status = {
         let tell = async {
             if let Some(mut stdin) = stdin {
-                // An agent need not read it all.
+                // An agent need not read its whole input.
                 let _ = stdin.write_all(request.as_bytes()).await;
             }
         };
@@ -123,7 +123,7 @@ async fn talk(child: &mut Child, request: String) -> (std::io::Result<ExitStatus
                 let _ = tokio::time::timeout(DRAIN, &mut listen).await;
                 status
             }
-            // All is said; now it must end.
+            // The output is closed; wait for the exit.
             _ = &mut listen => child.wait().await,
         }
     };
@@ -141,7 +141,7 @@ async fn read(pipe: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>) {
     }
 }
 
-/// The agents that run at the moment. Belongs into a tokio runtime.
+/// The agents that are currently running. Needs a tokio runtime.
 #[derive(Debug)]
 pub struct Crew {
     ended: mpsc::UnboundedSender<Event>,
@@ -149,12 +149,12 @@ pub struct Crew {
 }
 
 impl Crew {
-    /// A crew that says of each agent that has ended [`Event::Ended`]. ([`super::fencer::RUNNING_MAX`] bounds what can be under way.)
+    /// Each agent's exit is sent to `ended` as [`Event::Ended`]. [`super::fencer::RUNNING_MAX`] bounds that channel.
     pub fn new(ended: mpsc::UnboundedSender<Event>) -> Crew {
         Crew { ended, running: BTreeMap::new() }
     }
 
-    /// Carries out what concerns agents; the others are not its business.
+    /// Starts or kills an agent, and ignores other effects.
     pub fn carry_out(&mut self, effect: &Effect) {
         self.running.retain(|_, task| !task.is_finished());
         match effect {
@@ -162,7 +162,7 @@ impl Crew {
                 let (run, name, device, ended) = (*run, name.clone(), device.clone(), self.ended.clone());
                 let task = tokio::spawn(async move {
                     let report = self::run(&device, device.action, &name).await;
-                    // Nobody waits for it where the node is stopping.
+                    // The receiver is gone if the node is stopping.
                     let _ = ended.send(Event::Ended { run, result: report.result(), status: report.code });
                 });
                 self.running.insert(run, task.abort_handle());

@@ -1,4 +1,4 @@
-//! Tests with real agents: shell scripts that obey, refuse, hang, shout, and are missing.
+//! Tests with real agents: shell scripts that succeed, fail, hang, flood their output, or are missing.
 
 use super::super::device::tests::device;
 use super::*;
@@ -22,7 +22,7 @@ async fn ran(body: &str, timeout_ms: u64) -> Report {
     run(&device, Action::Off, "node2").await
 }
 
-/// True if the process ends within some seconds, or has ended. (Killed it is at once; to die takes it a moment.)
+/// True if the process has exited, or does so within a few seconds: a killed process takes a moment to die.
 fn ends(pid: &str) -> bool {
     let pid = Pid::from_raw(pid.parse().unwrap()).unwrap();
     let Ok(process) = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()) else {

@@ -1,44 +1,45 @@
-//! Devices: what cuts a node off, as it is configured.
+//! The configuration of fence devices.
 //!
-//! A node has levels, tried in order; a level has devices (two power supplies, say) which must all succeed.
+//! A node has levels, which are tried in order. A level has devices, such as two power supplies, which must all succeed.
 //!
-//! Invariant: what passed [`Device::check`] can be said to an agent line by line. Values (passwords are among them) are never shown.
+//! Invariant: a device that passed [`Device::check`] can be written as `key=value` lines. Values are never displayed, because
+//! they include passwords.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Devices of one level.
+/// The maximum number of devices in a level.
 pub const DEVICES_MAX: usize = 8;
-/// Levels of one node.
+/// The maximum number of levels for a node.
 pub const LEVELS_MAX: usize = 8;
-/// Parameters of one device.
+/// The maximum number of parameters of a device.
 pub const PARAMETERS_MAX: usize = 64;
-/// Bytes of one parameter's value.
+/// The maximum size of a parameter's value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4_096;
-/// The longest time that an agent may be given.
+/// The maximum timeout of an agent.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// How often one device may be tried again.
+/// The maximum number of retries of a device.
 pub const RETRIES_MAX: u32 = 16;
 
-/// What an agent is to do.
+/// The action that an agent performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Turn the node off, or cut it off its storage.
+    /// Turn the node off, or cut it off from its storage.
     Off,
-    /// Turn it off and on again: it is fenced when it was off.
+    /// Power-cycle the node. It is fenced once it has been off.
     Reboot,
-    /// Turn it on, or give it its storage back.
+    /// Turn the node on, or restore its access to storage.
     On,
-    /// Is it on?
+    /// Query the node's power state.
     Status,
-    /// Does the device answer?
+    /// Check that the device responds.
     Monitor,
 }
 
 impl Action {
-    /// As agents call it.
+    /// The action's name in the agent API.
     pub fn name(self) -> &'static str {
         match self {
             Action::Off => "off",
@@ -53,15 +54,15 @@ impl Action {
 /// One device, and how to use it on one node.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Device {
-    /// The agent: a path, or a name to be found in PATH.
+    /// The agent: a path, or a name to look up in PATH.
     pub agent: PathBuf,
-    /// What fencing means here: [`Action::Off`] or [`Action::Reboot`].
+    /// The fencing action: [`Action::Off`] or [`Action::Reboot`].
     pub action: Action,
-    /// The agent is killed after so long, which is a failure.
+    /// After this time the agent is killed, and the attempt fails.
     pub timeout: Duration,
-    /// How often it is tried again before its level has failed.
+    /// The number of retries before the device's level fails.
     pub retries: u32,
-    /// What the agent needs to know: `ip`, `username`, `plug`...
+    /// The agent's parameters, such as `ip`, `username` and `plug`.
     pub parameters: BTreeMap<String, String>,
 }
 
@@ -80,10 +81,10 @@ impl fmt::Debug for Device {
 /// Devices that must all succeed.
 pub type Level = Vec<Device>;
 
-/// The levels of each node, by name; those of [`ANY`] are for nodes that have none of their own.
+/// The levels of each node, by name. Those of [`ANY`] apply to nodes without their own.
 pub type Plan = BTreeMap<String, Vec<Level>>;
 
-/// Stands for all nodes that are not named.
+/// The wildcard for all nodes that are not named.
 pub const ANY: &str = "*";
 
 /// The levels of the node called `name`.
@@ -102,37 +103,37 @@ pub(super) fn steps(level: &[Device]) -> Vec<Device> {
     level.iter().map(with(Action::Off)).chain(rebooted.map(with(Action::On))).collect()
 }
 
-/// What is wrong with a device.
+/// An error in a device's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// No agent.
+    /// No agent is named.
     #[error("no agent is named")]
     NoAgent,
-    /// A question is no fencing.
+    /// The action does not fence.
     #[error("action = {0:?}: only \"off\" and \"reboot\" fence")]
     Action(&'static str),
-    /// A time that makes no sense.
+    /// The timeout is out of range.
     #[error("timeout: 1 to {} seconds", TIMEOUT_MAX.as_secs())]
     Timeout,
-    /// Too many of something.
+    /// A count exceeds its limit.
     #[error("{0}: at most {1}")]
     TooMany(&'static str, usize),
-    /// A parameter that cannot be said in a line.
+    /// A parameter cannot be written as one `key=value` line.
     #[error(
         "parameter {0:?}: a name must not contain spaces or '='; a value must be one line of at most \
             {VALUE_BYTES_MAX} bytes"
     )]
     Parameter(String),
-    /// A parameter that is said already.
+    /// A parameter that the cluster sets itself.
     #[error("parameter {0:?} is given by the cluster, not by the configuration")]
     Ours(String),
 }
 
 impl Device {
-    /// Says what is wrong with it, if anything is.
+    /// Validates the device.
     ///
     /// # Errors
-    /// [`Fault`]; it quotes no value.
+    /// [`DeviceError`], which never quotes a value.
     pub fn check(&self) -> Result<(), Fault> {
         if self.agent.as_os_str().is_empty() {
             return Err(Fault::NoAgent);
@@ -162,7 +163,8 @@ impl Device {
         Ok(())
     }
 
-    /// What the agent reads: the parameters, what to do, and to whom. If no `plug` or `port` is configured, the plug is the node's name.
+    /// The agent's standard input: parameters, action and node name. If no `plug` or `port` is configured, the plug is the node's
+    /// name.
     pub fn request(&self, action: Action, node: &str) -> String {
         let mut text = String::new();
         for (name, value) in &self.parameters {
@@ -176,10 +178,10 @@ impl Device {
     }
 }
 
-/// Says what is wrong with the levels of one node, if anything is.
+/// Validates the levels of one node.
 ///
 /// # Errors
-/// [`Fault`].
+/// [`DeviceError`].
 pub fn check_levels(levels: &[Level]) -> Result<(), Fault> {
     if levels.len() > LEVELS_MAX {
         return Err(Fault::TooMany("levels of a node", LEVELS_MAX));

@@ -1,47 +1,48 @@
-//! The feeder: whether this node's watchdog device is fed.
+//! Decides whether this node's watchdog device is fed.
 //!
-//! A watchdog device resets the machine when it was not fed for its timeout. It is the last line: a node that has lost its lease stops serving
-//! and ends its view's processes itself; if it cannot (a hung disk, a stuck kernel, a stopped daemon), the device does.
+//! A watchdog device resets the machine if it is not fed within its timeout. It is the last resort: a node that has lost its
+//! lease stops serving and kills its cluster processes itself. If it cannot (a hung disk, a stuck kernel, a stopped daemon), the
+//! device does.
 //!
 //! ```text
-//!             the first lease               lease over for longer than the gap          all has ended here
+//!             the first lease               no lease for longer than the gap         all processes have ended
 //!   IDLE (fed) --------------> SERVING (fed) ---------------------------------> STARVED (not fed) --------> IDLE
-//!     any state: the node is stopped in order -> DISARMED (the device is told to stand down)
+//!     any state: orderly shutdown -> DISARMED (the device is disabled)
 //! ```
 //!
-//! The gap is for what ends a lease and is no harm: a daemon that is restarted or upgraded, a new master, an overloaded moment. Nobody serves
-//! meanwhile: that is the lease's own doing. Only the reset is put off.
+//! The gap covers harmless losses of the lease: a daemon restart or upgrade, a new master, a moment of overload. The node does
+//! not serve meanwhile; only the reset is delayed.
 //!
-//! Invariant: when a lease has been over for longer than the gap, the device is not fed before everything that this node served has ended.
-//! So a node whose lease ended at t is harmless at t + gap + timeout of the device, whatever has become of its software.
+//! Invariant: once the lease has been expired for longer than the gap, the device is not fed until everything that this node
+//! served has ended. So a node whose lease ended at t is harmless at t + gap + the device's timeout, whatever its software does.
 
 use base::Time;
 use std::time::Duration;
 
-/// The device is fed so many times within its timeout.
+/// The number of feeds within the device's timeout.
 pub const FEEDS: u32 = 4;
 
-/// What can happen.
+/// An input to the feeder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The clock was looked at.
+    /// A timer tick.
     Tick,
-    /// The lease was renewed until then: this node serves.
+    /// The lease was renewed until this time.
     Lease(Time),
-    /// Everything that this node served has ended: processes of the view, grants, mounts.
+    /// Everything that this node served has ended: cluster processes, lock grants and mounts.
     Ended,
-    /// The node is stopped in order, with all that it served.
+    /// The node has shut down in order.
     Stop,
 }
 
-/// What must be done.
+/// An output of the feeder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Write to the device.
     Feed,
-    /// From now on the device is not fed: say so, loudly.
+    /// The device is no longer fed; log an error.
     Starve,
-    /// Write the magic letter and close the device.
+    /// Write the magic close character, and close the device.
     Disarm,
 }
 
@@ -53,7 +54,7 @@ enum State {
     Disarmed,
 }
 
-/// Feeds one device.
+/// The state machine that feeds one watchdog device.
 #[derive(Clone, Copy, Debug)]
 pub struct Feeder {
     state: State,
@@ -64,17 +65,17 @@ pub struct Feeder {
 }
 
 impl Feeder {
-    /// For a device that resets the machine after `timeout`, on a node that may be without a lease for as long as `gap`.
+    /// For a device that resets the machine after `timeout`, on a node that may lack a lease for up to `gap`.
     pub fn new(timeout: Duration, gap: Duration) -> Feeder {
         Feeder { state: State::Idle, interval: timeout / FEEDS, gap, lease: Time(0), fed: None }
     }
 
-    /// How long after the end of its lease a node with such a device may still be alive.
+    /// How long a node with such a device may stay alive after its lease ends.
     pub fn harmless_after(timeout: Duration, gap: Duration) -> Duration {
         gap + timeout
     }
 
-    /// When it must be told [`Event::Tick`] at the latest.
+    /// The latest time for the next [`Event::Tick`].
     pub fn due(&self, now: Time) -> Option<Time> {
         let feed = self.fed.map_or(now, |at| at + self.interval);
         match self.state {
@@ -89,7 +90,7 @@ impl Feeder {
         self.state == State::Starved
     }
 
-    /// Something has happened.
+    /// Handles one event and appends its effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         self.starve(now, effects);
         match (event, self.state) {
@@ -98,7 +99,7 @@ impl Feeder {
                 self.state = State::Disarmed;
                 return effects.push(Effect::Disarm);
             }
-            // A lease that comes after the end of the one before it does not undo that things were not in order meanwhile.
+            // A lease that arrives after the gap does not end starvation.
             (Event::Lease(until), State::Idle | State::Serving) => {
                 (self.state, self.lease) = (State::Serving, self.lease.max(until));
             }

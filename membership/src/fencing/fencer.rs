@@ -1,113 +1,113 @@
-//! The fencer: which agent runs for which node, and what next.
+//! The fencing state machine: which agent runs for which node, and what happens on failure.
 //!
 //! ```text
-//!              a place free               all devices of the level ok
-//!   WAITING ------------------> RUNNING --------------------------------> FENCED (told once, then forgotten)
+//!              a slot is free              all devices of the level succeeded
+//!   WAITING ------------------> RUNNING --------------------------------> FENCED (reported once, then forgotten)
 //!      ^                         | ^  |                                     ^
-//!      |                         | +--+ failed, tries left; or the next     |
-//!      |                         |      device of the level                 |
-//!      +--- all levels failed ---+ level failed: the next level, its first  |
-//!      |    (told; again after a pause that doubles)                        |
-//!      +--- the node has a watchdog device, and its time is over -----------+
+//!      |                         | +--+ retry, or the next device           |
+//!      |                         |      of the level                        |
+//!      +--- all levels failed ---+ level failed: try the next level         |
+//!      |    (reported; retried with exponential backoff)                    |
+//!      +--- the node has a watchdog device, and its timeout has passed -----+
 //! ```
 //!
-//! Invariant: one agent at a time for a node, at most [`RUNNING_MAX`] in all; an answer to a run that is not the node's present one
-//! changes nothing; a life is told FENCED at most once.
+//! Invariant: one agent runs per node, and at most [`RUNNING_MAX`] in all; the result of a superseded run is ignored; an
+//! incarnation is reported FENCED at most once.
 
 use super::device::{self, Action, Device, Plan};
 use base::{Incarnation, NodeId, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Agents that run at a time.
+/// The maximum number of agents that run at once.
 pub const RUNNING_MAX: usize = 16;
-/// An agent that did not answer so long after its own time limit is given up.
+/// A run with no result this long after its own time limit is abandoned.
 pub const SLACK: Duration = Duration::from_secs(5);
-/// The pause after all levels have failed; it doubles up to [`PAUSE_MAX`].
+/// The initial backoff after all levels have failed. It doubles up to [`PAUSE_MAX`].
 pub const PAUSE_MIN: Duration = Duration::from_secs(2);
-/// The longest pause.
+/// The maximum backoff.
 pub const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// How long a master waits for a watchdog device before it calls the node FENCED, where the node is harmless `after` its lease by its own clock:
-/// by clocks that run apart by less than a quarter, and for a device that counts whole seconds.
+/// How long the master waits for a watchdog reset before it marks the node FENCED. By the node's own clock, the reset comes
+/// within `after` of its lease's end. The margin covers clock drift below 25%, and a device that counts whole seconds.
 pub fn patience(after: Duration) -> Duration {
     after + after / 4 + Duration::from_secs(1)
 }
 
-/// Names one run of an agent.
+/// Identifies one run of an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunId(pub u64);
 
-/// What can happen.
+/// An input to the fencer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The clock was looked at.
+    /// A timer tick.
     Tick,
-    /// This life of a node is DOWN and must be fenced.
+    /// This incarnation is DOWN and must be fenced.
     Fence {
-        /// The node.
+        /// The node to fence.
         node: NodeId,
-        /// Its name, by which the configuration knows it.
+        /// The node's name, which selects its devices.
         name: String,
-        /// Which life.
+        /// The incarnation to fence.
         life: Incarnation,
-        /// It has a watchdog device: from now on, so long after it can touch nothing shared ([`patience`]).
+        /// If the node has a watchdog device: the time from now after which it must have been reset (`watchdog_wait`).
         harmless: Option<Duration>,
     },
-    /// An agent has ended.
+    /// An agent has exited.
     Ended {
-        /// Which run.
+        /// The run that ended.
         run: RunId,
-        /// `Err` says why it failed.
+        /// Success, or the reason for the failure.
         result: Result<(), String>,
-        /// Its exit status, if it had one.
+        /// The agent's exit status, if it has one.
         status: Option<i32>,
     },
-    /// An operator says that the node is off, or it was removed, or a later life of it has come.
+    /// Fencing is no longer needed: an operator confirmed that the node is off, it was removed, or a later incarnation started.
     Settled {
-        /// The node.
+        /// The node concerned.
         node: NodeId,
-        /// An operator vouches that it is off: it counts as FENCED.
+        /// An operator confirmed that the node is off, so it counts as FENCED.
         confirmed: bool,
     },
 }
 
-/// What must be done.
+/// An output of the fencer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Run this device's agent.
     Run {
-        /// To answer with.
+        /// The id to report in [`Event::Ended`].
         run: RunId,
         /// The node's name.
         name: String,
-        /// Which.
+        /// The device and its action.
         device: Device,
     },
-    /// Give this run up.
+    /// Kill this run.
     Kill(RunId),
-    /// This life can touch nothing any more.
+    /// The incarnation is fenced.
     Fenced {
-        /// The node.
+        /// The fenced node.
         node: NodeId,
-        /// Which life.
+        /// The fenced incarnation.
         life: Incarnation,
-        /// What did it: the agents of the level, `watchdog` or `operator`.
+        /// What fenced it: the agents of the level, `watchdog` or `operator`.
         by: String,
-        /// The exit status of the last agent, if one did it.
+        /// The exit status of the last agent, if agents fenced it.
         status: Option<i32>,
     },
-    /// Nothing has worked so far. It is tried again later (if there is a device at all).
+    /// All levels have failed so far. Fencing is retried later, if the node has any device.
     Failed {
-        /// The node.
+        /// The node that is not fenced.
         node: NodeId,
-        /// Which life.
+        /// The incarnation that is not fenced.
         life: Incarnation,
         /// The agent that failed last; empty if there is none.
         by: String,
-        /// Its exit status, if it had one.
+        /// That agent's exit status, if it has one.
         status: Option<i32>,
-        /// Each device's last words, or that there is none.
+        /// Each level's error, or a note that no device is configured.
         why: String,
     },
 }
@@ -130,11 +130,11 @@ struct Job {
     not_before: Time,
     pause: Duration,
     words: Vec<String>,
-    /// When the node's watchdog device has surely reset it.
+    /// When the node's watchdog device must have reset it.
     harmless_at: Option<Time>,
 }
 
-/// All nodes that are being fenced.
+/// The state of all nodes that are being fenced.
 #[derive(Clone, Debug)]
 pub struct Fencer {
     plan: Plan,
@@ -143,7 +143,7 @@ pub struct Fencer {
 }
 
 impl Fencer {
-    /// A fencer that goes by `plan`, whose devices were checked.
+    /// Creates a fencer for `plan`, whose devices must have been validated.
     pub fn new(plan: Plan) -> Fencer {
         Fencer { plan, jobs: BTreeMap::new(), runs: 0 }
     }
@@ -158,7 +158,7 @@ impl Fencer {
         self.jobs.keys().copied()
     }
 
-    /// Something has happened.
+    /// Handles one event and appends its effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::Tick => self.expire(now, effects),
@@ -202,7 +202,7 @@ impl Fencer {
         self.jobs.insert(node, job);
     }
 
-    /// The matter is over; where something has made sure of it, the node is fenced by that.
+    /// Ends the job for `node`, and reports it as fenced if `by` is given.
     fn settle(&mut self, node: NodeId, by: Option<&str>, effects: &mut Vec<Effect>) {
         let Some(job) = self.jobs.remove(&node) else { return };
         effects.extend(job.running.map(|running| Effect::Kill(running.run)));
@@ -211,7 +211,7 @@ impl Fencer {
         }
     }
 
-    /// Nodes whose watchdog device has reset them by now are fenced, whatever their agents do.
+    /// Reports as fenced the nodes whose watchdog must have reset them by now, regardless of their agents.
     fn outlast(&mut self, now: Time, effects: &mut Vec<Effect>) {
         // A power cycle in several steps is finished first, or the machine would stay off.
         let is_cycling = |job: &Job| {
@@ -237,7 +237,7 @@ impl Fencer {
         }
     }
 
-    /// Starts what waits, as far as there is room.
+    /// Starts waiting jobs while slots are free.
     fn start(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let mut free = RUNNING_MAX - self.jobs.values().filter(|job| job.running.is_some()).count();
         for job in self.jobs.values_mut() {
@@ -248,7 +248,7 @@ impl Fencer {
                 continue;
             }
             let level = device::levels(&self.plan, &job.name).get(job.level);
-            // Without one its watchdog device is waited for.
+            // A job without a device waits for the node's watchdog.
             let Some(device) = level.and_then(|level| device::steps(level).into_iter().nth(job.device))
             else {
                 continue;
@@ -305,7 +305,7 @@ impl Fencer {
 }
 
 impl Job {
-    /// All levels have failed: they are tried again after a pause. What each of them said.
+    /// Schedules a retry after all levels have failed, and returns their errors.
     fn give_up(&mut self, now: Time, levels: &[Vec<Device>]) -> String {
         self.level = first_level(levels);
         self.not_before = now + self.pause;

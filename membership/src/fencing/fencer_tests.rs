@@ -1,4 +1,4 @@
-//! Tests of the fencer: levels, tries, pauses, and that nobody is fenced by a late answer.
+//! Tests of the fencer: levels, retries, backoff, and ignoring late results.
 
 use super::super::device::tests::device;
 use super::*;
@@ -44,7 +44,7 @@ impl Bench {
         });
     }
 
-    /// The one agent that runs ends; what it was.
+    /// Ends the only running agent, and returns its description.
     fn end(&mut self, ok: bool) -> String {
         assert_eq!(self.running.len(), 1, "{:?}", self.running);
         let (run, what) = self.running.remove(0);
@@ -144,7 +144,7 @@ fn a_node_with_a_watchdog_is_fenced_when_the_time_of_that_is_over_and_not_before
         let harmless = Some(patience(S * 8));
         bench.give(Event::Fence { node: NodeId(2), name, life: Incarnation(7), harmless });
         bench.now = bench.now + Duration::from_millis(10_999);
-        // The core asks again and again: that does not begin anew.
+        // A repeated request from the core does not restart the timer.
         let (node, life) = (NodeId(2), Incarnation(7));
         bench.give(Event::Fence { node, name: "node2".into(), life, harmless });
         bench.give(Event::Tick);
@@ -199,7 +199,8 @@ fn many_nodes_wait_for_a_place() {
 }
 
 proptest! {
-    /// Whatever happens in whatever order: one agent a node, the bound holds, and a life is fenced once at most, and only after an ok.
+    /// For any order of events: one agent per node, the limit holds, and an incarnation is fenced at most once, and only after a
+    /// success.
     #[test]
     fn any_order_of_events_keeps_the_invariants(steps in prop::collection::vec((0u8..6, 1u32..5, any::<bool>()), 0..200)) {
         let mut bench = Bench::new(&[&["a", "b"], &["c"]]);

@@ -1,6 +1,6 @@
-//! The guard: runs the fencer for the core, with real agents and the real clock, as a task.
+//! The tokio task that runs the fencer for the core, with real agents and the real clock.
 //!
-//! Invariant: an agent is given up as soon as the life that it was sent for is not the node's last any more.
+//! Invariant: an agent is killed as soon as the incarnation that it fences is no longer the node's latest.
 
 use super::agent::Crew;
 use super::device::Plan;
@@ -16,28 +16,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// How often the fencer looks at the clock.
+/// The interval between the fencer's ticks.
 const TICK: Duration = Duration::from_millis(500);
 
-/// What the core wants fenced.
+/// The core's request to fence an incarnation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted {
     pub(crate) node: NodeId,
     pub(crate) life: u64,
 }
 
-/// The task's own.
+/// The state of the fencing task.
 pub(crate) struct Guard {
     fencer: Fencer,
     crew: Crew,
-    /// Lives that are being fenced.
+    /// The incarnations being fenced.
     pending: BTreeMap<NodeId, u64>,
     views: watch::Receiver<Arc<View>>,
     inbox: Inbox,
 }
 
 impl Guard {
-    /// Starts the task, in the present tokio runtime; it ends when the sender is gone.
+    /// Spawns the task on the current tokio runtime. It exits when the returned sender is dropped.
     pub(crate) fn start(
         plan: Plan,
         views: watch::Receiver<Arc<View>>,
@@ -84,7 +84,7 @@ impl Guard {
         }
     }
 
-    /// Gives up agents for lives that are not DOWN any more: a later one has begun, or the node was removed.
+    /// Cancels fencing of incarnations that are no longer DOWN in the view, because a later one started or the node was removed.
     fn settle(&mut self) {
         let view = self.views.borrow().clone();
         let over = |node: NodeId, life: u64| {
@@ -117,7 +117,7 @@ impl Guard {
         }
     }
 
-    /// Tells the core, for the table. A full inbox loses it; the core asks again.
+    /// Reports a result to the core. If a full inbox drops it, the core repeats its request.
     fn tell(&self, node: NodeId, life: Incarnation, fenced: Fenced) {
         let life = Some(Life { node: node.0, life: life.0 });
         drop(self.inbox.try_send(Input::Event(CoreEvent::Fenced(Fenced { life, ..fenced }))));

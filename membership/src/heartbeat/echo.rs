@@ -1,5 +1,5 @@
-//! The master's answer to a heartbeat: a lease for the life that sent it. So a supervisor whose `ssid` is away knows whether the node still is in the
-//! cluster, or was cut off and will be declared DOWN.
+//! The master's reply to a UDP heartbeat: a lease for the sending incarnation. With it `ssi-init` can tell, even while its `ssid`
+//! is absent, whether the node is still in the cluster or is cut off and will be declared DOWN.
 //!
 //! ```text
 //!  0       4         5          8      12            20         28           32                      48
@@ -7,23 +7,24 @@
 //!  | "SSIe"| u8 = 1  |          | u32  | u64         | u64      | u32        | as a heartbeat's      |
 //! ```
 //!
-//! Invariant: the life is not declared DOWN before `granted` is over, counted from when its supervisor *sent* this heartbeat, by its own clock.
+//! Invariant: the incarnation is not declared DOWN until `granted` has passed since `ssi-init` *sent* the heartbeat, by its own
+//! clock.
 
 use super::{CODE_BYTES, Heartbeat, SIGNED_BYTES, field, open, seal};
 use crate::Error;
 use std::time::Duration;
 
-/// Bytes of one datagram.
+/// The size of a lease reply datagram.
 pub const ECHO_BYTES: usize = SIGNED_BYTES + 4 + CODE_BYTES;
 
 const MAGIC: [u8; 4] = *b"SSIe";
 
-/// "So long after you sent this you may go on."
+/// A lease that runs from when the acknowledged heartbeat was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Echo {
-    /// What was heard.
+    /// The acknowledged heartbeat.
     pub heartbeat: Heartbeat,
-    /// How long, in whole microseconds, at most an hour.
+    /// The length of the lease, in whole microseconds, at most an hour.
     pub granted: Duration,
 }
 
@@ -36,7 +37,7 @@ impl Echo {
         seal(bytes, key, cluster)
     }
 
-    /// The echo in a datagram.
+    /// Verifies and decodes a datagram.
     ///
     /// # Errors
     /// [`Error::Heartbeat`] for anything that a holder of the key did not make for this cluster.

@@ -1,10 +1,10 @@
-//! Membership of one node without threads: whoever has it calls it when it wants to be called. For worlds that make their own time.
+//! Membership of one node without threads, for simulations in virtual time. The caller drives it.
 //!
 //! ```text
-//!  fabric, world --> inbox --bell--> Driven::turn --> fabric, history, lease, orders --> Driven::write
+//!  fabric, simulator --> inbox --waker--> turn() --> fabric, history, lease, disk jobs --> write()
 //! ```
 //!
-//! Invariant: all that is done is done by the parts that the daemon's threads run.
+//! Invariant: it runs the same code as the daemon's threads.
 
 use super::runner::{Hands, Runner};
 use super::{Ended, Input, Shared};
@@ -23,25 +23,25 @@ use std::sync::mpsc::{Receiver, channel};
 use std::task::Waker;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// What such a membership begins with.
+/// The settings and devices of a driven membership.
 pub struct Setup<D> {
-    /// As the core is told.
+    /// The core's settings.
     pub config: Config,
-    /// The table as it was last saved.
+    /// The last saved table.
     pub table: Table,
-    /// Holds the log's store.
+    /// The disk that holds the Raft store.
     pub disk: D,
-    /// Where the table is saved from now on.
+    /// The callback that saves the table.
     pub save: Save,
     /// The node's clock.
     pub clock: Clock,
-    /// Woken when [`Driven::turn`] has something to do before it said.
+    /// Woken when `DrivenMembership::turn` has work before the time that it returned.
     pub bell: Waker,
-    /// Chance.
+    /// The seed of the randomized timeouts.
     pub seed: u64,
 }
 
-/// Membership of one node, to be driven.
+/// Membership of one node, driven by its caller.
 pub struct Driven<D> {
     runner: Runner,
     events: Receiver<Input>,
@@ -54,7 +54,7 @@ pub struct Driven<D> {
 }
 
 impl<D: Disk> Driven<D> {
-    /// Starts it; its requests are served by `endpoint`, which must be driven, too.
+    /// Starts membership and serves its requests on `endpoint`, which must be driven too.
     ///
     /// # Errors
     /// The store cannot be read.
@@ -78,7 +78,7 @@ impl<D: Disk> Driven<D> {
         Ok((Driven { runner, events, keeper, ordered, orders, wanted, clock, shared }, handle))
     }
 
-    /// Takes in what has come, then looks at the clock. By when, as the node's clock shows it, this must be called again.
+    /// Handles all queued inputs, then any due tick. Returns the local time by which it must be called again.
     pub fn turn(&mut self) -> base::Time {
         while let Ok(input) = self.events.try_recv() {
             self.runner.take(input);
@@ -89,31 +89,31 @@ impl<D: Disk> Driven<D> {
         self.runner.due()
     }
 
-    /// The core, to be looked at.
+    /// The core, for inspection.
     pub fn core(&self) -> &Core {
         self.runner.core()
     }
 
-    /// Why it is over, if it is.
+    /// Why membership ended, if it has.
     pub fn ended(&self) -> Option<Ended> {
         self.shared.ended.borrow().clone()
     }
 
-    /// These heartbeats have come since the last time.
+    /// Delivers the heartbeats that arrived since the last call.
     pub fn hear(&self, beats: Vec<Heartbeat>) {
         self.tell(Event::Heard { beats, at: self.clock.now() });
     }
 
-    /// True if the disk has something to do.
+    /// True if disk jobs are queued.
     pub fn has_orders(&mut self) -> bool {
         self.orders.extend(self.ordered.try_iter());
         !self.orders.is_empty()
     }
 
-    /// The disk does all that was ordered.
+    /// Executes all queued disk jobs.
     ///
     /// # Errors
-    /// It fails.
+    /// The disk has failed.
     pub fn write(&mut self) -> Result<(), Error> {
         self.orders.extend(self.ordered.try_iter());
         let Some(first) = self.orders.pop_front() else { return Ok(()) };
@@ -124,22 +124,22 @@ impl<D: Disk> Driven<D> {
         Ok(())
     }
 
-    /// A life that is to be fenced.
+    /// The next incarnation to fence, if any.
     pub fn to_fence(&mut self) -> Option<Life> {
         self.wanted.try_recv().ok().map(|Wanted { node, life }| Life { node: node.0, life })
     }
 
-    /// What has come of that.
+    /// Delivers a fencing result.
     pub fn fenced(&self, fenced: Fenced) {
         self.tell(Event::Fenced(fenced));
     }
 
     fn tell(&self, event: Event) {
-        // A full inbox loses it; the core asks again, or hears more.
+        // A full inbox drops the event; the core retries, or receives later heartbeats.
         drop(self.shared.inbox.try_send(Input::Event(event)));
     }
 
-    /// SIGKILL: gives the disk back. Of what was ordered so many writes may have been begun; nothing was told to be safe.
+    /// Simulates SIGKILL and returns the disk. Up to `begun` queued writes reach it, unsynced and unacknowledged.
     pub fn kill(mut self, begun: usize) -> D {
         self.orders.extend(self.ordered.try_iter());
         for work in self.orders.drain(..).take(begun) {
@@ -148,7 +148,7 @@ impl<D: Disk> Driven<D> {
                 Work::Log(_) | Work::Table(_) => break,
             }
         }
-        // A disk that fails now has not been promised anything.
+        // None of these writes was reported durable, so a failure is harmless.
         drop(self.keeper.store.flush());
         self.keeper.store.into_disk()
     }

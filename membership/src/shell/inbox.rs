@@ -1,6 +1,6 @@
-//! What waits for the core.
+//! The core's input queue.
 //!
-//! Invariant: whoever drives the core himself is woken by each input.
+//! Invariant: each input wakes the caller of a driven membership.
 
 use crate::core::{Event, Status};
 use crate::talk::{Answer, Request};
@@ -9,10 +9,10 @@ use std::sync::mpsc::{Receiver, SendError, SyncSender, TrySendError, sync_channe
 use std::task::Waker;
 use tokio::sync::oneshot;
 
-/// Events that wait for the core.
+/// The maximum number of inputs queued for the core.
 pub const INBOX_MAX: usize = 4_096;
 
-/// What the core's thread is told.
+/// An input to the core's thread.
 pub(crate) enum Input {
     Event(Event),
     Request { from: NodeId, request: Request, reply: oneshot::Sender<Answer> },
@@ -20,25 +20,25 @@ pub(crate) enum Input {
     Wake,
 }
 
-/// The end into which it is put. Clones are the same one.
+/// The sending end of the queue. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Inbox {
     queue: SyncSender<Input>,
-    /// The core's thread needs none.
+    /// Only for a driven membership; the core's thread blocks on the queue instead.
     bell: Option<Waker>,
 }
 
 impl Inbox {
-    /// An empty one, and the end out of which it is taken.
+    /// Creates an empty queue and its receiver.
     pub(crate) fn new(bell: Option<Waker>) -> (Inbox, Receiver<Input>) {
         let (queue, events) = sync_channel(INBOX_MAX);
         (Inbox { queue, bell }, events)
     }
 
-    /// Puts something in.
+    /// Queues an input without blocking.
     ///
     /// # Errors
-    /// It is full, or the core is gone.
+    /// The queue is full, or the core is gone.
     #[expect(clippy::result_large_err, reason = "what does not fit is given back")]
     pub(crate) fn try_send(&self, input: Input) -> Result<(), TrySendError<Input>> {
         self.queue.try_send(input)?;
@@ -46,7 +46,7 @@ impl Inbox {
         Ok(())
     }
 
-    /// The same; waits for room.
+    /// Queues an input, waiting for space.
     ///
     /// # Errors
     /// The core is gone.

@@ -1,6 +1,6 @@
-//! The runner: gives the core what came into the inbox, and carries out what the core wants done.
+//! The event loop: feeds inputs to the core and executes its effects.
 //!
-//! Invariant: effects are carried out in their order; nothing here waits but [`Runner::serve`], for the inbox.
+//! Invariant: effects are executed in order; only `EventLoop::serve` blocks, on the inbox.
 
 use super::{Ended, Input, Shared};
 use crate::callers::Callers;
@@ -27,27 +27,27 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
-/// The deadline of one request between cores; they repeat what matters.
+/// The timeout of one request between cores, which retry what they need.
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
-/// Where the daemon looks.
+/// The channels that publish the lease and the end of membership to the daemon.
 pub(crate) struct Outlets {
     pub(crate) lessor: Lessor,
     pub(crate) ended: watch::Sender<Option<Ended>>,
     pub(crate) over: watch::Sender<bool>,
 }
 
-/// What the core's effects go to, besides the fabric.
+/// The destinations of the core's effects, other than the fabric.
 pub(crate) struct Hands {
     pub(crate) orders: Sender<Work>,
     pub(crate) guard: UnboundedSender<Wanted>,
     pub(crate) outlets: Outlets,
-    /// `None`: in a world without datagrams.
+    /// `None` in a simulation, which has no UDP socket.
     pub(crate) callers: Option<Arc<Callers>>,
     pub(crate) clock: Clock,
 }
 
-/// The core, and what it is joined to.
+/// The core and its connections to the runtime.
 pub(crate) struct Runner {
     core: Core,
     next_tick: Time,
@@ -60,7 +60,7 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    /// A core that begins with what is on the disk.
+    /// Creates the core from the stored state.
     pub(crate) fn new(config: Config, disk: OnDisk, seed: u64, shared: &Arc<Shared>, hands: Hands) -> Runner {
         peers::apply(&shared.endpoint, config.row.node_id(), None, disk.table.view());
         let now = hands.clock.now();
@@ -76,7 +76,7 @@ impl Runner {
         }
     }
 
-    /// Starts the core's thread, in the present tokio runtime.
+    /// Starts the core's thread, inside the current tokio runtime.
     pub(super) fn launch(
         self,
         events: Receiver<Input>,
@@ -100,19 +100,19 @@ impl Runner {
         self.hands.outlets.lessor.set(None);
         self.hands.outlets.over.send_replace(true);
         self.shared.stopping.store(true, Ordering::Relaxed);
-        // Nobody must wait for room in the inbox while this thread waits for him.
+        // The disk thread would deadlock with the join below if it blocked on a full inbox.
         drop(events);
         let Hands { orders, outlets, .. } = self.hands;
         drop(orders);
         if disk_thread.join().is_err() {
             tracing::error!("the membership storage thread panicked");
         }
-        // Whoever waits for the end finds the store closed.
+        // Dropped last, so that the store is closed when waiters see the channels close.
         drop(outlets);
     }
 
-    /// Runs until stopped. Everything that waits in the inbox is handled before the clock is looked at, so that after a
-    /// pause nobody is judged by what has already arrived.
+    /// Runs until stopped. All queued inputs are handled before a tick, so that after a pause no node is suspected whose messages
+    /// have already arrived.
     fn serve(&mut self, events: &Receiver<Input>) {
         while !self.shared.stopping.load(Ordering::Relaxed) {
             match events.recv_timeout(self.due().since(self.hands.clock.now())) {
@@ -123,17 +123,16 @@ impl Runner {
         }
     }
 
-    /// The core.
     pub(super) fn core(&self) -> &Core {
         &self.core
     }
 
-    /// When [`Runner::tick`] has something to do.
+    /// When the next tick is due.
     pub(super) fn due(&self) -> Time {
         self.core.next_deadline().map_or(self.next_tick, |deadline| deadline.min(self.next_tick))
     }
 
-    /// Tells the core the time.
+    /// Delivers a tick to the core.
     pub(super) fn tick(&mut self) {
         self.handle(Event::Tick { wall_ms: self.hands.clock.wall_ms() });
         let tick = self.core.timings().tick;
@@ -144,13 +143,13 @@ impl Runner {
         self.look_around();
     }
 
-    /// Something came into the inbox.
+    /// Handles one input.
     pub(super) fn take(&mut self, input: Input) {
         match input {
             Input::Event(event) => self.handle(event),
             Input::Wake => {}
             Input::Status(reply) => {
-                // Whoever asked may have gone away.
+                // The caller may have stopped waiting.
                 let _ = reply.send(self.core.status(self.hands.clock.now()));
             }
             Input::Request { from, request, reply } => {
@@ -163,7 +162,7 @@ impl Runner {
         self.look_around();
     }
 
-    /// What handles have said without the inbox.
+    /// Applies the flags that handles set outside the inbox.
     fn look_around(&mut self) {
         if self.shared.leaving.load(Ordering::Acquire) {
             self.hands.outlets.lessor.set(None);
@@ -184,11 +183,11 @@ impl Runner {
     fn handle(&mut self, event: Event) {
         for effect in self.core.handle(self.hands.clock.now(), event) {
             match effect {
-                // If the disk's thread is gone it has said why in the inbox.
+                // If the disk thread has exited, its reason is in the inbox.
                 Effect::Store(order) => drop(self.hands.orders.send(Work::Log(order))),
                 Effect::Log(envelope) => self.shared.send_log(&envelope),
                 Effect::Publish(feed) => self.publish(&feed),
-                // A life that is about to end at its own wish serves nothing any more.
+                // A node that is leaving holds no lease.
                 Effect::Lease(until) => {
                     let until = until.filter(|_| !self.shared.leaving.load(Ordering::Acquire));
                     self.hands.outlets.lessor.set(until);
@@ -200,11 +199,11 @@ impl Runner {
                 Effect::Tell { to, request } => self.shared.tell(to, &request),
                 Effect::Answer { id, answer } => {
                     if let Some(reply) = self.waiting.remove(&id) {
-                        // Whoever asked may have gone away.
+                        // The caller may have stopped waiting.
                         let _ = reply.send(answer);
                     }
                 }
-                // If its task is gone, so is the runtime.
+                // The fencing task exits only with the runtime.
                 Effect::Fence { node, life } => drop(self.hands.guard.send(Wanted { node, life })),
                 Effect::Outdated => tracing::error!(
                     "node {}: a later version wrote a change of the cluster table that this ssid does not know: upgrade this node; until then it cannot be master",
@@ -230,7 +229,7 @@ impl Runner {
             view.master
         );
         peers::apply(&self.shared.endpoint, self.shared.local.node_id(), Some(&before), &view);
-        // If the disk's thread is gone it has said why in the inbox.
+        // If the disk thread has exited, its reason is in the inbox.
         drop(self.hands.orders.send(Work::Table(Box::new(self.shared.history.table()))));
     }
 
@@ -245,7 +244,7 @@ impl Runner {
         self.hands.outlets.ended.send_replace(Some(ended));
     }
 
-    /// Sends a request; the answer comes back as an event. A request that fails is not told: cores repeat.
+    /// Sends a request, whose reply comes back as an event. Failures are not reported, because the core retries.
     fn ask(&self, to: NodeId, request: &Request) {
         let endpoint = self.shared.endpoint.clone();
         let inbox = self.shared.inbox.clone();
@@ -255,7 +254,7 @@ impl Runner {
             let call = endpoint.call(peer, service::MEMBERSHIP, Priority::Control, message, ASK_DEADLINE);
             let Ok(reply) = call.await else { return };
             if let Ok(answer) = Answer::decode(reply.head) {
-                // A full inbox loses an answer as a cut link would.
+                // A full inbox drops the reply, like a lossy link.
                 let _ = inbox.try_send(Input::Event(Event::Answered { from: to, answer }));
             }
         });

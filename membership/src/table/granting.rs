@@ -1,16 +1,16 @@
-//! What may happen to ranges of numbers and to shares of limits: taking and giving back, on the draft of the next view.
+//! Allocating and returning id ranges and limit shares, on the draft of the next view.
 //!
-//! Invariant: only a living life takes or gives back, so that a late or doubled command of an earlier one does nothing.
+//! Invariant: only a live incarnation can do either, so a late or duplicate command of an earlier one has no effect.
 
 use crate::command::{HoldShare, Life, ReturnPids};
 use crate::ranges::{Grant, OBJECT_RANGES_MAX, PID_BLOCKS_MAX, RangeChange, object_ids};
 use crate::wire::View;
 use base::{NodeId, PidBlock};
 
-/// Gives a life a spare block of pids; its number.
+/// Allocates a spare pid block to an incarnation's node.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The reason for the refusal.
 pub fn take_pids(view: &mut View, life: Life) -> Result<PidBlock, String> {
     let node = living(view, life)?;
     if view.ranges.pids_of(node).count() >= PID_BLOCKS_MAX {
@@ -22,10 +22,10 @@ pub fn take_pids(view: &mut View, life: Life) -> Result<PidBlock, String> {
     Ok(block)
 }
 
-/// Takes a block back from a life that has it. One that it does not have is given back already.
+/// Frees a node's pid block. Freeing an unallocated block does nothing.
 ///
 /// # Errors
-/// The life is over, or another node has the block.
+/// The incarnation has ended, or another node has the block.
 pub fn return_pids(view: &mut View, back: ReturnPids) -> Result<(), String> {
     let node = living(view, back.life)?;
     let ids = PidBlock(back.block).ids();
@@ -41,10 +41,10 @@ pub fn return_pids(view: &mut View, back: ReturnPids) -> Result<(), String> {
     }
 }
 
-/// Gives a node the next range of object ids; its number.
+/// Allocates the next object id range to a node, and returns its number.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The reason for the refusal.
 pub fn take_objects(view: &mut View, life: Life) -> Result<u32, String> {
     let node = living(view, life)?;
     let number = view.ranges.objects.last().map_or(0, |grant| grant.number + 1);
@@ -56,10 +56,10 @@ pub fn take_objects(view: &mut View, life: Life) -> Result<u32, String> {
     Ok(number)
 }
 
-/// Gives a life the share of a user's limit that it wants, or what is free of it; how much that is.
+/// Sets a node's share of a user's limit to the requested amount, or to as much as is free, and returns it.
 ///
 /// # Errors
-/// The life is over.
+/// The incarnation has ended.
 pub fn hold_share(view: &mut View, wanted: HoldShare) -> Result<u32, String> {
     let node = living(view, wanted.life)?;
     Ok(view.quotas.hold(wanted.uid, node, wanted.processes))
@@ -94,7 +94,7 @@ mod tests {
         Life { node: id, life }
     }
 
-    /// Nodes 1 and 2 live, in life 5.
+    /// Nodes 1 and 2 are UP, in incarnation 5.
     fn two(region: u32) -> (View, Life, Life) {
         let mut view = founded("blue", &machine(1), region);
         join(&mut view, &machine(2)).unwrap();
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn a_node_may_have_so_many_and_the_pool_ends() {
         let (mut view, one, two) = two(1 << 20);
-        // Node 3 would begin where the pool ends.
+        // The home region of node 3 would overlap the pool.
         for _ in 0..PID_BLOCKS_MAX {
             take_pids(&mut view, one).unwrap();
         }

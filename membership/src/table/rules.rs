@@ -1,7 +1,7 @@
-//! What may happen to the cluster table: one function for each, on the draft of the next view.
+//! The operations on the cluster table: one function each, on the draft of the next view.
 //!
-//! Invariants: ids are given out upwards and never twice; a name is borne by one row; a life that is DOWN never
-//! comes back, only a later life of the same node does. What is refused leaves the draft as it was or useless.
+//! Invariants: node ids increase and are never reused; names are unique; a DOWN incarnation never returns, only a later one of
+//! the same node. After a refusal the draft must be discarded.
 
 use crate::command::{Enter, Fenced, Life, Run};
 use crate::quota::Quotas;
@@ -14,18 +14,18 @@ use base::NodeId;
 use base::limits::NODES_MAX;
 use prost::Message as _;
 
-/// How many voters a new cluster wants.
+/// The desired number of voters in a new cluster.
 pub const VOTERS_WANTED: u32 = 3;
-/// Things that may be written down about one node.
+/// The maximum number of properties of a node.
 pub const INFO_MAX: usize = 32;
-/// Bytes of one of them.
+/// The maximum size of a property's value, in bytes.
 pub const INFO_BYTES_MAX: usize = 256;
-/// Bytes of a node's name.
+/// The maximum size of a node's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// The first view of a new cluster: `first` is node 1, and DOWN until its `ssid` says hello.
+/// The first view of a new cluster: `first` is node 1, and DOWN until its `ssid` sends a hello.
 pub fn founded(cluster: &str, first: &Node, pid_region: u32) -> View {
-    // Life 1 ended before it began: the node may vote, and its first real life is a later one.
+    // Incarnation 1 is a placeholder that has already ended: the node may vote, and its first real incarnation is later.
     let row = Node { id: 1, state: NodeState::Down as i32, incarnation: 1, ..first.clone() };
     View {
         epoch: 1,
@@ -40,18 +40,18 @@ pub fn founded(cluster: &str, first: &Node, pid_region: u32) -> View {
         era: 1,
         direct_max: DIRECT_MAX,
         tickets: Tickets::default(),
-        // The metadata server counts its objects from the beginning.
+        // The metadata server allocates object ids from range 0.
         ranges: Ranges { pids: Vec::new(), objects: vec![Grant { number: 0, node: 1 }] },
         quotas: Quotas::default(),
         timeouts: None,
     }
 }
 
-/// Puts a machine into the table, DOWN until it says hello. A known name keeps its id, and what is known of the end of its last life: one
-/// that was fenced, or left, need not be fenced again while the machine joins.
+/// Adds a machine to the table, DOWN until it sends a hello. A known name keeps its id, and the record of how its last
+/// incarnation ended: one that was fenced, or left, need not be fenced again while the machine joins.
 ///
 /// # Errors
-/// Why the machine cannot have what it asks for, as a sentence for its user.
+/// The reason for the refusal, for the user.
 pub fn join(view: &mut View, wanted: &Node) -> Result<NodeId, String> {
     check_row(wanted)?;
     if let Some(other) =
@@ -103,10 +103,10 @@ pub fn join(view: &mut View, wanted: &Node) -> Result<NodeId, String> {
     Ok(id)
 }
 
-/// Makes a ticket, at `now` (seconds since 1970).
+/// Adds a ticket at `now` (seconds since 1970).
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The reason for the refusal.
 pub fn invite(view: &mut View, ticket: &Ticket, now: u64) -> Result<TicketId, String> {
     let ticket = Ticket { used: Vec::new(), ..ticket.clone() };
     let id = ticket.ticket_id().ok_or("a ticket id must have 16 bytes")?;
@@ -114,20 +114,20 @@ pub fn invite(view: &mut View, ticket: &Ticket, now: u64) -> Result<TicketId, St
     Ok(id)
 }
 
-/// Takes a ticket back, used or not.
+/// Revokes a ticket, used or not.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The reason for the refusal.
 pub fn revoke(view: &mut View, id: &[u8]) -> Result<TicketId, String> {
     let id = TicketId::read(id).ok_or("a ticket id must have 16 bytes")?;
     if view.tickets.revoke(id) { Ok(id) } else { Err(TokenError::Unknown(id).to_string()) }
 }
 
-/// Puts a machine into the table that has a ticket for it, and takes one use from the ticket. A machine that came in with it already
-/// is the node that it is.
+/// Adds a machine that has a ticket, and spends one use. A machine that already joined with this ticket gets its existing node
+/// id.
 ///
 /// # Errors
-/// Why not, as a sentence for the machine's user.
+/// The reason for the refusal, for the user.
 pub fn enter(view: &mut View, enter: &Enter, now: u64) -> Result<NodeId, String> {
     let id = TicketId::read(&enter.ticket).ok_or("a ticket id must have 16 bytes")?;
     let machine: MachineNumber =
@@ -145,10 +145,10 @@ pub fn enter(view: &mut View, enter: &Enter, now: u64) -> Result<NodeId, String>
     }
 }
 
-/// Takes a node out of the table for good.
+/// Permanently removes a node from the table.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The reason for the refusal.
 pub fn remove(view: &mut View, id: NodeId) -> Result<(), String> {
     let node = view.node(id).ok_or_else(|| format!("there is no node {id}"))?;
     if node.is_alive() {
@@ -168,7 +168,7 @@ pub fn remove(view: &mut View, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-/// Ends a life at its own wish. A life that is over already stays as it is.
+/// Ends an incarnation at its own request. Does nothing if it has already ended.
 pub fn leave(view: &mut View, life: Life) {
     let row = view.nodes.iter_mut().find(|row| row.id == life.node && row.incarnation == life.life);
     if let Some(row) = row.filter(|row| row.is_alive()) {
@@ -176,7 +176,7 @@ pub fn leave(view: &mut View, life: Life) {
     }
 }
 
-/// Writes down what fencing of a life that is DOWN has come to: it is FENCED, or it is not. A failure that is known already changes nothing.
+/// Records the result of fencing a DOWN incarnation, and marks it FENCED on success. A repeated failure changes nothing.
 pub fn fenced(view: &mut View, fenced: &Fenced, at_ms: u64) {
     let life = fenced.life.unwrap_or_default();
     let down = |row: &&mut Node| {
@@ -195,7 +195,7 @@ pub fn fenced(view: &mut View, fenced: &Fenced, at_ms: u64) {
     }
 }
 
-/// The row of a node whose new life has said hello: UP, described as the node itself does.
+/// The row of a node's new incarnation: UP, and otherwise as its hello describes it.
 pub fn reborn(row: &Node, hello: &Node) -> Node {
     Node {
         id: row.id,
@@ -209,10 +209,10 @@ pub fn reborn(row: &Node, hello: &Node) -> Node {
     }
 }
 
-/// A later life of a node whose earlier one is over begins.
+/// Starts a later incarnation of a node whose previous one has ended.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The reason for the refusal.
 pub fn rise(view: &mut View, hello: &Node) -> Result<(), String> {
     check_row(hello)?;
     let row = view.nodes.iter_mut().find(|row| row.id == hello.id);
@@ -223,7 +223,7 @@ pub fn rise(view: &mut View, hello: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// Changes the state of those of `lives` that are in one of the states `from`.
+/// Sets the state of each listed incarnation that is in one of the states `from`.
 pub fn set_states(view: &mut View, lives: &[Life], from: &[NodeState], to: NodeState) {
     for row in &mut view.nodes {
         let named = lives.iter().any(|life| life.node == row.id && life.life == row.incarnation);
@@ -233,7 +233,7 @@ pub fn set_states(view: &mut View, lives: &[Life], from: &[NodeState], to: NodeS
     }
 }
 
-/// Notes which `ssid` runs in those of these lives that are not over.
+/// Records the current `ssid` run of each listed incarnation that is alive.
 pub fn set_runs(view: &mut View, runs: &[Run]) {
     for row in view.nodes.iter_mut().filter(|row| row.is_alive()) {
         let is_its = |run: &&Run| run.life.node == row.id && run.life.life == row.incarnation;
@@ -243,17 +243,17 @@ pub fn set_runs(view: &mut View, runs: &[Run]) {
     }
 }
 
-/// What fencing has come to, for operators.
+/// Describes a fencing result, for operators.
 pub fn result_in_words(fenced: &Fenced) -> String {
     let Fenced { by, said, status, .. } = fenced;
     let status = status.map_or_else(String::new, |status| format!(", exit code {status}"));
     if said.is_empty() { format!("by {by}{status}") } else { format!("by {by}{status}: {said}") }
 }
 
-/// Gives a node another name.
+/// Renames a node.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The reason for the refusal.
 pub fn rename(view: &mut View, id: NodeId, name: &str) -> Result<(), String> {
     check_name(name)?;
     if let Some(other) = view.nodes.iter().find(|row| row.name == name && row.id != id.0) {
@@ -263,19 +263,19 @@ pub fn rename(view: &mut View, id: NodeId, name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Says whether something new is placed on a node.
+/// Drains or undrains a node.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// There is no such node.
 pub fn drain(view: &mut View, id: NodeId, drained: bool) -> Result<(), String> {
     row(view, id)?.drained = drained;
     Ok(())
 }
 
-/// Writes something down about a node; an empty value takes the key away.
+/// Sets a node's property. An empty value removes the key.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The reason for the refusal.
 pub fn describe(view: &mut View, id: NodeId, property: &Property) -> Result<(), String> {
     let Property { key, value } = property;
     if key.is_empty() || key.len() > NAME_BYTES_MAX || value.len() > INFO_BYTES_MAX {
@@ -295,10 +295,10 @@ pub fn describe(view: &mut View, id: NodeId, property: &Property) -> Result<(), 
     Ok(())
 }
 
-/// So many voters there shall be.
+/// Sets the desired number of voters.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The number is not 1, 3, 5 or 7.
 pub fn want_voters(view: &mut View, wanted: u32) -> Result<(), String> {
     if ![1, 3, 5, 7].contains(&wanted) {
         return Err(format!("{wanted} voters: the count must be 1, 3, 5 or 7"));
@@ -307,10 +307,10 @@ pub fn want_voters(view: &mut View, wanted: u32) -> Result<(), String> {
     Ok(())
 }
 
-/// Up to so many nodes the master shall hear and reach every node itself.
+/// Sets the largest cluster size that uses direct mode.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// The size is out of range.
 pub fn set_direct_max(view: &mut View, most: u32) -> Result<(), String> {
     if !DIRECT_MAX_RANGE.contains(&most) {
         let (least, largest) = (DIRECT_MAX_RANGE.start(), DIRECT_MAX_RANGE.end());
@@ -328,10 +328,10 @@ fn clashes(one: &Node, other: &Node) -> bool {
     one.control_address == other.control_address || one.data_address == other.data_address
 }
 
-/// Checks a row that a machine wants to have.
+/// Validates the row that a machine requests.
 ///
 /// # Errors
-/// What is wrong with it, as a sentence.
+/// A description of what is wrong with it.
 pub fn check_row(row: &Node) -> Result<(), String> {
     check_name(&row.name)?;
     if row.control_addr().is_none() || row.data_addr().is_none() {

@@ -1,11 +1,11 @@
-//! How large a view is: it says whether the view is watched, without the view.
+//! Tracks a view's size across transitions, to determine its detection mode without building the view.
 //!
-//! Invariant: steps forwards and backwards give the size of the view that the same steps give.
+//! Invariant: applying or undoing transitions gives the size of the view that the same steps would give.
 
 use crate::transition::{Charter, Transition};
 use crate::wire::{self, Node, View};
 
-/// What it depends on whether a view is watched.
+/// The numbers that determine whether a view is in observer mode.
 #[derive(Clone, Copy)]
 pub(super) struct Size {
     nodes: usize,
@@ -14,23 +14,22 @@ pub(super) struct Size {
 }
 
 impl Size {
-    /// That of a view.
     pub(super) fn of(view: &View) -> Size {
         Size { nodes: view.nodes.len(), voters: view.voters.len(), direct_max: view.direct_max }
     }
 
-    /// True if a view of this size is watched.
+    /// True if a view of this size is in observer mode.
     pub(super) fn is_watched(self) -> bool {
         wire::is_watched(self.nodes, self.voters, self.direct_max)
     }
 
-    /// That of the next view, which it is from now on.
+    /// Applies a transition, and returns the new size.
     pub(super) fn advance(&mut self, step: &Transition) -> Size {
         let rows = step.changes.iter().map(|change| (&change.before, &change.after));
         self.go(rows, step.charter_after.as_ref())
     }
 
-    /// That of the view before, which it is from now on.
+    /// Undoes a transition, and returns the new size.
     pub(super) fn retreat(&mut self, step: &Transition) -> Size {
         let rows = step.changes.iter().map(|change| (&change.after, &change.before));
         self.go(rows, step.charter_before.as_ref())

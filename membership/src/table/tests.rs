@@ -1,4 +1,4 @@
-//! The table: numbers without holes, steps that can be taken back, feeds that lead to the same view.
+//! Tests of the table: transitions are numbered without gaps and can be undone, and updates reproduce the same view.
 
 use super::*;
 use crate::command::{Drain, Enter, Fenced, HoldShare, Life, LimitUser, Lives, Rename, ReturnPids};
@@ -24,7 +24,7 @@ fn ticket(id: u8, expires: u64, uses: u32) -> Ticket {
     Ticket::new(TicketId([id; 16]), expires, uses)
 }
 
-/// Machine `n` joins with ticket `id`; its proof was checked before.
+/// Machine `n` joins with ticket `id`; its proof is assumed to be checked.
 fn entering(id: u8, n: u8) -> Act {
     let row = machine(n.into()).encode_to_vec();
     Act::Enter(Enter { row, ticket: vec![id; 16], machine: vec![n; 16], proof: Vec::new() })
@@ -45,7 +45,7 @@ fn a_ticket_is_spent_by_the_transition_that_adds_the_row_and_once() {
     let step = table.transition(3).unwrap();
     assert_eq!((step.changes.len(), step.tickets.len()), (1, 1));
     assert_eq!((step.changes[0].kind(), step.changes[0].node), (ChangeKind::Joined, 2));
-    // Its answer was lost: it asks again and is the same node. Another machine is none.
+    // A retry after a lost reply gives the same node. A second machine is refused.
     assert_eq!(table.apply(&at_second(120, entering(1, 2))), joined);
     let second = table.apply(&at_second(120, entering(1, 3)));
     assert!(second.refused.contains("used already") && second.number == 3, "{second:?}");
@@ -63,7 +63,7 @@ fn a_ticket_that_was_taken_back_lets_nobody_in_and_can_be_taken_back_once() {
     assert_eq!(table.apply(&at_second(100, Act::Revoke(vec![1; 16]))).refused, "");
     assert!(table.view().tickets.tickets.is_empty());
     let nodes = table.view().nodes.len();
-    // Neither another machine nor the one that came in with it, which is a node all the same.
+    // The ticket admits neither a new machine nor the one that used it, which stays a node.
     for machine in [7, 8] {
         assert!(!table.apply(&at_second(100, entering(1, machine))).refused.is_empty());
     }
@@ -84,7 +84,7 @@ fn a_ticket_that_has_expired_lets_nobody_in_and_is_forgotten() {
     assert_eq!(table.view().tickets.tickets.len(), 2);
     assert_eq!(table.apply(&at_second(200, entering(2, 2))).node, 2);
     assert_eq!(table.view().tickets.tickets.len(), 1, "the expired one is gone");
-    // A row that is refused costs no use.
+    // A refused row spends no use.
     let mut taken = machine(1);
     taken.control_address = "nowhere".into();
     let row = taken.encode_to_vec();
@@ -163,7 +163,7 @@ fn several_lives_that_end_together_are_one_transition() {
     assert!(step.changes.iter().all(|change| change.from() == Some(NodeState::Up)
         && change.to() == Some(NodeState::Down)
         && change.kind() == ChangeKind::Down));
-    // The dead stay dead, and only the dead are fenced.
+    // A DOWN incarnation stays DOWN, and only a DOWN one can be fenced.
     table.apply(&command(Act::Recover(Lives { lives: vec![Life { node: 2, life: 5 }], why: String::new() })));
     table.apply(&command(Act::Rise(Node { id: 2, incarnation: 5, ..machine(2) })));
     assert_eq!(table.view().nodes[1].state(), NodeState::Down);
@@ -201,7 +201,7 @@ fn a_fencing_that_fails_is_written_down_once_and_so_is_the_one_that_succeeds() {
     let result = row.fencing.clone().unwrap();
     assert_eq!((row.state(), result.done, result.at_ms), (NodeState::Fenced, true, 300_000));
     assert_eq!((result.by.as_str(), result.status, result.life), ("fence_y", Some(0), 5));
-    // The next life is another matter, and knows what became of the last.
+    // The next incarnation is UP, and keeps the fencing result of the last.
     table.apply(&command(Act::Rise(Node { id: 2, incarnation: 6, ..machine(2) })));
     assert_eq!(table.view().nodes[1].fencing, Some(result));
     assert_eq!(table.view().nodes[1].state(), NodeState::Up);

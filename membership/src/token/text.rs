@@ -1,25 +1,25 @@
-//! A token as text: what is printed, copied and typed.
+//! The text form of a token.
 //!
 //! ```text
-//!  "ssi1" and, in base32 (RFC 4648, small letters, no padding), these bytes; numbers little-endian:
+//!  "ssi1" and, in base32 (RFC 4648, lower case, no padding), these bytes; numbers little-endian:
 //!
 //!  0         1    17    49        57       58              n        n+1                          m
 //!  | version | id | key | expires | length | cluster (UTF-8) | seeds | {family, address, port} * | checksum |
 //!  | u8 = 1  | 16 | 32  | u64     | u8     |                 | u8    | u8 4 | 6, 4 | 16, u16    | 4 bytes  |
 //! ```
 //!
-//! The checksum is the beginning of the SHA-256 of everything before it: it finds slips of the hand, not forgers.
+//! The checksum is the start of the SHA-256 of the preceding bytes. It detects typing errors, not forgery.
 //!
-//! Invariant: what [`Token::parse`] takes is what [`Token::text`] makes, white space around and between groups apart.
+//! Invariant: [`Token::parse`] accepts exactly what [`Token::text`] produces, apart from white space and letter case.
 
 use super::{CLUSTER_BYTES_MAX, SEEDS_MAX, TicketId, Token, TokenError};
 use fabric::ClusterKey;
 use sha2::{Digest, Sha256};
 use std::net::{IpAddr, SocketAddr};
 
-/// How a token begins.
+/// The prefix of every token.
 pub const PREFIX: &str = "ssi1";
-/// The longest token, characters.
+/// The maximum length of a token's text.
 pub const TEXT_BYTES_MAX: usize = 1_024;
 
 const VERSION: u8 = 1;
@@ -27,7 +27,7 @@ const CHECKSUM_BYTES: usize = 4;
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 impl Token {
-    /// The text. It is the secret itself.
+    /// The token as text, which is secret.
     pub fn text(&self) -> String {
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&self.id.0);
@@ -47,10 +47,10 @@ impl Token {
         format!("{PREFIX}{}", spelled(&bytes))
     }
 
-    /// The token in a text.
+    /// Parses a token.
     ///
     /// # Errors
-    /// [`TokenError`], which says where the text is wrong but not what it is.
+    /// [`TokenError`], which locates the error without quoting the text.
     pub fn parse(text: &str) -> Result<Token, TokenError> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(TokenError::Length(text.len()));
@@ -82,7 +82,7 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     sum
 }
 
-/// What has not been read yet.
+/// The unread bytes of a token.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -160,7 +160,7 @@ fn read(text: &str) -> Result<Vec<u8>, TokenError> {
             bytes.push((kept >> bits) as u8);
         }
     }
-    // What is left over are fewer bits than a letter has, all 0: else something was changed.
+    // Valid base32 leaves fewer than five bits over, all zero.
     if bits >= 5 || kept & ((1 << bits) - 1) != 0 { Err(TokenError::Checksum) } else { Ok(bytes) }
 }
 
@@ -224,7 +224,7 @@ mod tests {
             }
         }
 
-        /// Right checksums around any bytes: the fields themselves must hold.
+        /// Arbitrary bytes with a correct checksum, to exercise the field checks.
         #[test]
         fn any_fields_are_a_token_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..120), version in 0u8..3) {
             let mut fields = vec![version];

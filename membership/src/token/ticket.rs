@@ -1,74 +1,74 @@
-//! Tickets: what the cluster table knows of tokens. No secret is in them.
+//! Tickets: the cluster table's records of join tokens. They hold no secret.
 //!
-//! Invariant: what may be done with a ticket is a function of the table and of the time that the master gives; so every node that
-//! applies the same transitions has the same tickets.
+//! Invariant: operations on tickets depend only on the table and the master's timestamp, so all nodes that apply the same
+//! transitions have the same tickets.
 
 use super::{MachineNumber, TicketId, TokenError, joining_key, prove};
 use fabric::ClusterKey;
 use hmac::Mac;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Tickets that may be open at a time.
+/// The maximum number of open tickets.
 pub const TICKETS_MAX: usize = 256;
-/// Machines that one ticket may let in.
+/// The maximum number of machines that one ticket admits.
 pub const USES_MAX: u32 = 64;
-/// How long a ticket may be open, seconds: a week.
+/// The maximum lifetime of a ticket, in seconds: a week.
 pub const LIFE_SECONDS_MAX: u64 = 7 * 86_400;
-/// By so much the clocks of who makes a ticket and of the master may differ.
+/// The allowed clock skew between a ticket's creator and the master.
 const SKEW_SECONDS_MAX: u64 = 3_600;
 
-/// A machine that a ticket has let in.
+/// One use of a ticket.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Use {
-    /// The machine's number for itself.
+    /// The random id that the machine chose.
     #[prost(bytes = "vec", tag = "1")]
     pub machine: Vec<u8>,
-    /// The node that it became.
+    /// The node id that it got.
     #[prost(uint32, tag = "2")]
     pub node: u32,
 }
 
-/// One ticket.
+/// The table's record of one join token.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Ticket {
-    /// Its name, 16 bytes.
+    /// The ticket id, 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub id: Vec<u8>,
-    /// When it expires, seconds since 1970.
+    /// The expiry, in seconds since 1970.
     #[prost(uint64, tag = "2")]
     pub expires: u64,
-    /// Machines that it lets in, all in all.
+    /// The total number of machines that it admits.
     #[prost(uint32, tag = "3")]
     pub uses: u32,
-    /// Those that it has let in.
+    /// The machines admitted so far.
     #[prost(message, repeated, tag = "4")]
     pub used: Vec<Use>,
 }
 
 impl Ticket {
-    /// A ticket that nobody has used.
+    /// Creates an unused ticket.
     pub fn new(id: TicketId, expires: u64, uses: u32) -> Ticket {
         Ticket { id: id.0.to_vec(), expires, uses, used: Vec::new() }
     }
 
-    /// Its name; none if the table holds something else there.
+    /// The ticket id; `None` if the stored one is malformed.
     pub fn ticket_id(&self) -> Option<TicketId> {
         TicketId::read(&self.id)
     }
 
-    /// True if it can let one more machine in.
+    /// True if the ticket can admit another machine.
     pub fn is_open(&self, now: u64) -> bool {
         now < self.expires && self.used.len() < self.uses as usize
     }
 }
 
-/// What happened to one ticket in one transition.
+/// The change of one ticket in a transition.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct TicketChange {
-    /// It as it was; `None`: it is new.
+    /// The old ticket; `None` if it is new.
     #[prost(message, optional, tag = "1")]
     pub before: Option<Ticket>,
-    /// It as it is; `None`: it is forgotten.
+    /// The new ticket; `None` if it was removed.
     #[prost(message, optional, tag = "2")]
     pub after: Option<Ticket>,
 }
@@ -76,16 +76,16 @@ pub struct TicketChange {
 /// All tickets of the cluster.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Tickets {
-    /// In the order of their names.
+    /// Sorted by id.
     #[prost(message, repeated, tag = "1")]
     pub tickets: Vec<Ticket>,
 }
 
 impl Tickets {
-    /// Adds a ticket. Those that have expired by `now` (seconds since 1970) are forgotten.
+    /// Adds a ticket, and removes those that have expired by `now` (seconds since 1970).
     ///
     /// # Errors
-    /// [`TokenError::TooMany`], or [`TokenError::Field`] if it makes no sense.
+    /// [`TokenError::TooMany`], or [`TokenError::Field`] if the ticket is invalid.
     pub fn add(&mut self, ticket: Ticket, now: u64) -> Result<(), TokenError> {
         self.forget_expired(now);
         let id = ticket.ticket_id().ok_or(TokenError::Field("ticket"))?;
@@ -108,17 +108,17 @@ impl Tickets {
         Ok(())
     }
 
-    /// Forgets those that have expired by `now`.
+    /// Removes the tickets that have expired by `now`.
     pub fn forget_expired(&mut self, now: u64) {
         self.tickets.retain(|known| now < known.expires);
     }
 
-    /// When the next of those expires that are good at `now`.
+    /// The earliest expiry after `now`.
     pub fn next_expiry(&self, now: u64) -> Option<u64> {
         self.tickets.iter().map(|ticket| ticket.expires).filter(|at| now < *at).min()
     }
 
-    /// The steps from these to `after`.
+    /// The differences between these tickets and `after`.
     pub fn changes_to(&self, after: &Tickets) -> Vec<TicketChange> {
         let (old, new) = (self.by_name(), after.by_name());
         let names: BTreeSet<&[u8]> = old.keys().chain(new.keys()).copied().collect();
@@ -133,7 +133,7 @@ impl Tickets {
         self.tickets.iter().map(|ticket| (ticket.id.as_slice(), ticket)).collect()
     }
 
-    /// Puts `new` in the place of `old`.
+    /// Replaces `old` by `new`.
     pub fn set(&mut self, old: Option<&Ticket>, new: Option<&Ticket>) {
         let Some(id) = old.or(new).map(|ticket| ticket.id.as_slice()) else { return };
         match (self.tickets.binary_search_by(|known| known.id.as_slice().cmp(id)), new) {
@@ -144,7 +144,7 @@ impl Tickets {
         }
     }
 
-    /// The node that this machine became by this ticket; `None`: it may become one now.
+    /// The node id that this machine already got with this ticket, or `None` if it may join now.
     ///
     /// # Errors
     /// [`TokenError::Unknown`], [`TokenError::Expired`], [`TokenError::Used`].
@@ -159,29 +159,30 @@ impl Tickets {
         if ticket.is_open(now) { Ok(None) } else { Err(TokenError::Used(id)) }
     }
 
-    /// The ticket of this name.
+    /// The ticket with this id.
     pub fn ticket(&self, id: TicketId) -> Option<&Ticket> {
         self.tickets.iter().find(|ticket| ticket.id == id.0)
     }
 
-    /// Forgets a ticket; false if there was none.
+    /// Removes a ticket. Returns false if there was none.
     pub fn revoke(&mut self, id: TicketId) -> bool {
         let before = self.tickets.len();
         self.tickets.retain(|ticket| ticket.id != id.0);
         self.tickets.len() < before
     }
 
-    /// Joining keys of all tickets that are open at `now`, or whose machines may still ask again: what members take beside the
-    /// cluster key.
+    /// The joining keys that members accept besides the cluster key: those of all unexpired tickets, including used ones, whose
+    /// machines may retry.
     pub fn keys(&self, key: &ClusterKey, now: u64) -> Vec<ClusterKey> {
         let valid = self.tickets.iter().filter(|ticket| now < ticket.expires);
         valid.filter_map(|ticket| Some(joining_key(key, ticket.ticket_id()?, ticket.expires))).collect()
     }
 
-    /// May this machine come in with this ticket? `Some(node)`: it did already, as that node; the answer may have been lost.
+    /// Verifies a machine's proof, and checks that the ticket admits it. `Some(node)` means that it already joined as that node,
+    /// and may have lost the reply.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason for the refusal.
     pub fn check(
         &self,
         key: &ClusterKey,
@@ -197,10 +198,10 @@ impl Tickets {
         self.admits(id, machine, now)
     }
 
-    /// The machine has become `node`: in the same transition that adds its row. A ticket that has nothing left is not changed.
+    /// Records that the machine became `node`, in the same transition that adds its row. An exhausted ticket is not changed.
     ///
     /// # Errors
-    /// [`TokenError::Unknown`], [`TokenError::Used`]: two machines asked at once, and this one comes second.
+    /// [`TokenError::Unknown`]; [`TokenError::Used`] if a concurrent join took the last use.
     pub fn spend(&mut self, id: TicketId, machine: &MachineNumber, node: u32) -> Result<(), TokenError> {
         let ticket =
             self.tickets.iter_mut().find(|ticket| ticket.id == id.0).ok_or(TokenError::Unknown(id))?;

@@ -1,15 +1,15 @@
-//! Beats: to whom a node's supervisor sends heartbeats, and when.
+//! Where and when a node's `ssi-init` sends UDP heartbeats.
 //!
-//! | the cluster | who hears the supervisor | how |
+//! | case | targets | schedule |
 //! |---|---|---|
-//! | is small ([`View::is_watched`] is false) | its [court](crate::court): who is master or may become it | all at once, every `interval` |
-//! | is watched, this life is in the view | its ten watchers | by turns, each every `heartbeat` |
-//! | is watched, this life is not in the view yet | the court | all at once |
+//! | direct mode ([`View::is_watched`] is false) | the master candidates | all at once, every `interval` |
+//! | observer mode, this incarnation is in the view | its ten observers | staggered, each every `heartbeat` |
+//! | observer mode, this incarnation is not in the view yet | the master candidates | all at once |
 //!
-//! By turns: so when it falls silent its watchers notice one after the other, over one interval, and of many nodes that fall silent at
-//! once all are doubted by some before the first is given up by most: that is what lets one cut be one transition.
+//! With staggering, a node's observers notice its silence one by one, over one interval. So when many nodes fail together, all
+//! pass the low watermark before any reaches the high one, and one partition makes one transition.
 //!
-//! Invariant: each of them is served once an interval; a supervisor that was late does not make up for it by a burst.
+//! Invariant: each target gets one heartbeat per interval; a sender that is late does not catch up with a burst.
 
 use super::pace::Pace;
 use super::roster::Roster;
@@ -20,19 +20,19 @@ use base::{Incarnation, NodeId, Time};
 use std::ops::Range;
 use std::time::Duration;
 
-/// Whom one life of a node serves with heartbeats, as one view wants it.
+/// The heartbeat targets of one incarnation in one view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Aim {
-    /// Whom, in the order of their turns.
+    /// The targets, in sending order.
     pub listeners: Vec<NodeId>,
-    /// Each of them so often.
+    /// The interval between heartbeats to one target.
     pub interval: Duration,
-    /// One after the other, evenly spread; else all at once.
+    /// True to spread the targets evenly over the interval, false to send to all at once.
     pub by_turns: bool,
 }
 
 impl Aim {
-    /// The aim of the life `life` of `node` in `view`.
+    /// The targets of this incarnation of `node` in `view`.
     pub fn of(view: &View, node: NodeId, life: Incarnation, timings: &Timings, pace: &Pace) -> Aim {
         let lives = view.node(node).is_some_and(|row| row.is_alive() && row.incarnation() == life);
         if view.is_watched() && lives {
@@ -44,7 +44,7 @@ impl Aim {
     }
 }
 
-/// The turns of one supervisor.
+/// The sending schedule of one `ssi-init`.
 #[derive(Clone, Debug)]
 pub struct Beats {
     interval: Duration,
@@ -55,23 +55,23 @@ pub struct Beats {
 }
 
 impl Beats {
-    /// Nobody to serve yet.
+    /// Creates a schedule with no targets.
     pub fn new(now: Time) -> Beats {
         Beats { interval: Duration::ZERO, count: 0, by_turns: false, turn: 0, due: now }
     }
 
-    /// Serves a list of `count` listeners from now on, each once an `interval`.
+    /// Schedules a list of `count` targets, each once per `interval`.
     pub fn serve(&mut self, count: usize, interval: Duration, by_turns: bool) {
         (self.count, self.interval, self.by_turns) = (count, interval, by_turns);
         self.turn = self.turn.checked_rem(count).unwrap_or(0);
     }
 
-    /// When the next heartbeat is due; `None` while there is nobody to serve.
+    /// When the next heartbeat is due; `None` if there are no targets.
     pub fn due(&self) -> Option<Time> {
         (self.count > 0).then_some(self.due)
     }
 
-    /// The places in the list of those to whom a heartbeat must be sent now; empty if none is due.
+    /// The indices of the targets that are due now; empty if none is.
     pub fn next(&mut self, now: Time) -> Range<usize> {
         if self.due().is_none_or(|due| now < due) {
             return 0..0;

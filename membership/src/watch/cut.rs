@@ -1,19 +1,19 @@
-//! The cut detector, on the master: it makes one decision out of many watchers' alarms (Rapid's high and low watermarks).
+//! The master's cut detector, which combines many observers' alerts into one decision (Rapid's high and low watermarks).
 //!
 //! ```text
-//!   watchers that do not hear a node:   0 .. L-1 nothing     L .. H-1 doubtful     H .. K surely suspected
+//!   observers that suspect a node:   0 .. L-1 ignored     L .. H-1 unstable     H .. K stable
 //! ```
 //!
-//! - The surely suspected are declared DOWN together, once no doubtful node holds the decision back, no further one has become doubtful
-//!   for `settle`, and their leases are over. Each doubtful node holds it back for `hold` at most.
-//! - A watcher that is itself at least doubtful, or holds no lease, has no voice of its own. But where L others suspect a node, such a watcher
-//!   counts as one more (an implicit alarm): it would say so too, if it could. So any part of a cluster that goes takes itself along.
-//! - The master judges others only. Its own end is the business of the next master.
-//! - A node whose lease is being renewed is alive by a second witness. It is not declared DOWN, however many do not hear it. But if that
-//!   lasts for `hung`, its lease is renewed no more.
-//! - What was declared is not declared again while that is being agreed; if nothing came of it, after `again` it is.
+//! - The stable suspects are declared DOWN together, once no unstable one delays the decision, none has been added for `settle`,
+//!   and their leases have expired. Each unstable suspect delays it for at most `hold`.
+//! - The alerts of an observer that is itself a suspect, or has no lease, are ignored. But if L others suspect one of its
+//!   subjects, it counts as one more (an implicit alert). So a part of the cluster that fails together is removed together.
+//! - The master judges only other nodes. Its own failure is left to the next master.
+//! - A renewed lease is a second sign of life, so its holder is not declared DOWN however many suspect it. If that lasts for
+//!   `hung`, its lease is no longer renewed.
+//! - A decision is not repeated while it is being committed. If it has no effect, it is repeated after `again`.
 //!
-//! Invariant: the same alarms in the same order give the same decisions. Nobody is declared DOWN while it may hold a lease.
+//! Invariant: the same alerts in the same order give the same decisions. No node is declared DOWN while it may hold a lease.
 
 use super::lease::Leases;
 use super::pace::Pace;
@@ -24,34 +24,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What can happen.
+/// An input to the cut detector.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The clock was looked at.
+    /// A timer tick.
     Tick,
-    /// Alarms have come, from a relay or from a watcher.
+    /// Alerts from a relay or an observer.
     Alarms(Alarms),
-    /// Another view is agreed.
+    /// A new view is committed.
     Roster(Arc<Roster>),
     /// The tree has closed a round.
     Round {
-        /// When its last answer was here.
+        /// When the round's last acknowledgement arrived.
         at: Time,
-        /// Who had not answered.
+        /// The nodes that did not acknowledge it.
         unheard: Vec<NodeId>,
     },
-    /// What was declared cannot be agreed now (no majority): it may be declared anew.
+    /// The last decision cannot be committed now (no quorum), and may be repeated.
     Failed,
 }
 
-/// What must be done.
+/// An output of the cut detector.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// These lives are over: make it one transition. Ascending, never empty.
+    /// Declare these incarnations DOWN in one transition. Ascending, never empty.
     Down(Vec<(NodeId, Incarnation)>),
 }
 
-/// What one watcher says at the moment.
+/// One observer's latest alert.
 #[derive(Clone, Debug)]
 struct Voice {
     life: u64,
@@ -60,18 +60,18 @@ struct Voice {
     suspects: Vec<NodeId>,
 }
 
-/// A node that at least L watchers do not hear.
+/// The state of a node that at least L observers suspect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Doubt {
-    /// Since when.
+    /// When the node reached the low watermark.
     pub since: Time,
-    /// Watchers that do not hear it, those included that would say so if they could.
+    /// The number of observers that suspect it, including implicit alerts.
     pub voices: usize,
-    /// It is surely suspected.
+    /// True if it has reached the high watermark.
     pub sure: bool,
 }
 
-/// All alarms, and what was decided.
+/// The current alerts, and the decisions made from them.
 #[derive(Clone, Debug)]
 pub struct Cut {
     pace: Pace,
@@ -79,20 +79,20 @@ pub struct Cut {
     roster: Option<Arc<Roster>>,
     voices: BTreeMap<NodeId, Voice>,
     doubts: BTreeMap<NodeId, Doubt>,
-    /// When the last node became doubtful.
+    /// When the last node reached the low watermark.
     risen: Time,
-    /// When the first node became surely suspected, while any is.
+    /// When the first node reached the high watermark, while any is there.
     sure: Option<Time>,
     declared: BTreeMap<NodeId, Time>,
-    /// How long after the end of its lease a node may be declared.
+    /// The delay between a lease's end and declaring its node DOWN.
     grace: Duration,
-    /// No node is declared before then.
+    /// No node is declared DOWN before this time.
     not_before: Time,
     unfit: BTreeSet<NodeId>,
 }
 
 impl Cut {
-    /// This node is master now; leases that others gave were renewed until `inherited` at the latest.
+    /// Creates the detector of a new master. Earlier leases were last renewed no later than `inherited`.
     pub fn new(pace: Pace, inherited: Time, now: Time) -> Cut {
         Cut {
             pace,
@@ -114,7 +114,7 @@ impl Cut {
         (self.grace, self.not_before) = (grace, not_before);
     }
 
-    /// These nodes count as [`Cut::hung`] too.
+    /// Sets the unfit nodes, which [`CutDetector::hung`] includes.
     pub(crate) fn set_unfit(&mut self, unfit: BTreeSet<NodeId>) {
         self.unfit = unfit;
     }
@@ -124,7 +124,7 @@ impl Cut {
         self.leases.end(node)
     }
 
-    /// Something has happened.
+    /// Handles one event and appends its effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::Tick => self.tick(now, effects),
@@ -135,19 +135,19 @@ impl Cut {
         }
     }
 
-    /// The nodes that are in doubt, for operators.
+    /// The current suspects, for operators.
     pub fn doubts(&self) -> &BTreeMap<NodeId, Doubt> {
         &self.doubts
     }
 
-    /// True if the `ssid` of `node` hangs: it has not answered the master for as long as a lease lasts. One that was found so is well again
-    /// when it has answered the last round. Or its supervisor is surely suspected.
+    /// True if `node` has reached the high watermark, or its `ssid` has not acknowledged a round for the length of a lease. If
+    /// `was_found`, the `ssid` counts as hung until it acknowledges the latest round.
     pub fn hangs(&self, node: NodeId, was_found: bool, now: Time) -> bool {
         let silent = if was_found { !self.leases.answers(node) } else { self.leases.is_over(node, now) };
         silent || self.doubts.get(&node).is_some_and(|doubt| doubt.sure)
     }
 
-    /// Nodes whose supervisors hang: their leases must run out, so that they can be declared.
+    /// The nodes whose `ssi-init` hangs, or that are unfit. Their leases must expire so that they can be declared DOWN.
     pub fn hung(&self, now: Time) -> BTreeSet<NodeId> {
         let long = |doubt: &Doubt| doubt.sure && now.since(doubt.since) >= self.pace.hung;
         let hung = self.doubts.iter().filter(|(_, doubt)| long(doubt)).map(|(node, _)| node);
@@ -180,7 +180,7 @@ impl Cut {
             .filter(|subject| *subject != roster.master && roster.watches(watcher, *subject))
             .collect();
         let (life, sequence) = stamp;
-        // Also one that takes all back is kept for a while, or an older one that comes late would count.
+        // An empty alert is kept too, or an older one that arrived late would count.
         self.voices.insert(watcher, Voice { life, sequence, at: now, suspects });
     }
 
@@ -197,7 +197,7 @@ impl Cut {
         }
     }
 
-    /// Who is doubtful, and who surely suspected.
+    /// Recomputes the suspects and their watermarks.
     fn weigh(&mut self, now: Time) {
         let mut said: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
         for (watcher, voice) in &self.voices {
@@ -221,7 +221,7 @@ impl Cut {
             let own = said[subject].iter().filter(|watcher| !voiceless(watcher)).count();
             let implicit = roster.watchers(*subject).filter(voiceless).count();
             let each = watchers(&roster, *subject);
-            // If hardly a watcher is left that is not in doubt itself, those few must agree.
+            // If fewer than L observers are trusted, all of those must agree.
             let needed = self.pace.low.min(each - implicit).max(1);
             let voices = own + implicit;
             let sure = own >= needed && voices >= self.pace.high.min(each);
@@ -236,7 +236,7 @@ impl Cut {
         self.sure = any.then(|| self.sure.unwrap_or(now));
     }
 
-    /// Whom to declare DOWN now.
+    /// The incarnations to declare DOWN now.
     fn decision(&mut self, now: Time) -> Option<Vec<(NodeId, Incarnation)>> {
         let roster = self.roster.as_ref()?;
         let again = self.pace.again;

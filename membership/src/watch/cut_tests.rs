@@ -1,4 +1,4 @@
-//! Tests of the cut detector: when alarms are one decision, and when they are none.
+//! Tests of the cut detector: when alerts lead to one decision, and when to none.
 
 use super::*;
 use crate::watch::wire::Suspect;
@@ -12,7 +12,7 @@ struct Bench {
     now: Time,
     roster: Arc<Roster>,
     sequence: u64,
-    /// Who answers no rounds.
+    /// The nodes that acknowledge no rounds.
     mute: Vec<NodeId>,
     decisions: Vec<(Time, Vec<u32>)>,
 }
@@ -32,7 +32,7 @@ impl Bench {
         Bench { cut, now: start, roster, sequence: 0, mute: Vec::new(), decisions: Vec::new() }
     }
 
-    /// Lets time pass; everybody but the mute answers all rounds.
+    /// Advances time. All nodes except `mute` acknowledge every round.
     fn run(&mut self, ms: u32) {
         for _ in 0..ms / 25 {
             self.now = self.now + MS * 25;
@@ -53,7 +53,7 @@ impl Bench {
         self.cut.handle(self.now, Event::Alarms(Alarms { alarms: vec![alarm] }), &mut Vec::new());
     }
 
-    /// The first `count` watchers of `node` say that they do not hear it.
+    /// The first `count` observers of `node` send an alert about it.
     fn suspect(&mut self, node: NodeId, count: usize) {
         for watcher in self.watchers(node).into_iter().take(count) {
             self.say(watcher, &[node]);
@@ -64,7 +64,7 @@ impl Bench {
         self.roster.watchers(node).collect()
     }
 
-    /// Nodes that do not watch each other, nor share a watcher.
+    /// Nodes that neither observe each other nor share an observer.
     fn strangers(&self, count: usize) -> Vec<NodeId> {
         let mut found: Vec<NodeId> = Vec::new();
         let mut busy: BTreeSet<NodeId> = BTreeSet::new();
@@ -199,13 +199,13 @@ fn watchers_that_are_cut_off_with_their_subject_count_for_it() {
     let mut bench = Bench::new();
     let node = bench.strangers(1)[0];
     let watchers = bench.watchers(node);
-    // Six of its watchers go with it; four stay, and say so.
+    // Six of its observers fail with it; the other four send alerts.
     let gone: Vec<_> = watchers[..6].to_vec();
     bench.mute = gone.iter().copied().chain([node]).collect();
     bench.run(1_500);
     for one in &gone {
         for by in bench.watchers(*one).into_iter().filter(|by| !gone.contains(by) && *by != node) {
-            // A watcher of several names all of them.
+            // An alert names all of its observer's suspects.
             let mine: Vec<_> =
                 gone.iter().copied().chain([node]).filter(|it| bench.watchers(*it).contains(&by)).collect();
             bench.say(by, &mine);
@@ -230,7 +230,7 @@ fn watchers_in_doubt_cannot_condemn_anybody() {
     bench.mute = vec![node];
     bench.run(1_500);
     bad.iter().for_each(|one| bench.say(*one, &[node]));
-    // All of them are doubted themselves.
+    // All these observers are suspects themselves.
     for one in &bad {
         let by: Vec<_> = bench.watchers(*one).into_iter().filter(|by| !bad.contains(by)).take(3).collect();
         for watcher in by {

@@ -1,19 +1,19 @@
-//! Health: how far a watcher trusts itself (as in HashiCorp's Lifeguard).
+//! An observer's local health, as in HashiCorp's Lifeguard.
 //!
-//! A score that grows with every sign that this very node is slow, starved or cut off, and falls by one for each good second. The
-//! higher it is, the longer the watcher waits before it suspects anybody.
+//! The score rises with every sign that this node is slow, starved or cut off, and falls by one for each good second. The higher
+//! it is, the longer the observer waits before it suspects a node.
 //!
-//! Invariant: 0 (well) to [`SCORE_MAX`]; at 0 the declared times hold as they are.
+//! Invariant: the score is 0 (healthy) to [`SCORE_MAX`]; at 0 the configured timeouts apply unchanged.
 
 use base::Time;
 use std::time::Duration;
 
-/// The worst score: then a watcher waits five times as long.
+/// The worst score, at which an observer waits five times as long.
 pub const SCORE_MAX: u32 = 8;
-/// The score falls by one after so long without trouble.
+/// The score falls by one after this long without trouble.
 const RECOVERY: Duration = Duration::from_secs(1);
 
-/// The health of one watcher.
+/// The health score of one observer.
 #[derive(Clone, Copy, Debug)]
 pub struct Health {
     score: u32,
@@ -21,18 +21,18 @@ pub struct Health {
 }
 
 impl Health {
-    /// In good health.
+    /// Starts healthy.
     pub fn new(now: Time) -> Health {
         Health { score: 0, since: now }
     }
 
-    /// A sign of trouble.
+    /// Raises the score after a sign of local trouble.
     pub fn trouble(&mut self, now: Time) {
         self.score = (self.score + 1).min(SCORE_MAX);
         self.since = now;
     }
 
-    /// Time passes.
+    /// Lowers the score for the time passed without trouble.
     pub fn pass(&mut self, now: Time) {
         while self.score > 0 && now.since(self.since) >= RECOVERY {
             self.score -= 1;
@@ -40,12 +40,12 @@ impl Health {
         }
     }
 
-    /// The score.
+    /// The current score; 0 is healthy.
     pub fn score(&self) -> u32 {
         self.score
     }
 
-    /// How long to wait where one in good health waits for `length`.
+    /// Scales a timeout by the current score.
     pub fn stretched(&self, length: Duration) -> Duration {
         length + length * self.score / 2
     }

@@ -1,38 +1,38 @@
-//! Leases: until when a node may serve, and when the master may declare it DOWN.
+//! Leases in observer mode: until when a node may serve, and when the master may declare it DOWN.
 //!
 //! ```text
-//!   node     answers round n at t -------------------------> may serve until t + lease        (its own clock)
-//!   master   has that answer at a >= t; later beat says so   may declare from a + lease + drift (its own clock)
+//!   node     acknowledges round n at t ----------------------> may serve until t + lease          (its own clock)
+//!   master   receives that at a >= t, and confirms it later    may declare from a + lease + drift (its own clock)
 //! ```
 //!
-//! The holder counts from when it *sent* the answer, the master from when it *had* it. So however long messages are under way, the
-//! lease is over before the declaration, if the two clocks run apart by less than `drift` within one lease.
+//! The holder counts from when it *sent* the acknowledgement, the master from when it *received* it. So whatever the message
+//! delay, the lease expires before the declaration, provided the clocks drift by less than `drift` within one lease.
 //!
-//! Invariant: [`Leases::is_over`] is false while the node may still serve.
+//! Invariant: [`LeaseTable::is_over`] is false while the node may still serve.
 
 use super::pace::Pace;
 use base::{NodeId, Time};
 use std::collections::BTreeMap;
 
-/// Answers that a node remembers having sent: more rounds than this are never under way.
+/// The number of acknowledgements that a node remembers; no more rounds are ever in flight.
 const ANSWERS_KEPT: usize = 8;
 
 /// The lease of this node.
 #[derive(Clone, Debug)]
 pub struct Lease {
     pace: Pace,
-    /// Term, round, and when this node first answered it.
+    /// The term, round and first send time of each recent acknowledgement.
     answered: Vec<(u64, u64, Time)>,
     until: Time,
 }
 
 impl Lease {
-    /// No lease yet.
+    /// Starts without a lease.
     pub fn new(pace: Pace) -> Lease {
         Lease { pace, answered: Vec::new(), until: Time(0) }
     }
 
-    /// This node answers a round now.
+    /// Records that this node acknowledges a round now.
     pub fn answered(&mut self, term: u64, round: u64, now: Time) {
         if self.answered.iter().any(|(t, r, _)| (*t, *r) == (term, round)) {
             return;
@@ -43,7 +43,7 @@ impl Lease {
         self.answered.push((term, round, now));
     }
 
-    /// The master has this node's answer to that round. The end of the lease, if it lies later now.
+    /// Records that the master received this node's acknowledgement of a round. Returns the new expiry, if it is later.
     pub fn acknowledged(&mut self, term: u64, round: u64) -> Option<Time> {
         let (_, _, sent) = self.answered.iter().find(|(t, r, _)| (*t, *r) == (term, round))?;
         let until = *sent + self.pace.lease;
@@ -59,24 +59,25 @@ impl Lease {
     }
 }
 
-/// The leases of all, as the master knows them.
+/// The master's record of all leases.
 #[derive(Clone, Debug)]
 pub struct Leases {
     pace: Pace,
-    /// When the last answer of the last round was here: all but `others` had answered by then.
+    /// When the last acknowledgement of the last round arrived. All nodes except `others` had acknowledged by then.
     latest: Time,
     others: BTreeMap<NodeId, Time>,
-    /// A round was closed.
+    /// At least one round has been closed.
     began: bool,
 }
 
 impl Leases {
-    /// This node has become master: whoever lives may hold a lease that was given by another, or in another way, until `inherited`.
+    /// Creates the table of a new master. Any live node may hold a lease that another master, or direct mode, renewed as late as
+    /// `inherited`.
     pub fn new(pace: Pace, inherited: Time) -> Leases {
         Leases { pace, latest: inherited, others: BTreeMap::new(), began: false }
     }
 
-    /// A round was closed: its last answer was here at `at`, and those in `unheard` had not answered.
+    /// Records a closed round, whose last acknowledgement arrived at `at`, and which `unheard` did not acknowledge.
     pub fn round(&mut self, at: Time, unheard: &[NodeId]) {
         let mut others = BTreeMap::new();
         for node in unheard {
@@ -87,17 +88,17 @@ impl Leases {
         self.latest = self.latest.max(at);
     }
 
-    /// When `node` last renewed its lease, at the latest.
+    /// The latest time at which `node` may have renewed its lease.
     pub fn last(&self, node: NodeId) -> Time {
         self.others.get(&node).copied().unwrap_or(self.latest)
     }
 
-    /// True if `node` has answered the last round.
+    /// True if `node` acknowledged the last round.
     pub fn answers(&self, node: NodeId) -> bool {
         self.began && !self.others.contains_key(&node)
     }
 
-    /// True if `node` holds no lease any more.
+    /// True if the lease of `node` has expired.
     pub fn is_over(&self, node: NodeId, now: Time) -> bool {
         now >= self.end(node)
     }
@@ -156,7 +157,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any delays and losses: while the node may serve, the master knows that it may.
+        /// For any delays and losses, the master never considers a lease expired while the node may serve.
         #[test]
         fn a_lease_is_over_before_the_master_says_so(rounds in prop::collection::vec((1u32..400, 0u32..900, 0u32..900), 1..30)) {
             let pace = Pace::default();
@@ -166,7 +167,7 @@ mod tests {
             let mut acks: Vec<Time> = Vec::new();
             let mut closed = 0usize;
             for (number, (gap, down, up)) in rounds.iter().enumerate() {
-                // The master closes the round before this one, if there is one, and sends the next beat.
+                // The master closes the previous round, if any, and sends the next heartbeat.
                 now = now + MS * *gap;
                 if let Some(arrives) = acks.get(number.wrapping_sub(1)) {
                     let heard = *arrives <= now;

@@ -1,66 +1,65 @@
-//! All lengths of time and all numbers that watching at scale goes by, in one place.
+//! The intervals, timeouts and sizes of observer mode.
 //!
-//! Invariant (checked by [`Pace::check`] and a test): a node's lease ends before anybody may declare it DOWN, and the
-//! messages of an inner node of the tree stay within [`MESSAGES_PER_SECOND_MAX`].
+//! Invariant (checked by [`ObserverTimings::check`] and a test): a node's lease ends before it may be declared DOWN, and an inner
+//! node of the tree stays within [`MESSAGES_PER_SECOND_MAX`].
 
 use std::time::Duration;
 
-/// Up to so many nodes the master hears and reaches every node itself, unless the cluster is set otherwise; the rings and the tree are for
-/// larger clusters.
+/// The default for the largest cluster that uses direct mode. Larger ones use the rings and the tree.
 pub const DIRECT_MAX: u32 = 32;
-/// The least and the most that it can be set to: fewer nodes could not watch one another, for more the direct way costs too much.
+/// The allowed range of that setting: fewer nodes could not observe one another, and direct mode costs too much for more.
 pub const DIRECT_MAX_RANGE: std::ops::RangeInclusive<u32> = 3..=256;
-/// What a node may send and receive in a second, all in all, while nothing is lost.
+/// The maximum messages that a node sends and receives per second, without packet loss.
 pub const MESSAGES_PER_SECOND_MAX: u64 = 150;
-/// The most members that any message here may speak of.
+/// The maximum number of nodes that a message may list.
 pub const MEMBERS_MAX: usize = 65_536;
 
-/// Lengths and numbers. The same on every node of a cluster.
+/// The parameters of observer mode, which must be the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// Watchers of each node (K).
+    /// The number of observers of each node (K).
     pub watchers: usize,
-    /// Watchers that make a node surely suspected (H).
+    /// The high watermark (H): this many alerts make a stable suspect.
     pub high: usize,
-    /// Watchers that make a node doubtful (L): a proposal waits for its doubt to be resolved.
+    /// The low watermark (L): this many alerts make an unstable suspect, which delays a proposal.
     pub low: usize,
-    /// Between two heartbeats from one node to the same watcher. It serves its watchers by turns.
+    /// The interval between heartbeats from a node to the same observer. Its observers are staggered.
     pub heartbeat: Duration,
-    /// A watcher suspects a subject that it has not heard for so long.
+    /// An observer suspects a subject after this long without a heartbeat.
     pub silence: Duration,
-    /// How often the machines look at the clock.
+    /// The interval between ticks.
     pub tick: Duration,
-    /// The shortest time between two alarms of one watcher.
+    /// The minimum interval between two alerts of one observer.
     pub alarm: Duration,
-    /// The shortest time between two bundles of one relay.
+    /// The minimum interval between two batches of one relay.
     pub bundle: Duration,
-    /// An alarm is said again after so long while it holds: it may have been lost.
+    /// A standing alert is resent at this interval, in case it was lost.
     pub repeat: Duration,
-    /// An alarm that was not repeated for so long counts no more.
+    /// An alert expires after this long unless it is resent.
     pub alarm_life: Duration,
-    /// A proposal waits until for so long no further node has become doubtful.
+    /// A proposal waits until no new suspect has appeared for this long.
     pub settle: Duration,
-    /// One doubtful node holds a proposal back for so long at most.
+    /// The longest that one unstable suspect delays a proposal.
     pub hold: Duration,
-    /// A node that is surely suspected for so long, though it answers the master, has its lease renewed no more: its supervisor hangs, and
-    /// every process with it.
+    /// A node that is a stable suspect for this long gets no more lease renewals, even if it replies to the master: its
+    /// `ssi-init` hangs, and every process with it.
     pub hung: Duration,
-    /// A proposal that came to nothing is made again after so long.
+    /// A proposal that had no effect is repeated after this long.
     pub again: Duration,
-    /// A watcher whose own loop was so late was paused or overloaded: the time is not held against its subjects.
+    /// An observer whose own loop is this late was paused or overloaded, and does not count that time against its subjects.
     pub late: Duration,
-    /// Between two rounds of the tree.
+    /// The interval between rounds of the tree.
     pub round: Duration,
-    /// Children of an inner node of the tree.
+    /// The number of children of an inner node of the tree.
     pub fan_out: u64,
-    /// A child that has not answered for so long is asked once more; after twice that it is passed over. After half of it a node
-    /// whose part is not complete says that it lives.
+    /// A child that has not replied for this long is retried, and after twice that is bypassed. After half of it, a node whose
+    /// subtree is incomplete sends a partial acknowledgement.
     pub hop: Duration,
-    /// Between two reports of an inner node while its part of a round is not complete.
+    /// The interval between an inner node's partial acknowledgements.
     pub report: Duration,
-    /// A lease lasts so long, from the moment when its holder sent the answer that renewed it.
+    /// The length of a lease, from when its holder sent the acknowledgement that renewed it.
     pub lease: Duration,
-    /// The master waits so much longer than [`Pace::lease`]: clocks run apart by less.
+    /// The margin for clock drift, which the master adds to `lease`.
     pub drift: Duration,
 }
 
@@ -94,7 +93,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Messages a second of an inner node with all its children, sent and received, while nothing is lost.
+    /// The messages that an inner node with all its children sends and receives per second, without packet loss.
     pub fn messages_per_second(&self) -> u64 {
         let per_second =
             |length: Duration| 1_000_000 / u64::try_from(length.as_micros()).unwrap_or(u64::MAX).max(1);
@@ -103,10 +102,10 @@ impl Pace {
         heartbeats + tree
     }
 
-    /// Says what is wrong with the numbers, if anything is.
+    /// Checks the relations between the parameters.
     ///
     /// # Errors
-    /// The rule that they break, in words.
+    /// A description of the rule that they break.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.low < 1 || self.low > self.high || self.high > self.watchers {
             return Err("1 <= low <= high <= watchers must hold");

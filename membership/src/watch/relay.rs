@@ -1,13 +1,14 @@
-//! A relay: a node that bundles alarms on their way to the master, so that a large cut costs the master few messages.
+//! A relay batches alerts on their way to the master, so that a large failure costs the master few messages.
 //!
-//! Invariant: at most one bundle per `bundle` leaves; of each watcher only the newest alarm is in it; what waits is bounded.
+//! Invariant: at most one batch leaves per `bundle` interval; it holds only the newest alert of each observer; the queue is
+//! bounded.
 
 use super::pace::Pace;
 use super::wire::{ALARMS_MAX, Alarm, Alarms};
 use base::Time;
 use std::collections::BTreeMap;
 
-/// What waits at one relay.
+/// The alerts queued at one relay.
 #[derive(Clone, Debug)]
 pub struct Relay {
     pace: Pace,
@@ -16,13 +17,13 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Nothing waits.
+    /// Creates an empty relay.
     pub fn new(pace: Pace) -> Relay {
         Relay { pace, waiting: BTreeMap::new(), sent: None }
     }
 
-    /// An alarm has come; what must go to the master now, if anything. Beyond [`ALARMS_MAX`] watchers it is dropped: its
-    /// watcher repeats it over another way.
+    /// Queues an alert, and returns a batch for the master if one is due. Beyond `ALERTS_MAX` observers the alert is dropped, and
+    /// its observer resends it by another path.
     pub fn take(&mut self, now: Time, alarm: Alarm) -> Option<Alarms> {
         let stamp = |alarm: &Alarm| (alarm.incarnation, alarm.sequence);
         let full = self.waiting.len() >= ALARMS_MAX && !self.waiting.contains_key(&alarm.watcher);
@@ -33,7 +34,7 @@ impl Relay {
         self.tick(now)
     }
 
-    /// The clock was looked at; what must go to the master now, if anything.
+    /// Returns a batch for the master if one is due.
     pub fn tick(&mut self, now: Time) -> Option<Alarms> {
         if self.waiting.is_empty() || self.sent.is_some_and(|at| now.since(at) < self.pace.bundle) {
             return None;

@@ -1,15 +1,15 @@
-//! Rings: who watches whom, as a function of the set of members alone.
+//! The rings that assign observers to subjects, as a function of the member set alone.
 //!
-//! Each ring has all members in a pseudo-random order of its own (their place is a hash of ring and number, so it does not
-//! depend on the others). On each ring a node is watched by the next one behind it that does not watch it already. Many such rings make
-//! an expander: whichever part of a cluster is cut off, most watchers of its nodes stand outside (Rapid, USENIX ATC 2018).
+//! Each ring orders all members pseudo-randomly, by a hash of the ring and the node id, so a position does not depend on the
+//! other members. On each ring a node is observed by the next node that does not already observe it. Many such rings form an
+//! expander: whichever part of a cluster is cut off, most of its observers are outside it (Rapid, USENIX ATC 2018).
 //!
-//! Invariant: every node that has the same members has the same rings; who comes or goes moves only the watchers of
-//! those that stand next to it; nobody watches itself, or another one twice.
+//! Invariant: the same members give the same rings; a join or departure changes only the observers of its neighbours; no node
+//! observes itself, or another node twice.
 
 use base::{NodeId, Prng};
 
-/// Where a node stands on a ring. Different for any two nodes; agreed between all machines, so it never changes.
+/// A node's position on a ring. Distinct for any two nodes. All machines must compute the same value, so it can never change.
 pub fn place(ring: u32, node: NodeId) -> u64 {
     Prng::new((u64::from(ring) << 32) | u64::from(node.0)).next_u64()
 }
@@ -18,16 +18,17 @@ pub fn place(ring: u32, node: NodeId) -> u64 {
 #[derive(Clone, Debug)]
 pub struct Rings {
     members: Vec<NodeId>,
-    /// For each member, in their order, its watchers; all have the same number.
+    /// Each member's observers, in member order, `each` per member.
     watchers: Vec<u32>,
     each: usize,
-    /// For each member where its subjects begin in `subjects`.
+    /// For each member, the offset of its subjects in `subjects`.
     starts: Vec<u32>,
     subjects: Vec<u32>,
 }
 
 impl Rings {
-    /// The rings of `members` (ascending, each once) with `watchers` for each, or as many as there are others.
+    /// Builds the rings of `members` (ascending, distinct). Each gets the given number of observers, or all others if there are
+    /// fewer.
     pub fn new(members: &[NodeId], watchers: usize) -> Rings {
         debug_assert!(members.windows(2).all(|pair| pair[0] < pair[1]));
         let each = watchers.min(members.len().saturating_sub(1));
@@ -50,19 +51,19 @@ impl Rings {
         &self.members
     }
 
-    /// Who watches `node`; nobody if it is no member.
+    /// The observers of `node`; none if it is not a member.
     pub fn watchers(&self, node: NodeId) -> impl Iterator<Item = NodeId> + Clone + '_ {
         let row = self.row(node).map_or(0..0, |at| at * self.each..(at + 1) * self.each);
         self.watchers[row].iter().map(|&at| self.members[at as usize])
     }
 
-    /// Whom `node` watches.
+    /// The subjects that `node` observes.
     pub fn subjects(&self, node: NodeId) -> impl Iterator<Item = NodeId> + Clone + '_ {
         let row = self.row(node).map_or(0..0, |at| self.starts[at] as usize..self.starts[at + 1] as usize);
         self.subjects[row].iter().map(|&at| self.members[at as usize])
     }
 
-    /// True if `watcher` watches `subject`.
+    /// True if the first node observes `subject`.
     pub fn watches(&self, watcher: NodeId, subject: NodeId) -> bool {
         self.watchers(subject).any(|one| one == watcher)
     }
@@ -80,7 +81,7 @@ fn ordered(members: &[NodeId], ring: u32) -> Vec<u32> {
     places.into_iter().map(|(_, at)| at).collect()
 }
 
-/// Whom each watches, out of who watches each.
+/// Inverts the observer table into each member's list of subjects.
 fn inverted(watchers: &[u32], each: usize, members: usize) -> (Vec<u32>, Vec<u32>) {
     let mut starts = vec![0u32; members + 1];
     for &watcher in watchers {

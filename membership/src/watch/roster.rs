@@ -1,38 +1,38 @@
-//! A roster: one agreed view as watching needs it. Made once for a view, shared by everything that uses it.
+//! The roster: the rings and the tree order of one committed view. Built once per view, and shared.
 //!
-//! Invariant: two nodes with the same view have the same roster, so they agree on who watches whom, who passes alarms on, and who
-//! stands where in the tree.
+//! Invariant: two nodes with the same view have the same roster, so they agree on the observers, the relays and the positions in
+//! the tree.
 
 use super::pace::Pace;
 use super::rings::{Rings, place};
 use crate::wire::View;
 use base::{Epoch, Incarnation, NodeId};
 
-/// The place on the tree's line is that of a ring which no watching uses.
+/// The tree divides a line of hashed positions, which come from a ring number that observation does not use.
 const LINE: u32 = u32::MAX;
-/// Nodes that bundle alarms for the master.
+/// The number of nodes that batch alerts for the master.
 const RELAYS: u64 = 32;
-/// With fewer members than this alarms go to the master directly.
+/// With fewer members than this, alerts go to the master directly.
 const RELAYED_MIN: usize = 256;
 
-/// Who is alive in one view.
+/// The live nodes of one view, with their rings and tree positions.
 #[derive(Clone, Debug)]
 pub struct Roster {
-    /// The view's number.
+    /// The view's epoch.
     pub epoch: Epoch,
-    /// The CLMS master. It is watched like the others, so that its supervisor has watchers whoever is master next; but it watches nobody, and
-    /// stands at the tree's root, not on its line.
+    /// The master. It is observed like any node, so that it has observers under the next master too. But it observes no node, and
+    /// is the tree's root instead of being on its line.
     pub master: NodeId,
     rings: Rings,
-    /// Who is alive, ascending, and which life of it.
+    /// The live nodes, ascending, with their incarnations.
     alive: Vec<(NodeId, Incarnation)>,
-    /// All but the master by their place on the tree's line.
+    /// All live nodes except the master, by position on the tree's line.
     line: Vec<(u64, NodeId)>,
 }
 
 impl Roster {
-    /// The roster of a view: its number, its master, and the lives in it that are UP or STALLED, in any order (of two rows of one node the
-    /// later life holds). Its nodes watch one another.
+    /// Builds a roster in observer mode from a view's epoch, master, and UP or STALLED incarnations, in any order. Of two
+    /// incarnations of one node, the later counts.
     pub fn new(
         epoch: Epoch,
         master: NodeId,
@@ -51,46 +51,46 @@ impl Roster {
         Roster { epoch, master, rings: Rings::new(&members, pace.watchers), alive, line }
     }
 
-    /// The roster of `view`. Where its master hears every node itself, nobody watches anybody else.
+    /// The roster of `view`. In direct mode no node has observers.
     pub fn of(view: &View, pace: &Pace) -> Roster {
         let alive = view.lives().map(|(node, life, _)| (node, life));
         let pace = Pace { watchers: if view.is_watched() { pace.watchers } else { 0 }, ..*pace };
         Roster::new(view.epoch(), NodeId(view.master), alive, &pace)
     }
 
-    /// Who watches `node`, by its rings; nobody if it is not alive. The master has enough to do, and watches nobody.
+    /// The observers of `node`; none if it is not alive. The master is spared that work.
     pub fn watchers(&self, node: NodeId) -> impl Iterator<Item = NodeId> + Clone + '_ {
         self.rings.watchers(node).filter(|watcher| *watcher != self.master)
     }
 
-    /// Whom `node` watches.
+    /// The subjects that `node` observes.
     pub fn subjects(&self, node: NodeId) -> impl Iterator<Item = NodeId> + Clone + '_ {
         self.rings.subjects(node).filter(move |_| node != self.master)
     }
 
-    /// True if `watcher` watches `subject`.
+    /// True if the first node observes `subject`.
     pub fn watches(&self, watcher: NodeId, subject: NodeId) -> bool {
         self.watchers(subject).any(|one| one == watcher)
     }
 
-    /// Whom the tree reaches: all that are alive but the master, by place.
+    /// The nodes that the tree reaches, by position: all live ones except the master.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.line.iter().map(|(_, node)| *node)
     }
 
-    /// The life of `node` in this view; `None` if it is not alive.
+    /// The incarnation of `node` in this view; `None` if it is not alive.
     pub fn life(&self, node: NodeId) -> Option<Incarnation> {
         self.alive.binary_search_by_key(&node, |(node, _)| *node).ok().map(|at| self.alive[at].1)
     }
 
-    /// Members whose place on the tree's line is from `low` on and before `high` (`None`: to the end), by place.
+    /// The members with positions in `low..high` on the tree's line (`None`: to the end), in order.
     pub fn between(&self, low: u64, high: Option<u64>) -> &[(u64, NodeId)] {
         let from = self.line.partition_point(|(place, _)| *place < low);
         let to = high.map_or(self.line.len(), |high| self.line.partition_point(|(place, _)| *place < high));
         &self.line[from..to.max(from)]
     }
 
-    /// To whom the `attempt`-th telling of an alarm goes: two relays, two other ones, from then on the master.
+    /// The destinations of an alert's `attempt`-th transmission: two relays, then two others, then the master.
     pub fn relays(&self, watcher: NodeId, attempt: u32) -> Vec<NodeId> {
         if self.line.len() < RELAYED_MIN || attempt > 1 {
             return vec![self.master];
@@ -102,13 +102,13 @@ impl Roster {
     fn relay(&self, number: u64) -> NodeId {
         let low = number << (u64::BITS - RELAYS.ilog2());
         let high = low.checked_add(1 << (u64::BITS - RELAYS.ilog2()));
-        // The last one of a part of the line: leaders stand first, and have enough to do.
+        // Take the last node of a span, because the first ones already have work as inner nodes.
         let found = self.between(low, high).last().or(self.line.last());
         found.map_or(self.master, |(_, node)| *node)
     }
 }
 
-/// Where a node stands on the tree's line.
+/// A node's position on the tree's line.
 pub fn spot(node: NodeId) -> u64 {
     place(LINE, node)
 }

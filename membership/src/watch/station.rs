@@ -1,14 +1,14 @@
-//! A station: all of watching at scale that runs on one node, put together.
+//! Connects the components of observer mode that run on one node.
 //!
 //! ```text
-//!   heartbeats -> Watcher -> alarms to relays          notes of others: alarms -> Relay -> bundles to the master
-//!        lease ----^                                                    bundles -> Cut (on the master) -> Down
-//!   Tree -----------+--> lease, transitions                             beats, answers -> Tree -> rounds -> Cut
+//!   heartbeats -> Observer -> alerts to relays         from other nodes: alerts -> Relay -> batches to the master
+//!        lease ----^                                                     batches -> CutDetector (on the master) -> Down
+//!   Tree -----------+--> lease, transitions                              heartbeats, acks -> Tree -> rounds -> CutDetector
 //! ```
 //!
-//! It speaks by notes ([`wire::Note`]), each of them one-way: nobody waits for an answer, and each may be lost.
+//! All messages (`ObserverMessage`) are one-way, and may be lost.
 //!
-//! Invariant: only what a node says of itself is believed: an alarm that does not come over a relay comes from its watcher.
+//! Invariant: a node speaks only for itself, so an alert outside a relay's batch must come from its own observer.
 
 use super::cut::{self, Cut};
 use super::pace::Pace;
@@ -21,67 +21,67 @@ use crate::heartbeat::Heartbeat;
 use base::{Incarnation, NodeId, Time};
 use std::sync::Arc;
 
-/// The office of a master.
+/// A master's term at the root of the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Office {
     /// The master's term.
     pub term: u64,
-    /// Until when, at the latest, others may have renewed leases, or this one in another way.
+    /// The latest time at which another master, or this one in direct mode, may have renewed a lease.
     pub inherited: Time,
 }
 
-/// What can happen.
+/// An input to an `ObserverNode`.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
-    /// The clock was looked at: every [`Pace::tick`].
+    /// A timer tick, every `ObserverTimings::tick`.
     Tick,
-    /// Everything that the heartbeat socket had at `at` has been read; also if that was nothing.
+    /// The heartbeat socket was drained of everything that arrived before `at`, even if that was nothing.
     Heard {
-        /// Authentic heartbeats.
+        /// Authenticated heartbeats.
         beats: &'a [Heartbeat],
-        /// Before the reading.
+        /// The time just before the socket was read.
         at: Time,
     },
-    /// A note has come.
+    /// A message from another node.
     Note {
-        /// From whom, as the fabric knows it.
+        /// The sender, as authenticated by the fabric.
         from: NodeId,
-        /// What it says.
+        /// The message's content.
         say: Say,
     },
-    /// Another view is agreed, or a transition was applied.
+    /// A new view is committed, or a transition was applied.
     Roster(Arc<Roster>),
-    /// This node is master, and reaches all by the tree; or it does so no more.
+    /// This node becomes the tree's root, or stops being it.
     Lead(Option<Office>),
-    /// On the master: the end of these lives is proposed; while it leads their leases are not renewed.
+    /// On the master: these incarnations are proposed DOWN, so their leases are not renewed in this term.
     Doomed(Vec<(NodeId, Incarnation)>),
-    /// On the master: this was agreed. The roster that it makes is told beside it.
+    /// On the master: this transition is committed. Its roster comes as a separate event.
     Transition(Transition),
-    /// On the master: what was declared DOWN cannot be agreed now.
+    /// On the master: the proposed DOWN cannot be committed now.
     Failed,
 }
 
-/// What must be done.
+/// An output of an `ObserverNode`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Send a note.
+    /// Send a one-way message.
     Send {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What it says.
+        /// The message's content.
         say: Say,
     },
-    /// Apply this to the table; the roster that it makes is then told as [`Event::Roster`].
+    /// Apply this transition to the table, then pass the resulting roster as [`Event::Roster`].
     Apply(Transition),
-    /// This node may serve until then.
+    /// This node's lease is renewed until this time.
     Lease(Time),
-    /// On the master: these lives are over; make it one transition.
+    /// On the master: declare these incarnations DOWN in one transition.
     Down(Vec<(NodeId, Incarnation)>),
-    /// There is a view of this epoch, and it must be asked for.
+    /// This node lacks the view of this epoch, and must request it.
     Behind(u64),
 }
 
-/// One node's part in watching.
+/// One node's observer, relay, tree position and, on the master, cut detector.
 #[derive(Clone, Debug)]
 pub struct Station {
     pace: Pace,
@@ -93,7 +93,7 @@ pub struct Station {
 }
 
 impl Station {
-    /// The station of the life `life` of node `me`, which knows no view yet.
+    /// Creates the state for this incarnation of node `me`, with no view yet.
     pub fn new(me: NodeId, life: Incarnation, pace: Pace, now: Time) -> Station {
         Station {
             pace,
@@ -105,22 +105,22 @@ impl Station {
         }
     }
 
-    /// Until when this node may serve. (A master's own lease is its majority's business.)
+    /// When this node's lease expires. The master's own lease comes from its Raft quorum instead.
     pub fn lease_until(&self) -> Time {
         self.tree.lease_until()
     }
 
-    /// What this node hears.
+    /// This node's observer.
     pub fn watcher(&self) -> &Watcher {
         &self.watcher
     }
 
-    /// This node's place in the tree.
+    /// This node's position in the tree.
     pub fn tree(&self) -> &Tree {
         &self.tree
     }
 
-    /// On the master: doubts and leases.
+    /// The cut detector, which exists only on the master.
     pub fn cut(&self) -> Option<&Cut> {
         self.cut.as_ref()
     }
@@ -133,7 +133,7 @@ impl Station {
         self.cut.as_mut()
     }
 
-    /// Something has happened.
+    /// Handles one event and appends its effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event<'_>, effects: &mut Vec<Effect>) {
         match event {
             Event::Tick => {

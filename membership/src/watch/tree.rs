@@ -1,21 +1,21 @@
-//! The tree: how one master renews the leases of ten thousand nodes, tells them of each new view, and knows who has answered.
+//! The tree through which one master renews ten thousand leases, distributes new views and collects acknowledgements.
 //!
 //! ```text
-//!   master   every `round`, and at once with a new view:   Beat {round, epoch, span, heard, unheard} to `fan_out` leaders
-//!   leader   renews its lease, applies the transitions, hands parts of its span on
-//!   leaf     answers at once; a leader when all its children have answered; until then it says every `report` what is missing
-//!   a child that is silent for `hop` is asked again; then its part goes to who stands next in it, in later rounds at once
+//!   master   every `round`, and at once for a new view: TreeHeartbeat {round, epoch, span, heard, unheard} to `fan_out` children
+//!   inner    renews its lease, applies the transitions, and delegates parts of its span
+//!   leaf     acknowledges at once; an inner node when all its children have, and until then it lists the missing every `report`
+//!   a child that is silent for `hop` is retried; then the next node in its span takes over, in later rounds at once
 //! ```
 //!
-//! A beat acknowledges the answers to the last round whose collection was closed (`heard`, all but `unheard`); that is what renews a
-//! lease (see [`super::lease`]). Who lacks a view says so by the epoch in its answer, and gets the transitions from its parent; who lacks
-//! more than parents keep is told to ask for the table ([`Effect::Behind`]).
+//! A heartbeat confirms the acknowledgements of the last closed round (`heard`, all but `unheard`), which renews those leases
+//! (see [`super::lease`]). A node that lacks a view reveals it by the epoch in its acknowledgement, and gets the transitions from
+//! its parent. If it lacks more than parents keep, it must request the table ([`Effect::Behind`]).
 //!
-//! Who asks is always answered, so it does not matter who is whose parent: parents may change, and be two.
+//! A node acknowledges to every sender, so parents may change, and a node may have two.
 //!
-//! Who does not know the view of a beat takes no lease by it: in that view it may be DOWN, and the master has forgotten it.
+//! A node takes no lease from a heartbeat whose view it lacks: it may be DOWN in that view, and no longer tracked by the master.
 //!
-//! Invariants: rounds of a term only grow at every node; transitions are applied in the order of their chain, none left out; a round is
+//! Invariants: at every node, rounds only increase within a term; transitions are applied in order and without gaps; a round is
 //! closed once, by the master of its term.
 
 pub mod branch;
@@ -34,10 +34,10 @@ use reign::Reign;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Who may want the answer to one round of one node.
+/// The maximum number of parents that a node acknowledges to in one round.
 const PARENTS_MAX: usize = 4;
 
-/// One node's place in the tree.
+/// One node's state in the tree.
 #[derive(Clone, Debug)]
 pub struct Tree {
     me: NodeId,
@@ -46,25 +46,25 @@ pub struct Tree {
     lease: Lease,
     /// Rounds of earlier epochs renew no lease: see [`Tree::accept_leases_from`].
     first_epoch: u64,
-    /// The epoch of the last round that this node answered.
+    /// The epoch of the last round that this node acknowledged.
     answered_epoch: u64,
     term: u64,
     /// The newest view, applied or about to be.
     epoch: u64,
     reign: Option<Reign>,
-    /// The last round that this node began, in whichever reign: so they only grow.
+    /// The last round that this node started, in any term, so that round numbers only increase.
     round: u64,
     branch: Option<Branch>,
-    /// A beat that waits for the roster that it makes.
+    /// A heartbeat that waits for the roster of its transitions.
     awaiting: Option<(NodeId, Beat, Time)>,
-    /// The round in which this node was seen to lack a view.
+    /// The round in which this node noticed that it lacks a view.
     lacking: Option<u64>,
     log: VecDeque<Transition>,
     silent: BTreeSet<NodeId>,
 }
 
 impl Tree {
-    /// The place of node `me`, which knows no view yet.
+    /// Creates the state of node `me`, with no view yet.
     pub fn new(me: NodeId, pace: Pace) -> Tree {
         Tree {
             me,
@@ -85,7 +85,7 @@ impl Tree {
         }
     }
 
-    /// Something has happened.
+    /// Handles one event and appends its effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::Tick => self.tick(now, effects),
@@ -106,8 +106,8 @@ impl Tree {
         }
     }
 
-    /// Takes leases only for rounds from this epoch on. The previous `ssid` may have answered an older round too. The master
-    /// would then count the lease from that answer, and this one from its own, later one.
+    /// Accepts leases only for rounds from this epoch on. The previous `ssid` may have acknowledged an older round too. The
+    /// master would then count the lease from that acknowledgement, and this `ssid` from its own, later one.
     pub(crate) fn accept_leases_from(&mut self, epoch: u64) {
         self.first_epoch = epoch;
     }
@@ -117,13 +117,13 @@ impl Tree {
         self.lease.until()
     }
 
-    /// On the master: the oldest view of all that have answered the open round, and if all have.
+    /// On the master: the oldest epoch among the nodes that acknowledged the open round, and whether all have.
     pub fn spread(&self) -> Option<(u64, bool)> {
         let branch = self.branch.as_ref().filter(|_| self.reign.is_some())?;
         Some((branch.oldest(self.epoch), branch.is_complete() && branch.missing().is_empty()))
     }
 
-    /// Members that did not answer when they were last asked by this node.
+    /// The nodes that did not reply to this node's last heartbeat to them.
     pub fn silent(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.silent.iter().copied()
     }
@@ -179,8 +179,8 @@ impl Tree {
         }
     }
 
-    /// A new view goes down at once, but no round is left before it is complete or has had half of its time. The first answers of a reign are
-    /// acknowledged at once: leases of the last one are running out.
+    /// Starts a round early for a new view, once the open round is complete or has had half its time. A term's first
+    /// acknowledgements are confirmed at once, because the previous term's leases are running out.
     fn push(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let (Some(reign), Some(roster)) = (&self.reign, &self.roster) else { return };
         let complete = self.branch.as_ref().is_some_and(Branch::is_complete);
@@ -191,7 +191,7 @@ impl Tree {
         }
     }
 
-    /// The master closes its round and begins the next one.
+    /// On the master: closes the open round and starts the next.
     fn begin(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let (Some(reign), Some(roster)) = (&mut self.reign, &self.roster) else { return };
         if let Some(branch) = self.branch.take() {
@@ -227,7 +227,7 @@ impl Tree {
         if beat.term > self.term {
             (self.term, self.branch) = (beat.term, None);
         }
-        // First what is acknowledged: no beat can know of the answer to itself. Who lacks its view may be DOWN in it.
+        // Renew the lease first, since a heartbeat cannot confirm its own round. A node that lacks the view may be DOWN in it.
         let acknowledged = beat.heard > 0 && !beat.unheard.contains(&self.me.0) && beat.epoch <= self.epoch;
         let is_own_answer = std::mem::replace(&mut self.answered_epoch, beat.epoch) >= self.first_epoch;
         if acknowledged
@@ -256,12 +256,12 @@ impl Tree {
         } else if self.lacking.is_none_or(|round| round == beat.round) {
             self.lacking = Some(beat.round);
         } else {
-            // Our answer to the round before said what we lack, and it did not come.
+            // The previous acknowledgement showed the missing view, but the parent did not send it.
             effects.push(Effect::Behind(beat.epoch));
         }
     }
 
-    /// Our answer was lost, or another parent wants it too.
+    /// Handles a repeated heartbeat: the acknowledgement was lost, or a second parent wants it.
     fn asked_again(&mut self, now: Time, from: NodeId, beat: &Beat, effects: &mut Vec<Effect>) {
         let (Some(roster), Some(branch)) = (&self.roster, &mut self.branch) else { return };
         if branch.beat.round != beat.round {
@@ -289,7 +289,7 @@ impl Tree {
         }
     }
 
-    /// Hands the parts of the beat's span on.
+    /// Delegates the parts of the heartbeat's span to children.
     fn share(&mut self, now: Time, mut beat: Beat, parents: Vec<NodeId>, effects: &mut Vec<Effect>) {
         let Some(roster) = self.roster.clone() else { return };
         let transitions = std::mem::take(&mut beat.transitions);
@@ -307,7 +307,7 @@ impl Tree {
         self.branch = Some(branch);
     }
 
-    /// Asks silent children again, and takes over the parts of those that stay silent.
+    /// Retries silent children, and reassigns the spans of those that stay silent.
     fn chase(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let (Some(roster), Some(branch)) = (self.roster.clone(), &mut self.branch) else { return };
         let mut over = Vec::new();
@@ -334,7 +334,7 @@ impl Tree {
         if ask.is_empty() {
             return;
         }
-        // The newest transition goes with it: who was not reached has most likely not got it.
+        // Include the newest transition, which a node that was not reached most likely lacks.
         let beat = branch.beat.clone();
         let last =
             self.log.back().filter(|last| last.epoch == beat.epoch).map_or(beat.epoch, |last| last.after);
@@ -358,7 +358,7 @@ impl Tree {
         }
         child.touched = now;
         match child.answer {
-            // Its part was taken over by then: it answers for itself.
+            // The child's span was reassigned, so it acknowledges only for itself.
             Answer::PassedOver => child.answer = Answer::Complete(Vec::new(), ack.epoch),
             _ if ack.complete => child.answer = Answer::Complete(ack.missing, ack.oldest),
             _ => child.answer = Answer::Partial(ack.missing, ack.oldest),
@@ -373,7 +373,7 @@ impl Tree {
         }
     }
 
-    /// Says what is known while not all is; the first time also if there is nothing to say: that we live.
+    /// Sends a partial acknowledgement if one is due. The first is sent even without progress, as a sign of life.
     fn report_news(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let Some(branch) = &self.branch else { return };
         let due = match branch.reported {
@@ -400,7 +400,7 @@ impl Tree {
     }
 }
 
-/// The beat that a child gets.
+/// The heartbeat for a child.
 fn handed(beat: &Beat, span: Span, transitions: Vec<Transition>) -> Beat {
     Beat { span: Some(span), transitions, ..beat.clone() }
 }

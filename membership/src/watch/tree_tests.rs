@@ -1,4 +1,4 @@
-//! Tests of the tree: leases, silence, transitions. Nodes that answer at once, some that do not, and the time in the test's hand.
+//! Tests of the tree's leases, silent nodes and transitions, with instant delivery and manual time.
 
 use super::*;
 use base::{Epoch, Incarnation};
@@ -21,7 +21,7 @@ struct Bench {
     trees: BTreeMap<NodeId, Tree>,
     now: Time,
     rosters: BTreeMap<u64, Arc<Roster>>,
-    /// Nothing reaches them, and nothing comes from them.
+    /// Nodes that neither receive nor send.
     dead: BTreeSet<NodeId>,
     rounds: Vec<Vec<NodeId>>,
     applied: BTreeMap<NodeId, Vec<u64>>,
@@ -50,7 +50,7 @@ impl Bench {
         bench
     }
 
-    /// Gives an event to a node, and carries out all that follows from it, at once.
+    /// Delivers an event to a node, and all resulting messages, at once.
     fn give(&mut self, id: NodeId, event: Event) {
         let mut open = vec![(id, event)];
         while let Some((id, event)) = open.pop() {
@@ -123,7 +123,7 @@ fn all_have_leases_by_two_messages_a_node_and_round() {
 fn who_is_silent_is_told_and_its_part_is_not_lost() {
     let mut bench = Bench::new(200);
     bench.run(800);
-    // The first child of the master has a part of some 25 nodes.
+    // The master's first child has a span of about 25 nodes.
     let leader = branch::parts(&bench.rosters[&1], WHOLE, None, 8)[0].0;
     bench.dead.insert(leader);
     bench.run(2_000);
@@ -205,7 +205,7 @@ fn a_beat_of_an_earlier_term_or_round_renews_nothing() {
         bench.give(NodeId(2), Event::Beat { from: NodeId(3), beat });
     }
     assert_eq!(bench.trees[&NodeId(2)].lease_until(), until);
-    // A later term is followed, but it renews nothing that it has not heard.
+    // A later term is accepted, but renews no lease for a round that this node did not acknowledge.
     bench.give(NodeId(2), Event::Beat { from: NodeId(3), beat: old(2, 1) });
     assert_eq!(bench.trees[&NodeId(2)].lease_until(), until);
 }
@@ -234,7 +234,7 @@ mod garbage {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whatever another node says, a tree neither panics nor renews a lease that it should not.
+        /// No message from another node makes the tree panic, or renew a lease wrongly.
         #[test]
         fn any_messages_are_taken(said in prop::collection::vec((1u32..30, 0u64..4, 0u64..6, any::<u64>(), any::<Option<u64>>(), any::<bool>()), 0..60)) {
             let mut tree = Tree::new(NodeId(5), Pace::default());

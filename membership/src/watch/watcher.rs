@@ -1,20 +1,18 @@
-//! A watcher: what one node hears of its subjects, and whom it raises an alarm about.
+//! An observer tracks the heartbeats of its subjects, and sends alerts about the silent ones.
 //!
 //! ```text
-//!             heard                    silent for `silence` (longer in bad health), or a later life beats
-//!   HEARD <-----------+   +------------------------------------------------------------------------+
-//!     |               |   |                                                                        v
-//!     +---------------+   +-- HEARD                                      heard again           SUSPECTED
-//!                               ^------------------------------------------------------------------+
+//!              no heartbeat for `silence` (longer in bad health), or one from a later incarnation
+//!   ALIVE -------------------------------------------------------------------------------------> SUSPECTED
+//!         <-------------------------------------- a heartbeat -----------------------------------
 //! ```
 //!
-//! What it suspects it tells as a whole, at most once per `alarm`, again every `repeat` while there is anything to tell, each time over
-//! other relays. It says nothing
-//! - about time in which it did not run or did not read its socket (that is not held against anybody);
-//! - while its own lease is over: it may be the one that is cut off;
-//! - about more than half of its subjects at once, unless they stay silent for twice the time while the master's beats still come.
+//! An alert lists all current suspects. It is sent at most once per `alarm`, and resent every `repeat` while there are suspects,
+//! each time through other relays. There is no alert
+//! - for time in which the observer did not run or did not read its socket;
+//! - while the observer has no lease, because it may be the one that is cut off;
+//! - about more than half of its subjects, unless they stay silent for twice the time while its lease is still renewed.
 //!
-//! Invariant: silence is measured up to the last moment from before which everything was read.
+//! Invariant: silence counts only up to the time the socket was last drained.
 
 use super::health::Health;
 use super::pace::Pace;
@@ -25,35 +23,35 @@ use base::{Incarnation, NodeId, Time};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// With fewer subjects than this, many of them is no sign of anything.
+/// The rule about more than half of the subjects applies only with at least this many.
 const CROWD_MIN: usize = 4;
 
-/// What can happen.
+/// An input to an observer.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
-    /// The clock was looked at.
+    /// A timer tick.
     Tick,
-    /// Everything that the heartbeat socket had at `at` has been read.
+    /// The heartbeat socket was drained of everything that arrived before `at`.
     Heard {
-        /// Authentic heartbeats.
+        /// Authenticated heartbeats.
         beats: &'a [Heartbeat],
-        /// Before the reading.
+        /// The time just before the socket was read.
         at: Time,
     },
-    /// Another view is agreed.
+    /// A new view is committed.
     Roster(Arc<Roster>),
-    /// This node's lease was renewed until then.
+    /// This node's lease was renewed until this time.
     Lease(Time),
 }
 
-/// What must be done.
+/// An output of an observer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Send this to a relay, or to the master. Nobody answers.
+    /// Send a one-way alert to a relay, or to the master.
     Alarm {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The alert to send.
         alarm: Alarm,
     },
 }
@@ -66,7 +64,7 @@ struct Subject {
     heard: Time,
 }
 
-/// What this node hears of its subjects.
+/// This node's observations of its subjects.
 #[derive(Clone, Debug)]
 pub struct Watcher {
     me: NodeId,
@@ -75,20 +73,20 @@ pub struct Watcher {
     health: Health,
     roster: Option<Arc<Roster>>,
     subjects: Vec<Subject>,
-    /// Everything that came before then has been heard or is lost.
+    /// Every heartbeat that arrived before this time has been read or lost.
     listened: Time,
     ticked: Time,
     lease: Time,
-    /// What was said last.
+    /// The suspects in the last alert.
     told: Vec<Suspect>,
     told_at: Option<Time>,
-    /// How often the alarm of now was said.
+    /// The attempt number of the current alert, which selects its relays.
     attempt: u32,
     sequence: u64,
 }
 
 impl Watcher {
-    /// A watcher of the life `life` of node `me`, which knows no view yet.
+    /// Creates the observer of this incarnation of node `me`, with no view yet.
     pub fn new(me: NodeId, life: Incarnation, pace: Pace, now: Time) -> Watcher {
         Watcher {
             me,
@@ -107,7 +105,7 @@ impl Watcher {
         }
     }
 
-    /// Something has happened.
+    /// Handles one event and appends its effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event<'_>, effects: &mut Vec<Effect>) {
         match event {
             Event::Tick => self.tick(now, effects),
@@ -117,12 +115,12 @@ impl Watcher {
         }
     }
 
-    /// How far it trusts itself: 0 is well.
+    /// The local health score; 0 is healthy.
     pub fn score(&self) -> u32 {
         self.health.score()
     }
 
-    /// What it has last told the master.
+    /// The suspects in the last alert.
     pub fn told(&self) -> &[Suspect] {
         &self.told
     }
@@ -137,7 +135,7 @@ impl Watcher {
                 None => Subject { node, life, replay: Replay::default(), heard: self.listened },
             });
         }
-        // What the view says now need not be taken back.
+        // A suspect that has left the view needs no retraction.
         self.told.retain(|told| roster.life(NodeId(told.node)) == Some(Incarnation(told.incarnation)));
         self.roster = Some(roster);
     }
@@ -155,7 +153,7 @@ impl Watcher {
         }
     }
 
-    /// Nobody looked for `away`: too long a time is nobody's silence.
+    /// Credits all subjects with a long gap between reads of the socket.
     fn excuse(&mut self, away: Duration, now: Time) {
         if away > self.pace.late {
             for subject in &mut self.subjects {
@@ -170,7 +168,7 @@ impl Watcher {
         self.ticked = now;
         self.health.pass(now);
         if late || now.since(self.listened) > self.pace.late {
-            // What was not read yet will be excused when it is read. Until then nothing is known.
+            // The gap is credited at the next read of the socket. Until then nothing is known.
             if late {
                 self.health.trouble(now);
             }
@@ -205,7 +203,7 @@ impl Watcher {
         if !due || (suspects.is_empty() && self.told.is_empty()) {
             return;
         }
-        // A change goes over the other relays than the last one: if those are gone, these may not be.
+        // A changed alert uses other relays than the last one, in case those have failed.
         self.attempt = match (changed, self.told.is_empty()) {
             (true, true) => 0,
             (true, false) => (self.attempt + 1) % 2,

@@ -1,4 +1,4 @@
-//! Tests of the watcher: whom it suspects, and when it holds its tongue.
+//! Tests of the observer: which subjects it suspects, and when it sends no alert.
 
 use super::*;
 use base::Epoch;
@@ -11,7 +11,7 @@ struct Bench {
     now: Time,
     sequence: u64,
     alarms: Vec<(NodeId, Alarm)>,
-    /// The master's beats come.
+    /// The observer's lease is being renewed.
     leased: bool,
 }
 
@@ -41,7 +41,7 @@ impl Bench {
         self.alarms.extend(effects.into_iter().map(|Effect::Alarm { to, alarm }| (to, alarm)));
     }
 
-    /// Lets time pass in which all but `silent` are heard.
+    /// Advances time, with heartbeats from all subjects except `silent`.
     fn run(&mut self, ms: u32, silent: &[NodeId]) {
         for _ in 0..ms / 25 {
             self.now = self.now + MS * 25;
@@ -125,7 +125,7 @@ fn a_watcher_without_a_lease_tells_nothing() {
     bench.run(50, &[one]);
     bench.leased = false;
     bench.run(5_000, &[one]);
-    // The lease given at 50 ms lasted 1,000 ms: until then it told.
+    // The lease granted at 50 ms lasted 1,000 ms, and alerts were allowed until then.
     assert!(bench.alarms.len() <= 1, "{:?}", bench.alarms);
     bench.alarms.clear();
     bench.run(5_000, &[one]);

@@ -1,155 +1,155 @@
-//! What watching at scale says over the network: tagged messages, stable field numbers.
+//! The protobuf messages of observer mode. Field numbers are stable.
 //!
-//! Heartbeats are the datagrams of [`crate::heartbeat`]. Invariant: whatever bytes come in, decoding gives a message within the limits
-//! of this file, or an error.
+//! UDP heartbeats are in [`crate::heartbeat`]. Invariant: any input decodes to a message within this file's limits, or to an
+//! error.
 
 use super::pace::MEMBERS_MAX;
 use crate::Error;
 use prost::Message as _;
 
-/// Subjects that one alarm may name.
+/// The maximum number of suspects in an alert.
 pub const SUSPECTS_MAX: usize = 256;
-/// Alarms in one bundle.
+/// The maximum number of alerts in a batch.
 pub const ALARMS_MAX: usize = 4_096;
-/// Transitions that one beat may carry.
+/// The maximum number of transitions in a heartbeat.
 pub const TRANSITIONS_MAX: usize = 64;
-/// Missing spans that one answer may name.
+/// The maximum number of missing spans in an acknowledgement.
 pub const SPANS_MAX: usize = 4_096;
 
-/// What is in a transition.
+/// The encoded content of a transition.
 pub type Body = bytes::Bytes;
 
-/// A subject that a watcher does not hear.
+/// A subject whose heartbeats an observer misses.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Suspect {
-    /// The node.
+    /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// The life of it that was watched.
+    /// The observed incarnation.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
 }
 
-/// All that one watcher suspects at the moment: it replaces what it said before, and an empty one takes all back.
+/// All of one observer's current suspects. It replaces earlier alerts, so an empty one retracts them.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Alarm {
-    /// Who says so.
+    /// The observer's node id.
     #[prost(uint32, tag = "1")]
     pub watcher: u32,
-    /// Which life of it.
+    /// The observer's incarnation.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// Grows with every alarm of this life.
+    /// Increases with every alert of this incarnation.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// The view that it watches by.
+    /// The epoch of the observer's view.
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
-    /// Whom it does not hear.
+    /// The subjects whose heartbeats are missing.
     #[prost(message, repeated, tag = "5")]
     pub suspects: Vec<Suspect>,
 }
 
-/// Alarms of several watchers on their way to the master.
+/// The alerts of several observers, from a relay to the master.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Alarms {
-    /// The alarms.
+    /// The newest alert of each observer.
     #[prost(message, repeated, tag = "1")]
     pub alarms: Vec<Alarm>,
 }
 
-/// One change of the view. What is in it is the business of who keeps the table.
+/// A transition of the table, which is opaque to the tree.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Transition {
-    /// The epoch that it changes.
+    /// The epoch that it applies to.
     #[prost(uint64, tag = "1")]
     pub after: u64,
-    /// The epoch that it makes.
+    /// The resulting epoch.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// The change.
+    /// The encoded transition.
     #[prost(bytes = "bytes", tag = "3")]
     pub body: Body,
 }
 
-/// A part of the tree's line.
+/// An interval of the tree's line.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Span {
-    /// The first place of it.
+    /// The first position.
     #[prost(fixed64, tag = "1")]
     pub low: u64,
-    /// The first place behind it; not there: to the end.
+    /// The exclusive end; `None` for the end of the line.
     #[prost(fixed64, optional, tag = "2")]
     pub high: Option<u64>,
 }
 
-/// Down the tree: I am master; renew your lease; take this part of the line over.
+/// The master's heartbeat down the tree. It renews leases, and delegates a span to the receiver.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Beat {
     /// The master's term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Grows with every round of the term, from 1.
+    /// Increases with every round of the term, from 1.
     #[prost(uint64, tag = "2")]
     pub round: u64,
-    /// The newest agreed view.
+    /// The epoch of the newest committed view.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
-    /// Whom the receiver answers for: itself, and all members in here.
+    /// The nodes that the receiver is responsible for, besides itself.
     #[prost(message, optional, tag = "4")]
     pub span: Option<Span>,
-    /// The round whose answers this beat acknowledges; 0: none.
+    /// The round whose acknowledgements this heartbeat confirms; 0 for none.
     #[prost(uint64, tag = "5")]
     pub heard: u64,
-    /// Nodes whose answer to that round had not come: their leases are not renewed.
+    /// The nodes that did not acknowledge that round, whose leases are not renewed.
     #[prost(uint32, repeated, tag = "6")]
     pub unheard: Vec<u32>,
-    /// The latest changes of the view, or those that the receiver lacks.
+    /// The latest transitions, or those that the receiver lacks.
     #[prost(message, repeated, tag = "7")]
     pub transitions: Vec<Transition>,
-    /// The master.
+    /// The master's node id.
     #[prost(uint32, tag = "8")]
     pub master: u32,
 }
 
-/// Up the tree: we are here.
+/// The acknowledgement of a round, up the tree.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Ack {
-    /// The term of the beat.
+    /// The heartbeat's term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Its round.
+    /// The heartbeat's round.
     #[prost(uint64, tag = "2")]
     pub round: u64,
-    /// The newest view of who answers.
+    /// The sender's newest epoch.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
-    /// The oldest view of all that answered to it.
+    /// The oldest epoch among the nodes that acknowledged to the sender.
     #[prost(uint64, tag = "4")]
     pub oldest: u64,
-    /// True if nothing more is waited for.
+    /// True if the sender expects no further acknowledgements.
     #[prost(bool, tag = "5")]
     pub complete: bool,
-    /// Of its part, who has not answered.
+    /// The parts of the sender's span that have not acknowledged.
     #[prost(message, repeated, tag = "6")]
     pub missing: Vec<Span>,
 }
 
-/// What one station says to another: one message of the service.
+/// One message between two `ObserverNode`s.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Note {
-    /// It.
+    /// The message's content.
     #[prost(oneof = "Say", tags = "1, 2, 3, 4")]
     pub say: Option<Say>,
 }
 
-/// What a note says.
+/// The kinds of message.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Say {
-    /// A watcher to a relay, or to the master.
+    /// From an observer to a relay, or to the master.
     #[prost(message, tag = "1")]
     Alarm(Alarm),
-    /// A relay to the master.
+    /// From a relay to the master.
     #[prost(message, tag = "2")]
     Alarms(Alarms),
     /// Down the tree.
@@ -161,17 +161,17 @@ pub enum Say {
 }
 
 impl Say {
-    /// What the note in `bytes` says.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// [`Error::Malformed`]: no note, one that says nothing known here, or one beyond the limits.
+    /// [`Error::Malformed`] if it is invalid, of an unknown kind, or beyond the limits.
     pub fn read(bytes: &[u8]) -> Result<Say, Error> {
         let note = Note::decode(bytes).map_err(|error| Error::Malformed(error.to_string()))?;
         let say = note.say.ok_or_else(|| Error::Malformed("empty message".into()))?;
         if say.fits() { Ok(say) } else { Err(Error::Malformed("message exceeds its size limits".into())) }
     }
 
-    /// The bytes of a note that says so.
+    /// Encodes the message.
     pub fn write(self) -> Vec<u8> {
         Note { say: Some(self) }.encode_to_vec()
     }
@@ -237,7 +237,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_a_note_or_an_error(tag in 1u8..6, bytes in prop::collection::vec(any::<u8>(), 0..120)) {
-            // One of the four (or a fifth) messages around any bytes, or only these.
+            // Arbitrary bytes, alone or framed as one of the four message kinds or an unknown fifth.
             let framed = [&[tag << 3 | 2, bytes.len() as u8], bytes.as_slice()].concat();
             for bytes in [framed, bytes] {
                 if let Ok(say) = Say::read(&bytes) {

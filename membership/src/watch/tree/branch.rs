@@ -1,83 +1,84 @@
-//! A branch: one node's part of one round, the children that it hands parts of it on to, and what they have answered.
+//! A branch: one node's span in one round, the children that it delegates to, and their acknowledgements.
 //!
-//! A part is a span of the tree's line; who stands first in it is its leader, and cuts the rest into `fan_out` spans. So parent and
-//! child need not know the same view: the child answers for whoever stands in its span in the view that it has.
+//! A span is an interval of the tree's line. Its first node is its leader, and splits the rest into `fan_out` spans. So parent
+//! and child need not have the same view: the child is responsible for the nodes in its span in its own view.
 //!
-//! Invariant: every member of the span (in the beat's view) is a child's, or was passed over, or is this node, or stands in
-//! `uncovered`: nobody is taken for one that has answered who has not. Children are never more than [`CHILDREN_MAX`].
+//! Invariant: every member of the span (in the heartbeat's view) is this node, belongs to a child, was bypassed, or is in
+//! `uncovered`, so no node wrongly counts as having acknowledged. There are at most [`CHILDREN_MAX`] children.
 
 use crate::watch::roster::{Roster, spot};
 use crate::watch::wire::{Beat, SPANS_MAX, Span};
 use base::{NodeId, Time};
 use std::time::Duration;
 
-/// How often a child is asked before its part is taken over.
+/// The number of attempts before a child's span is reassigned.
 const ASKED_ALONE: u32 = 2;
-/// How often a child that does not answer is asked in a round, all in all.
+/// The total number of attempts in a round for a silent child.
 const ASKED_MAX: u32 = 5;
-/// Children of one branch, those included that it took over from silent ones.
+/// The maximum number of children of a branch, including those that replace silent ones.
 pub const CHILDREN_MAX: usize = 256;
 
-/// What a child has answered.
+/// The state of a child's acknowledgement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Nothing yet.
+    /// No reply yet.
     Waiting,
-    /// It lives; of its part this is missing yet, and the oldest view is this.
+    /// A partial acknowledgement: the spans still missing, and the oldest epoch so far.
     Partial(Vec<Span>, u64),
-    /// It waits for nothing more.
+    /// The final acknowledgement: the missing spans, and the oldest epoch.
     Complete(Vec<Span>, u64),
-    /// It was silent, and its part was taken over.
+    /// The child was silent, and its span was reassigned.
     PassedOver,
 }
 
-/// One child.
+/// One child of a branch.
 #[derive(Clone, Debug)]
 pub struct Child {
-    /// The node.
+    /// The child's node.
     pub node: NodeId,
-    /// Its part.
+    /// The span delegated to it.
     pub span: Span,
-    /// When it was last asked, or answered.
+    /// When it was last contacted, or last replied.
     pub touched: Time,
-    /// How often it was asked.
+    /// The number of attempts so far.
     pub asked: u32,
     /// It was sent the transitions that it lacked.
     pub helped: bool,
-    /// What it has answered.
+    /// The state of its acknowledgement.
     pub answer: Answer,
 }
 
-/// One node's part of a round.
+/// One node's state for one round.
 #[derive(Clone, Debug)]
 pub struct Branch {
-    /// The round's beat as this node got it, but for its transitions.
+    /// The round's heartbeat as this node received it, without its transitions.
     pub beat: Beat,
-    /// What was taken on. More than one where a leader was passed over that lives: then two ask.
+    /// The spans that this node is responsible for. There are several if a leader was bypassed although it is alive, so that two
+    /// parents delegate.
     pub spans: Vec<Span>,
-    /// Who wants the answer.
+    /// The nodes that expect an acknowledgement.
     pub parents: Vec<NodeId>,
-    /// To whom parts were handed on.
+    /// The nodes that spans were delegated to.
     pub children: Vec<Child>,
-    /// Parts of it that nobody answers for: missing, whatever comes.
+    /// Spans that no child covers, which always count as missing.
     pub uncovered: Vec<Span>,
-    /// When it was begun.
+    /// When the branch was opened.
     pub opened: Time,
-    /// When the last answer went up.
+    /// When the last acknowledgement was sent.
     pub reported: Option<Time>,
-    /// Something is known that was not reported.
+    /// True if there is unreported progress.
     pub news: bool,
 }
 
-/// All of the line.
+/// The whole line.
 pub const WHOLE: Span = Span { low: 0, high: None };
 
-/// The one place of `node`.
+/// The span that holds exactly one position.
 fn point(place: u64) -> Span {
     Span { low: place, high: place.checked_add(1) }
 }
 
-/// Cuts `span` but for `leader` into parts, each with its own leader, at most `fan_out`.
+/// Splits the part of `span` after `leader` into at most `fan_out` spans, each with its own leader.
 pub fn parts(roster: &Roster, span: Span, leader: Option<NodeId>, fan_out: u64) -> Vec<(NodeId, Span)> {
     let low = leader.map_or(span.low, |leader| spot(leader).saturating_add(1).max(span.low));
     let inside = roster.between(low, span.high);
@@ -92,26 +93,26 @@ pub fn parts(roster: &Roster, span: Span, leader: Option<NodeId>, fan_out: u64) 
         .collect()
 }
 
-/// What to do about a child.
+/// What to do about a child that may be silent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Care {
-    /// Nothing.
+    /// Do nothing.
     Leave,
-    /// Ask it again.
+    /// Resend the heartbeat.
     AskAgain,
-    /// Ask it again, and take its part over.
+    /// Resend the heartbeat, and reassign the child's span.
     TakeOver,
 }
 
 impl Child {
-    /// What to do about it, if it should answer within `hop`.
+    /// What to do about this child, which should reply within `hop`.
     pub fn care(&self, now: Time, hop: Duration) -> Care {
         let quiet = now.since(self.touched);
         match self.answer {
             Answer::Waiting if quiet < hop => Care::Leave,
             Answer::Waiting if self.asked < ASKED_ALONE => Care::AskAgain,
             Answer::Waiting => Care::TakeOver,
-            // Its beat, or its answer, was lost twice; or what it said next was lost.
+            // Its heartbeat or acknowledgement was lost twice, or its next acknowledgement was lost.
             Answer::PassedOver if self.asked < ASKED_MAX && quiet >= hop * self.asked => Care::AskAgain,
             Answer::Partial(..) if quiet >= hop * 3 => Care::AskAgain,
             _ => Care::Leave,
@@ -119,14 +120,14 @@ impl Child {
     }
 }
 
-/// Who gets `span` when its leader `node` is passed over: who stands next in it.
+/// The node that takes over `span` when its leader `node` is bypassed, and the remaining span.
 pub fn rest(roster: &Roster, node: NodeId, span: Span) -> Option<(NodeId, Span)> {
     let rest = Span { low: spot(node).checked_add(1)?, high: span.high };
     roster.between(rest.low, rest.high).first().map(|(_, next)| (*next, rest))
 }
 
 impl Branch {
-    /// A part of a round that nobody shares yet.
+    /// Opens a branch with no children yet.
     pub fn new(beat: Beat, parents: Vec<NodeId>, now: Time) -> Branch {
         let spans = beat.span.into_iter().collect();
         Branch {
@@ -141,8 +142,8 @@ impl Branch {
         }
     }
 
-    /// Takes `span` on: the leaders of its parts become children. Says who is to be asked for what. Those in `silent` are passed over
-    /// at once: they are asked like the others, but who stands next in their part gets it too.
+    /// Makes the leaders of `parts` children, and returns the nodes to contact with their spans. A `silent` leader is bypassed at
+    /// once: it is still contacted, but the next node gets its span too.
     pub fn hand_on(
         &mut self,
         roster: &Roster,
@@ -161,9 +162,9 @@ impl Branch {
             if passed {
                 open.extend(rest(roster, node, span));
             }
-            // Who was silent in the last round is asked once in this one.
+            // A node that was silent in the last round gets one attempt in this one.
             let (answer, asks) = if passed { (Answer::PassedOver, ASKED_MAX) } else { (Answer::Waiting, 1) };
-            // One that has a part already gets a larger one: when the leader before it is passed over.
+            // An existing child gets a larger span when the leader before it is bypassed.
             self.children.retain(|child| child.node != node);
             self.children.push(Child { node, span, touched: now, asked: asks, helped: false, answer });
             asked.push((node, span));
@@ -171,26 +172,27 @@ impl Branch {
         asked
     }
 
-    /// True if `span` lies within what was taken on.
+    /// True if `span` lies within this branch's spans.
     pub fn covers(&self, span: Span) -> bool {
         let end = |span: &Span| span.high.unwrap_or(u64::MAX);
         self.spans.iter().any(|own| own.low <= span.low && end(&span) <= end(own))
     }
 
-    /// Its leader does not know the view that the beat speaks of: it cannot say that it has reached everybody.
+    /// Marks all of `span` except `leader` as missing. A leader that lacks the heartbeat's view cannot know that it reached every
+    /// node.
     pub fn cover_only(&mut self, leader: NodeId, span: Span) {
         let place = spot(leader);
         self.uncovered.push(Span { low: span.low, high: Some(place) });
         self.uncovered.extend(place.checked_add(1).map(|low| Span { low, high: span.high }));
     }
 
-    /// True if nobody is waited for.
+    /// True if no acknowledgement is outstanding.
     pub fn is_complete(&self) -> bool {
         let waited = |child: &Child| matches!(child.answer, Answer::Waiting | Answer::Partial(..));
         !self.children.iter().any(waited)
     }
 
-    /// Who of the span has not answered, as far as it is known.
+    /// The spans that have not acknowledged, as far as is known.
     pub fn missing(&self) -> Vec<Span> {
         let mut missing = self.uncovered.clone();
         for child in &self.children {
@@ -200,11 +202,11 @@ impl Branch {
                 Answer::Partial(spans, _) | Answer::Complete(spans, _) => missing.extend(spans),
             }
         }
-        // Too many to tell: then all are missing, which errs on the safe side.
+        // Too many to list, so report everything as missing, which is safe.
         if missing.len() > SPANS_MAX { self.spans.clone() } else { missing }
     }
 
-    /// The oldest view of those that have answered, or `own`.
+    /// The oldest epoch among the acknowledgements and `own`.
     pub fn oldest(&self, own: u64) -> u64 {
         let views = self.children.iter().filter_map(|child| match child.answer {
             Answer::Partial(_, oldest) | Answer::Complete(_, oldest) => Some(oldest),
@@ -235,7 +237,7 @@ mod tests {
         Roster::new(Epoch(1), NodeId(100_000), alive, &Pace::default())
     }
 
-    /// All that a tree from here reaches, and how deep it is.
+    /// The nodes that the subtree reaches, and its depth.
     fn reached(roster: &Roster, span: Span, leader: Option<NodeId>, depth: u32) -> (Vec<NodeId>, u32) {
         let (mut all, mut deepest): (Vec<_>, _) = (leader.into_iter().collect(), depth);
         for (node, part) in parts(roster, span, leader, 8) {
@@ -301,7 +303,7 @@ mod tests {
             prop_assert_eq!(all, ids.into_iter().map(NodeId).collect::<Vec<_>>());
         }
 
-        /// Spans come from other nodes: any of them is looked at without harm.
+        /// Spans come from other nodes, so any value must be handled safely.
         #[test]
         fn any_span_is_cut(low in any::<u64>(), high in any::<Option<u64>>(), leader in prop::option::of(1u32..50)) {
             let roster = roster(1..=50);

@@ -1,4 +1,4 @@
-//! What a tree is told, and what it wants done.
+//! The tree's inputs and outputs.
 
 use crate::watch::roster::Roster;
 use crate::watch::wire::{Ack, Beat, Transition};
@@ -6,65 +6,65 @@ use base::{Incarnation, NodeId, Time};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What can happen.
+/// An input to the tree.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The clock was looked at.
+    /// A timer tick.
     Tick,
-    /// A beat has come down.
+    /// A heartbeat from a parent.
     Beat {
-        /// From whom.
+        /// The parent.
         from: NodeId,
-        /// It.
+        /// The received heartbeat.
         beat: Beat,
     },
-    /// An answer has come up.
+    /// An acknowledgement from a child.
     Ack {
-        /// From whom.
+        /// The child.
         from: NodeId,
-        /// It.
+        /// The received acknowledgement.
         ack: Ack,
     },
-    /// Another view is agreed, or a transition was applied.
+    /// A new view is committed, or a transition was applied.
     Roster(Arc<Roster>),
-    /// This node is the master of this term, or is master no more. A master that has lost its majority must be told so at once.
+    /// This node is the master of this term, or no longer master. A master that has lost its quorum must get this event at once.
     Lead(Option<u64>),
-    /// On the master: these lives are given up; while this reign lasts their leases are not renewed.
+    /// On the master: these incarnations are proposed DOWN, so their leases are not renewed in this term.
     Doomed(Vec<(NodeId, Incarnation)>),
-    /// On the master: the leases of these nodes, and of no others but the doomed, are not renewed.
+    /// On the master: replaces the set of nodes whose leases are withheld, in addition to those proposed DOWN.
     Withhold(BTreeSet<NodeId>),
-    /// On the master: this was agreed. The roster that it makes is told beside it.
+    /// On the master: this transition is committed. Its roster comes as a separate event.
     Transition(Transition),
 }
 
-/// What must be done.
+/// An output of the tree.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Send a beat down.
+    /// Send a heartbeat to a child.
     Beat {
-        /// To whom.
+        /// The child.
         to: NodeId,
-        /// It.
+        /// The heartbeat to send.
         beat: Beat,
     },
-    /// Send an answer up.
+    /// Send an acknowledgement to a parent.
     Ack {
-        /// To whom.
+        /// The parent.
         to: NodeId,
-        /// It.
+        /// The acknowledgement to send.
         ack: Ack,
     },
-    /// Apply this to the table; the roster that it makes is then told as [`Event::Roster`].
+    /// Apply this transition to the table, then pass the resulting roster as [`Event::Roster`].
     Apply(Transition),
-    /// This node's lease is renewed until then.
+    /// This node's lease is renewed until this time.
     Lease(Time),
     /// On the master: a round is closed.
     Round {
-        /// When its last answer was here.
+        /// When the round's last acknowledgement arrived.
         at: Time,
-        /// Who had not answered.
+        /// The nodes that did not acknowledge it.
         unheard: Vec<NodeId>,
     },
-    /// There is a view of this epoch, and the tree cannot bring it: ask for the table.
+    /// The tree cannot supply the view of this epoch, so the table must be requested.
     Behind(u64),
 }

@@ -1,24 +1,24 @@
-//! A reign: what a master remembers while it leads the tree.
+//! The master's state as the root of the tree.
 //!
-//! Invariant: a round is closed once; whoever the master has given up counts as one that did not answer it, whatever it said.
+//! Invariant: a round is closed once; a node that is proposed DOWN, or whose lease is withheld, counts as not having acknowledged
+//! it.
 
 use crate::watch::roster::Roster;
 use base::{Incarnation, NodeId, Time};
 use std::collections::BTreeSet;
 
-/// What a master remembers.
 #[derive(Clone, Debug)]
 pub(super) struct Reign {
     /// When the next round begins.
     pub(super) due: Time,
-    /// The last round that was closed, and who had not answered it.
+    /// The last closed round; `unheard` did not acknowledge it.
     pub(super) heard: u64,
     pub(super) unheard: Vec<u32>,
-    /// When the last answer to the open round was here.
+    /// When the last acknowledgement of the open round arrived.
     pub(super) collected: Time,
-    /// The epoch of the open round's beats.
+    /// The epoch of the open round's heartbeats.
     pub(super) told: u64,
-    /// Lives that the master has given up: their leases are not renewed any more.
+    /// Incarnations that are proposed DOWN, whose leases are no longer renewed.
     pub(super) doomed: BTreeSet<(NodeId, Incarnation)>,
     /// Nodes whose leases are not renewed now.
     pub(super) withheld: BTreeSet<NodeId>,
@@ -37,7 +37,7 @@ impl Reign {
         }
     }
 
-    /// Closes a round that those in `missing` have not answered. Gives whose leases it does not renew.
+    /// Closes a round that `missing` did not acknowledge. Returns the nodes whose leases it does not renew.
     pub(super) fn close(&mut self, round: u64, missing: Vec<NodeId>, roster: &Roster) -> Vec<NodeId> {
         self.doomed.retain(|(node, life)| roster.life(*node) == Some(*life));
         let held_back = self.doomed.iter().map(|(node, _)| *node).chain(self.withheld.iter().copied());
