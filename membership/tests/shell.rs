@@ -1,4 +1,4 @@
-//! Membership on real sockets, disks and threads: three endpoints on the loopback address of this machine.
+//! Tests of the runtime, with real threads, disks and three loopback endpoints.
 
 use base::{Incarnation, NodeId, Pid};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
@@ -21,13 +21,13 @@ const KEY: [u8; 32] = [3; 32];
 const CLUSTER: &str = "blue";
 const LOCALHOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Long enough for a starved thread to keep its lease and its place.
+/// Long enough for a starved thread to keep its lease and its membership.
 const TIMEOUTS: Timeouts = Timeouts::new(2_000, 3_000, 0);
 
-/// Where the supervisors send their heartbeats: every receiver in the test.
+/// The heartbeat targets: every receiver in the test.
 type Watchers = Arc<Mutex<Vec<SocketAddr>>>;
 
-/// One running node; its supervisor is a task that only beats.
+/// One running node. A task that only sends heartbeats stands in for `ssi-init`.
 struct Running {
     handle: Handle,
     endpoint: Endpoint,
@@ -35,7 +35,7 @@ struct Running {
 }
 
 impl Running {
-    /// Ends everything of the node at once.
+    /// Stops the whole node at once.
     async fn kill(self) {
         self.supervisor.abort();
         self.handle.stop();
@@ -78,12 +78,13 @@ async fn beat(beat: Heartbeat, watchers: Watchers) {
     }
 }
 
-/// Starts a life of node `id` that has its table in `dir`; makes the cluster (node 1) or joins it by `seed` before.
+/// Starts an incarnation of node `id` with its table in `dir`. Without a table it first creates the cluster (node 1), or joins
+/// through `seed`.
 async fn start(id: u32, life: u64, dir: &Path, seed: Option<SocketAddr>, watchers: &Watchers) -> Running {
     start_with(Plan::new(), id, life, dir, seed, watchers).await
 }
 
-/// The same, with a plan for those who are DOWN.
+/// As `start`, with a fencing plan.
 async fn start_with(
     fencing: Plan,
     id: u32,
@@ -148,7 +149,7 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
     let seed = one.endpoint.address();
     let two = start(2, 10, dirs[1].path(), Some(seed), &watchers).await;
     wait_for(&one.handle, "up with two", |view| states(view) == [Up, Up]).await;
-    // By the member that is not master: it passes the join on.
+    // Join through a member that is not the master, and so forwards the request.
     let three = start(3, 10, dirs[2].path(), Some(two.endpoint.address()), &watchers).await;
     let all_vote = |view: &Arc<View>| states(view) == [Up, Up, Up] && view.voters == [1, 2, 3];
     let agreed = wait_for(&one.handle, "up with three", all_vote).await;
@@ -165,7 +166,7 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
     two.handle.set_data_up(true);
     wait_for(&one.handle, "two up again", |view| states(view) == [Up, Up, Up]).await;
 
-    // Whoever asks, and however late the answer, a block is given once; it is given back by who has it.
+    // Concurrent requests get different blocks, and only a block's owner can return it.
     let (first, second) = tokio::join!(three.handle.take_pids(), two.handle.take_pids());
     let (first, second) = (first.unwrap(), second.unwrap());
     let (threes, twos) = (Pid(first.ids().start), Pid(second.ids().start));
@@ -184,7 +185,7 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
     for node in [&one, &two] {
         wait_for(&node.handle, "three down", |view| states(view) == [Up, Up, Down]).await;
     }
-    // A later life, at another address, from its own table.
+    // A later incarnation starts from its own table, at another address.
     let three = start(3, 11, dirs[2].path(), None, &watchers).await;
     let view = wait_for(&three.handle, "three back", |view| {
         states(view) == [Up, Up, Up] && view.nodes[2].incarnation == 11
@@ -193,7 +194,7 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
     assert_eq!(view.origin(threes), Some(NodeId(3)), "its later life has the block");
     assert_eq!(view.nodes[2].control_address, three.endpoint.address().to_string());
 
-    // The master's end moves the mastership.
+    // When the master dies, another node takes over.
     assert!(tokio::time::timeout(PATIENCE, three.handle.lease().wait()).await.unwrap());
     let status = three.handle.status().await.unwrap();
     assert!(status.quorum && status.master == Some(NodeId(1)), "{status:?}");
@@ -218,7 +219,7 @@ async fn a_life_that_was_declared_down_is_told() {
     let two = start(2, 10, dirs[1].path(), Some(seed), &watchers).await;
     let three = start(3, 10, dirs[2].path(), Some(seed), &watchers).await;
     wait_for(&one.handle, "all up", |view| states(view) == [NodeState::Up; 3]).await;
-    // Its supervisor falls silent while its ssid goes on.
+    // Its heartbeats stop while its ssid keeps running.
     three.supervisor.abort();
     let ended = tokio::time::timeout(PATIENCE, three.handle.ended()).await.expect("it is told");
     assert!(matches!(ended, Ended::Evicted(view) if !view.node(NodeId(3)).unwrap().is_alive()));
@@ -297,7 +298,7 @@ async fn whoever_waits_for_transitions_sees_each_once_and_the_lease_ends_with_th
         assert_eq!((step.0.number, step.1.epoch), (number + 1, number + 1));
         number += 1;
     }
-    // From another node, and from far back: the same steps.
+    // Another node, and a reader that starts far back, see the same transitions.
     wait_for(&two.handle, "as far", |view| view.epoch >= last.epoch).await;
     let (mut here, mut there) =
         (one.handle.transitions(base::Epoch(1)), two.handle.transitions(base::Epoch(last.epoch - 1)));
@@ -309,7 +310,7 @@ async fn whoever_waits_for_transitions_sees_each_once_and_the_lease_ends_with_th
             break;
         }
     }
-    // Two of three are gone: the third may not serve, and says so.
+    // With two of three nodes gone, the third loses its lease and reports no quorum.
     let mut lease = one.handle.lease();
     assert!(lease.is_held());
     two.kill().await;
@@ -329,7 +330,7 @@ async fn a_whole_cluster_comes_back_from_its_disks() {
         let seed = (life == 10).then(|| one.endpoint.address());
         let two = start(2, life, dirs[1].path(), seed, &watchers).await;
         let three = start(3, life, dirs[2].path(), seed, &watchers).await;
-        // Where the others are now they can only hear from one another: addresses are as good as fixed in earnest.
+        // The restart changed all ports, so set the addresses by hand. Real nodes keep theirs.
         for (node, other) in
             [(&one, &two), (&one, &three), (&two, &one), (&two, &three), (&three, &one), (&three, &two)]
         {

@@ -1,4 +1,4 @@
-//! The agenda: what is going to happen, in the order of its time; of equal times, in the order of planning.
+//! The simulation's event queue, ordered by time and then by insertion.
 
 use base::{NodeId, Time};
 use membership::Heartbeat;
@@ -6,25 +6,25 @@ use membership::watch::wire::Say;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// What one node says to another.
+/// A message between two nodes.
 #[derive(Clone, Debug)]
 pub enum Message {
     Heartbeat(Heartbeat),
     Note(Box<Say>),
 }
 
-/// What is going to happen.
+/// A scheduled simulation event.
 pub enum What {
-    /// A daemon looks at the clock.
+    /// A daemon's timer tick.
     Tick(NodeId),
-    /// A supervisor's next heartbeat is due.
+    /// A node's next UDP heartbeat is due.
     Pulse(NodeId),
     Arrive {
         from: NodeId,
         to: NodeId,
         message: Message,
     },
-    /// The voters have agreed that these are DOWN.
+    /// The voters have committed that these nodes are DOWN.
     Agreed(Vec<NodeId>),
     Resume(NodeId),
 }
@@ -55,7 +55,6 @@ impl PartialEq for Plan {
 
 impl Eq for Plan {}
 
-/// Everything planned and not yet happened.
 #[derive(Default)]
 pub struct Agenda {
     planned: BinaryHeap<Plan>,
@@ -68,7 +67,7 @@ impl Agenda {
         self.planned.push(Plan { at, order: self.order, what });
     }
 
-    /// What happens next, if that is before `end`.
+    /// Pops the next event, if it is due before `end`.
     pub fn take_before(&mut self, end: Time) -> Option<(Time, What)> {
         if self.planned.peek()?.at >= end {
             return None;
@@ -76,7 +75,7 @@ impl Agenda {
         self.planned.pop().map(|plan| (plan.at, plan.what))
     }
 
-    /// How many things have been planned so far.
+    /// The number of events scheduled so far.
     pub fn count(&self) -> u64 {
         self.order
     }

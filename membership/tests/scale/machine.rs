@@ -1,4 +1,4 @@
-//! One machine: the supervisor's heartbeats, and a daemon with the production station in it.
+//! A simulated machine: the heartbeat sender of `ssi-init`, and a daemon that runs the production `ObserverNode`.
 
 use super::agenda::Message;
 use base::{Incarnation, NodeId, Time};
@@ -6,7 +6,7 @@ use membership::watch::wire::Say;
 use membership::watch::{Beats, Pace, Roster, Station};
 use std::sync::Arc;
 
-/// Datagrams that wait in the socket of a daemon that does not run; more are lost.
+/// The number of datagrams that the socket of a paused daemon holds; more are dropped.
 const SOCKET_MAX: usize = 512;
 
 pub const LIFE: Incarnation = Incarnation(5);
@@ -14,23 +14,23 @@ pub const LIFE: Incarnation = Incarnation(5);
 pub struct Machine {
     pace: Pace,
     pub beats: Beats,
-    /// Whom the supervisor serves.
+    /// The heartbeat targets.
     pub listeners: Vec<NodeId>,
     pub sequence: u64,
     pub station: Station,
-    /// Nothing that it sends arrives anywhere.
+    /// All outgoing messages are dropped.
     pub mute: bool,
-    /// Nothing arrives here.
+    /// All incoming messages are dropped.
     pub deaf: bool,
-    /// The daemon does not run.
+    /// The daemon is paused.
     pub paused: bool,
-    /// The supervisor does not run either.
+    /// `ssi-init` is paused too.
     pub frozen: bool,
     pub inbox: Vec<(NodeId, Message)>,
-    /// The newest view here, and since when.
+    /// The epoch of this node's newest view; `since` is when it arrived.
     pub epoch: u64,
     pub since: Time,
-    /// Its lease was seen to be over.
+    /// The number of ticks at which the lease had expired.
     pub lapsed: u32,
 }
 
@@ -59,7 +59,7 @@ impl Machine {
         (self.epoch, self.since) = (roster.epoch.0, now);
     }
 
-    /// Keeps what arrives while the daemon does not run.
+    /// Buffers a message that arrives while the daemon is paused.
     pub fn keep(&mut self, from: NodeId, message: Message) {
         let stream = matches!(&message, Message::Note(say) if matches!(**say, Say::Beat(_) | Say::Ack(_)));
         if stream || self.inbox.len() < SOCKET_MAX {

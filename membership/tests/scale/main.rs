@@ -1,7 +1,8 @@
-//! Watching at scale, with the production machines of every node: one thread, seeded, virtual time.
+//! A deterministic simulation of observer mode at scale, with every node's production state machines on one thread, in virtual
+//! time.
 //!
-//! `cargo xtask sim membership --nodes 10000` runs the large one.
-//! Every test prints what it has seen. A seed that fails is in the message: the same seed gives the same run.
+//! `cargo xtask sim membership --nodes 10000` runs the large one. Every test prints its measurements. A failure names its seed,
+//! which reproduces the run.
 
 mod agenda;
 mod machine;
@@ -20,7 +21,7 @@ fn from_env(name: &str, default: u32) -> u32 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// How many nodes a test has: `few`, or what SCALE_NODES says.
+/// The number of nodes: SCALE_NODES if set, otherwise `few`.
 fn nodes(few: u32) -> u32 {
     from_env("SCALE_NODES", few)
 }
@@ -29,7 +30,7 @@ fn seed() -> u64 {
     u64::from(from_env("SCALE_SEED", 1))
 }
 
-/// A run of `few` nodes, or of as many as the variables say.
+/// A run with the seed and size from the environment, by default `few` nodes.
 fn run_of(name: &'static str, few: u32) -> Run {
     Run::new(name, seed(), nodes(few))
 }
@@ -55,7 +56,7 @@ fn many_nodes_cut_at_once_are_one_transition() {
     assert!(run.spread() <= Duration::from_secs(2), "{:?}", run.spread());
     let worst = run.world.traffic.worst(2);
     assert!(u64::from(worst.most()) <= MESSAGES_PER_SECOND_MAX, "{worst:?}");
-    // In the smaller world of everyday a tenth is cut off: more at once than the bound is meant for.
+    // The default size cuts off a tenth of the nodes, which is more than these bounds are meant for.
     if run.victims.len() * 50 <= run.size as usize {
         assert_eq!(run.lapsed(), 0, "the tree was repaired in time");
         assert!(u64::from(worst.master) <= MESSAGES_PER_SECOND_MAX, "{worst:?}");
@@ -83,7 +84,7 @@ fn a_network_that_loses_one_message_of_twenty_makes_nobody_dead_and_hides_nobody
     assert_eq!(run.down(), run.victims);
     assert_eq!(run.world.decisions.len(), 1, "seed {}", seed());
     assert!(run.spread() <= Duration::from_secs(2), "{:?}", run.spread());
-    // Real beats travel over the fabric, which loses nothing; a tree of bare datagrams bears it nearly as well.
+    // Real tree messages use the fabric, which is reliable. Over lossy datagrams the tree does nearly as well.
     assert!(run.lapsed() * 100 <= run.size as usize, "seed {}", seed());
 }
 
@@ -93,7 +94,7 @@ fn slow_observers_make_nobody_dead() {
     let mut paused = BTreeSet::new();
     for at in 0..10 {
         for node in run.world.choose(run.size as usize / 20) {
-            // Some daemons hang for long while their supervisors run; some machines stop for a moment.
+            // Either the daemon hangs for long while `ssi-init` runs, or the whole machine stops briefly.
             let whole = run.world.prng.one_in(2);
             let length = if whole { 500 } else { 2_000 };
             if !run.world.machine(node).paused {
@@ -113,7 +114,7 @@ fn slow_observers_make_nobody_dead() {
         beside.len(),
         run.size as usize - paused.len()
     );
-    // Up to a fifth of all leaders hang at a time, other ones every half second: few suffer from several of them in turn.
+    // Up to a fifth of the inner nodes hang at a time, changing every half second. Few nodes are hit by several in a row.
     assert!(beside.len() * 20 <= run.size as usize, "seed {}: {beside:?}", seed());
 }
 

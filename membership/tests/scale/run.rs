@@ -1,11 +1,11 @@
-//! One run of a world: who is cut off, and how soon all others know.
+//! One simulation run: cuts nodes off, and measures how soon all others know.
 
 use super::world::World;
 use base::{NodeId, Time};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// A world, and who was cut off in it.
+/// A world, and the nodes that were cut off in it.
 pub struct Run {
     name: &'static str,
     seed: u64,
@@ -36,12 +36,12 @@ impl Run {
         }
     }
 
-    /// All that were declared DOWN so far.
+    /// All nodes declared DOWN so far.
     pub fn down(&self) -> BTreeSet<NodeId> {
         self.world.decisions.iter().flat_map(|(_, down)| down.iter().copied()).collect()
     }
 
-    /// How long after the cut the last live node that can be reached had the newest view.
+    /// The time from the partition until the last reachable live node had the newest view.
     pub fn spread(&self) -> Duration {
         let live = (2..=self.size).filter(|id| !self.victims.contains(&NodeId(*id)));
         let machines = live.map(|id| &self.world.machines[id as usize]).filter(|machine| !machine.deaf);
@@ -56,7 +56,7 @@ impl Run {
             .unwrap_or_default()
     }
 
-    /// Live nodes whose lease was seen to be over.
+    /// The number of live nodes whose lease lapsed.
     pub fn lapsed(&self) -> usize {
         let live = (2..=self.size).filter(|id| !self.victims.contains(&NodeId(*id)));
         live.filter(|id| self.world.machines[*id as usize].lapsed > 0).count()

@@ -1,8 +1,7 @@
-//! Traffic: how many messages each node sends and receives, second by second.
+//! Counts the messages that each node sends and receives per second.
 
 use base::{NodeId, Time};
 
-/// What a message is about.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     Heartbeat,
@@ -13,14 +12,14 @@ pub enum Kind {
 /// Messages of one node, by kind.
 type Counts = [u32; 3];
 
-/// One second.
+/// The traffic of one second.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Second {
-    /// The most that one member sent and received: heartbeats, of the tree, alarms.
+    /// The messages of the busiest member: heartbeats, tree messages and alerts.
     pub busiest: Counts,
-    /// What they sent and received on average.
+    /// The mean number of messages per member.
     pub mean: f64,
-    /// What the master sent and received.
+    /// The master's messages.
     pub master: u32,
 }
 
@@ -45,7 +44,7 @@ impl Traffic {
         }
     }
 
-    /// Sent or received, either counts.
+    /// Counts one sent or received message.
     pub fn count(&mut self, node: NodeId, kind: Kind, now: Time) {
         while now >= self.ends {
             self.close();
@@ -63,7 +62,7 @@ impl Traffic {
         self.ends = self.ends + SECOND;
     }
 
-    /// The worst of all seconds from `from` on.
+    /// The peak values over all seconds from `from` on.
     pub fn worst(&self, from: usize) -> Second {
         self.seconds.iter().skip(from).fold(Second::default(), |worst, second| Second {
             busiest: if second.most() > worst.most() { second.busiest } else { worst.busiest },
@@ -74,7 +73,7 @@ impl Traffic {
 }
 
 impl Second {
-    /// The most that one member sent and received.
+    /// The total of the busiest member.
     pub fn most(&self) -> u32 {
         self.busiest.iter().sum()
     }

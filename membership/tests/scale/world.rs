@@ -1,6 +1,7 @@
-//! A world of many nodes: virtual time, a network that delays, loses and is cut, and the production machines of every node.
+//! A simulated cluster of many nodes: virtual time, a network with delay, loss and partitions, and every node's production state
+//! machines.
 //!
-//! Stands in for two things: heartbeats travel as decoded values (no signatures), and the voters' agreement on a transition is a fixed time.
+//! Two simplifications: heartbeats travel as decoded values, without signatures, and committing a transition takes a fixed time.
 
 use super::agenda::{Agenda, Message, What};
 use super::machine::{LIFE, Machine};
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const MASTER: NodeId = NodeId(1);
-/// The voters write a transition to their disks and answer.
+/// The time for the voters to store and acknowledge a transition.
 const AGREEMENT: Duration = Duration::from_millis(20);
 const START: Time = Time(1_000_000_000);
 
@@ -25,12 +26,12 @@ pub struct World {
     pub prng: Prng,
     pub lost_per_mille: u64,
     pub delay_us_max: u64,
-    /// By number; 0 is nobody.
+    /// Indexed by node id; index 0 is unused.
     pub machines: Vec<Machine>,
     pub traffic: Traffic,
-    /// What was decided, and when.
+    /// The master's DOWN decisions, with their times.
     pub decisions: Vec<(Time, Vec<NodeId>)>,
-    /// What must not be.
+    /// Invariant violations.
     pub faults: Vec<String>,
     pub roster: Arc<Roster>,
     rosters: Vec<Arc<Roster>>,
@@ -38,7 +39,7 @@ pub struct World {
 }
 
 impl World {
-    /// Nodes 1 to `size`, all UP, whose machines have run for two seconds.
+    /// Creates nodes 1 to `size`, all UP, and runs them for two seconds.
     pub fn new(seed: u64, size: u32) -> World {
         let pace = Pace::default();
         let alive = (1..=size).map(|id| (NodeId(id), LIFE));
@@ -106,7 +107,7 @@ impl World {
         self.now = end;
     }
 
-    /// The daemon of `id`, and its supervisor if `frozen`, do not run for `ms`.
+    /// Pauses the daemon of `id`, and its `ssi-init` if `frozen`, for `ms`.
     pub fn pause(&mut self, id: NodeId, frozen: bool, ms: u32) {
         let machine = self.machine(id);
         (machine.paused, machine.frozen) = (true, frozen);
@@ -132,7 +133,7 @@ impl World {
             What::Resume(id) => {
                 let machine = self.machine(id);
                 (machine.paused, machine.frozen) = (false, false);
-                // The clock first, then what has waited: the worse order for whoever trusts the clock.
+                // Tick before delivering the buffered messages, which is the worst order for timeouts.
                 self.look(id);
                 for (from, message) in std::mem::take(&mut self.machine(id).inbox) {
                     self.arrive(from, id, message);
@@ -148,7 +149,7 @@ impl World {
         }
     }
 
-    /// A daemon looks at the clock and reads its socket.
+    /// Ticks a daemon and drains its socket.
     fn look(&mut self, id: NodeId) {
         let now = self.now;
         let machine = self.machine(id);
@@ -195,7 +196,7 @@ impl World {
             match effect {
                 Effect::Send { to, say } => self.send(id, to, Message::Note(say.into())),
                 Effect::Apply(transition) => self.give_roster(id, transition.epoch),
-                // It asks a voter for the table, and has it.
+                // Models a request for the table that succeeds at once.
                 Effect::Behind(epoch) => self.give_roster(id, epoch),
                 Effect::Lease(_) => {}
                 Effect::Down(down) => self.decided(down.into_iter().map(|(node, _)| node).collect()),
@@ -240,7 +241,7 @@ impl World {
     }
 }
 
-/// The body of a transition: which nodes it ends.
+/// The body of a transition: the nodes that it declares DOWN.
 fn bytes(down: &[NodeId]) -> Body {
     down.iter().flat_map(|node| node.0.to_le_bytes()).collect::<Vec<u8>>().into()
 }

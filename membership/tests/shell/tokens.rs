@@ -1,4 +1,4 @@
-//! Machines that come with a token, and those who try something else with it.
+//! Tests of joining with a token, and of other requests that a token must not permit.
 
 use super::*;
 use fabric::{Keys, Message, NEWCOMER, Priority, service};
@@ -57,7 +57,7 @@ async fn who_has_a_token_joins_once_and_can_do_nothing_else() {
     assert_eq!((entered.node, entered.key), (NodeId(2), ClusterKey::from_bytes(KEY)));
     let again = membership::enter(&machine, &token, &row(0, 0, address(3), address(4)), PATIENCE).await;
     assert!(matches!(&again, Err(Error::Refused(why)) if why.contains("used already")), "{again:?}");
-    // While the key changes nobody comes in, and no token is made.
+    // No token can be created during a rekey.
     one.handle.set_heartbeat_keys(vec![KEY, [4; 32]]);
     let refused = one.handle.token_create(Duration::from_secs(600), 1).await;
     assert!(matches!(&refused, Err(Error::Refused(why)) if why.contains("being changed")), "{refused:?}");
@@ -67,7 +67,7 @@ async fn who_has_a_token_joins_once_and_can_do_nothing_else() {
 
 #[tokio::test]
 async fn a_machine_that_reaches_no_member_is_told_all_addresses_that_were_tried() {
-    // Ports that were free a moment ago, and are held by nobody who listens.
+    // Ports that only a UDP socket holds, so no member listens on them.
     let held = [0, 1].map(|_| UdpSocket::bind(LOCALHOST).unwrap());
     let seeds = held.each_ref().map(|socket| socket.local_addr().unwrap());
     let ticket = Ticket::new(TicketId([1; 16]), u64::MAX, 1);

@@ -1,16 +1,16 @@
-//! Links that are cut while all nodes are reached by others.
+//! Scenarios with cut links, in which every node stays reachable through others.
 
 use super::world::World;
 use crate::NodeState;
 
-/// All are UP, in the lives in which they began.
+/// Asserts that all nodes are UP, in their original incarnations.
 fn nobody_was_lost(world: &World, seed: u64) {
     let evictions: u32 = world.machines.values().map(|machine| machine.evictions).sum();
     assert!(world.all_up() && evictions == 0, "seed {seed}: {}", world.describe());
     super::check(world, seed);
 }
 
-/// Others pass on what the two say, and tell the master that they hear the supervisor.
+/// A third node relays the messages between the two, and reports the heartbeats to the master.
 #[test]
 fn a_node_that_only_the_master_cannot_hear_stays_up_whoever_is_master() {
     for seed in super::seeds(0, 20) {
@@ -20,7 +20,7 @@ fn a_node_that_only_the_master_cannot_hear_stays_up_whoever_is_master() {
         world.set_cut(master, victim, true);
         world.run(10_000);
         assert!(world.all_up() && world.is_leased(victim), "seed {seed}: {}", world.describe());
-        // Its daemon dies, and there is nobody between the two for a moment.
+        // The third node's daemon dies, so there is briefly no relay.
         world.kill_daemon(third);
         world.start_daemon(third, 150);
         world.run(5_000);
@@ -49,7 +49,7 @@ fn nobody_is_lost_when_one_end_of_a_cut_link_becomes_master() {
     }
 }
 
-/// The master loses its office, and who has it next has not heard the old one for long; a fourth node has.
+/// The master is deposed. Its successor has long missed its heartbeats, but a fourth node receives them.
 #[test]
 fn nobody_is_lost_when_the_master_is_cut_from_all_other_voters_but_not_from_all_nodes() {
     for seed in super::seeds(0, 60) {

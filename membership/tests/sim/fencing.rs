@@ -1,4 +1,4 @@
-//! Scenes of fencing: who is fenced, and who is not. Whom an agent is sent for starts again, here.
+//! Scenarios for which nodes are fenced. In this simulation a fenced node restarts.
 
 use super::ground::row;
 use super::world::World;
@@ -31,7 +31,7 @@ fn a_machine_that_is_slow_to_start_after_a_power_cut_is_not_fenced_meanwhile() {
     assert!(world.run_until(3_000, down), "{}", world.describe());
     world.run(240_000);
     assert!(!world.machines[&3].alive, "its power is switched while it starts");
-    // If it does not come at all it is fenced in the end.
+    // A machine that never starts is fenced eventually.
     assert!(world.run_until(100_000, World::at_rest), "{}", world.describe());
     super::check(&world, 10);
 }

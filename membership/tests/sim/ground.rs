@@ -1,9 +1,9 @@
-//! What a simulated machine stands on: a clock that goes wrong, and its row in the table.
+//! Fixtures for a simulated machine: a drifting clock, and its row in the table.
 
 use crate::Node;
 use base::{Prng, Time};
 
-/// A clock that goes wrong.
+/// A clock with a random offset and drift.
 #[derive(Clone, Copy, Debug)]
 pub struct Drift {
     offset: u64,
@@ -15,13 +15,13 @@ impl Drift {
         Drift { offset: 1 + prng.below(1 << 40), ppm: prng.below(40_001) as i64 - 20_000 }
     }
 
-    /// What the clock shows at a true time.
+    /// The clock's reading at a simulation time.
     pub fn show(self, at: Time) -> Time {
         let drifted = i128::from(at.0) * i128::from(1_000_000 + self.ppm) / 1_000_000;
         Time(self.offset + drifted as u64)
     }
 
-    /// The true time at which the clock shows this, or a little later.
+    /// The simulation time at, or just after, which the clock has this reading.
     pub fn truly(self, shown: Time) -> Time {
         let passed = i128::from(shown.0.saturating_sub(self.offset));
         Time((passed * 1_000_000 / i128::from(1_000_000 + self.ppm)) as u64 + 1_000)

@@ -1,4 +1,4 @@
-//! Scenes of leases: they end before anybody is declared DOWN.
+//! Scenarios that check that a lease expires before its node is declared DOWN.
 
 use super::scenes::all_say;
 use super::world::World;
@@ -17,7 +17,7 @@ fn a_lease_is_over_before_its_node_is_declared_down() {
     super::check(&world, 9);
 }
 
-/// Its `ssid` is away, so only its supervisor can know.
+/// With `ssid` absent, only the lease replies to `ssi-init` keep the node's processes running.
 #[test]
 fn a_node_that_is_cut_off_without_its_daemon_is_not_upheld_when_it_is_declared_down() {
     for seed in super::seeds(0, 60) {

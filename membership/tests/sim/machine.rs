@@ -1,4 +1,4 @@
-//! One machine: its clock, its supervisor's life, its daemon's run with the core in it, and its disk.
+//! A simulated machine: its clock, its `ssi-init`, its daemon with the core, and its disk.
 
 use super::disk::SimDisk;
 use super::ground::{Drift, row};
@@ -10,21 +10,20 @@ use base::{Incarnation, NodeId, Prng, Time};
 use replog::{DiskId, Member, Order, Recovered, Store, Voters};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The log behind a snapshot weighs no more than this: so there are some.
+/// Small, so that snapshots occur.
 const SNAPSHOT_AFTER_BYTES: usize = 3_000;
 
-/// What the daemon has while it runs.
+/// The state of a running daemon.
 pub struct Daemon {
     pub core: Core,
     pub store: Store<SimDisk>,
     pub orders: VecDeque<Order>,
-    /// What the file `table` will hold when the disk has come to it.
+    /// The pending content of the file `table`.
     pub saving: Option<Table>,
     pub table: Table,
     pub wake: Time,
 }
 
-/// One machine.
 pub struct Machine {
     pub clock: Drift,
     pub daemon: Option<Daemon>,
@@ -32,34 +31,34 @@ pub struct Machine {
     pub disk_id: DiskId,
     pub saved: Table,
     pub life: u64,
-    /// The supervisor lives.
+    /// `ssi-init` is running.
     pub alive: bool,
     pub run: u64,
     pub paused_until: Time,
     pub sequence: u64,
-    /// When, by its own clock, it sent the heartbeats of this life; and how long one of them upholds it.
+    /// The local send time of each heartbeat of this incarnation. The next field is the expiry from their lease replies.
     pub sent: BTreeMap<u64, Time>,
     pub upheld: Time,
-    /// Whom the supervisor serves, as its daemon told it last.
+    /// The heartbeat targets that the daemon last gave `ssi-init`.
     pub aim: Option<Aim>,
     pub beats: Beats,
-    /// The supervisor hangs: it beats for nobody.
+    /// `ssi-init` hangs and sends no heartbeats.
     pub hangs: bool,
     /// What each `ssid` of this machine sees of the data daemon at its start.
     pub data_daemon: DataDaemon,
     pub inbox: Vec<Heartbeat>,
     pub waiting: BTreeMap<RequestId, (u32, u64)>,
     pub downs: BTreeSet<NodeId>,
-    /// The end of this life is known here; the node starts a new one.
+    /// How often the node has learnt of its eviction, and started a new incarnation.
     pub evictions: u32,
-    /// It ended its life itself.
+    /// The node left at its own request.
     pub left: bool,
-    /// Answers to requests made by the test itself.
+    /// The replies to the test's own requests.
     pub answers: Vec<Answer>,
 }
 
 impl Machine {
-    /// A machine that is off and has `table` on its disk; `founds`: and a log of which it is the only voter.
+    /// Creates a powered-off machine with `table` on its disk. With `founds`, it is its log's only voter.
     pub fn new(id: u32, table: &Table, founds: bool, prng: &mut Prng) -> Machine {
         let mut machine = Machine {
             clock: Drift::new(prng),
@@ -89,7 +88,7 @@ impl Machine {
         machine
     }
 
-    /// A new disk.
+    /// Replaces the disk by a new one.
     pub fn make_disk(&mut self, id: u32, founds: bool, prng: &mut Prng) {
         let (mut disk, disk_id) = (SimDisk::default(), DiskId(u128::from(prng.next_u64()) | 1));
         let me = Member { node: NodeId(id), disk: disk_id };
@@ -98,12 +97,12 @@ impl Machine {
         self.disk_id = disk_id;
     }
 
-    /// The table as this machine shows it.
+    /// This machine's published table.
     pub fn table(&self) -> &Table {
         self.daemon.as_ref().map_or(&self.saved, |daemon| &daemon.table)
     }
 
-    /// The daemon tells the supervisor whom to serve by the newest view.
+    /// Updates the heartbeat targets from the newest view.
     pub fn aim(&mut self, id: u32) {
         let (view, life) = (self.table().view(), Incarnation(self.life));
         let aim = Aim::of(view, NodeId(id), life, &Timings::default(), &Pace::default());
@@ -131,10 +130,10 @@ impl Machine {
         self.aim(id);
     }
 
-    /// Ends `ssid`; with the `power`, what was not synced is lost or torn.
+    /// Kills `ssid`. With `power`, unsynced data is lost or torn.
     pub fn stop(&mut self, power: bool, prng: &mut Prng) {
         let Some(Daemon { mut store, mut orders, .. }) = self.daemon.take() else { return };
-        // Some of what was ordered may have been written, and not made safe.
+        // A prefix of the queued writes may be written but not synced.
         let begun = if orders.is_empty() { 0 } else { prng.below(orders.len() as u64 + 1) as usize };
         for order in orders.drain(..begun) {
             if let Order::Write(write) = order {

@@ -1,8 +1,8 @@
-//! The cores in a simulated world, seed by seed, in virtual time: crashes that lose or tear what was not made safe, cuts
-//! (also one-way), connections closed by somebody on the way, pauses, clocks that drift, losses, doubles, wiped disks, changes of voters, snapshots. The oracle
-//! (oracle.rs) looks after every step.
+//! A deterministic simulation of membership cores in virtual time. Faults: crashes that lose or tear unsynced data, partitions
+//! (also one-way), connections that the network closes, pauses, clock drift, message loss and duplication, wiped disks, changes
+//! of voters, and snapshots. oracle.rs checks the invariants after every step.
 //!
-//! A failure prints its seed. `MEMBERSHIP_SEED=N` runs that seed alone; `MEMBERSHIP_SEEDS=N` runs so many of each test.
+//! A failure prints its seed. `MEMBERSHIP_SEED=N` runs that seed alone; `MEMBERSHIP_SEEDS=N` runs N seeds of each test.
 
 mod agenda;
 mod cuts;
@@ -97,7 +97,7 @@ fn storms_over_a_cluster_that_crosses_the_size_2() {
     judge_all(70_000, 25, Kind::Crossing);
 }
 
-/// The first seed whose storm the oracle complains about.
+/// The first seed for which the oracle detects the injected bug.
 fn heard(kind: Kind, canary: Canary, within: u64) -> Option<u64> {
     (0..within).find(|&seed| !storm(seed, kind, canary).oracle.faults.is_empty())
 }

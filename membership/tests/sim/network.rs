@@ -1,17 +1,17 @@
-//! The network: how long messages take, how many are lost or doubled, and which ways are cut.
+//! The simulated network: delay, loss, duplication and partitions.
 
 use base::{Prng, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What the network does to a message.
+/// The network's delay, loss and duplication.
 #[derive(Clone, Copy, Debug)]
 pub struct Air {
-    /// The longest delay, microseconds.
+    /// The maximum delay in microseconds.
     pub delay_us_max: u64,
-    /// Of a thousand messages and datagrams so many are lost.
+    /// The messages and datagrams lost, per thousand.
     pub lost_per_mille: u64,
-    /// And so many come twice.
+    /// The messages and datagrams duplicated, per thousand.
     pub doubled_per_mille: u64,
 }
 
@@ -22,12 +22,12 @@ impl Default for Air {
 }
 
 impl Air {
-    /// How long the next message takes.
+    /// Draws the delay of the next message.
     pub fn delay(&self, prng: &mut Prng) -> Duration {
         Duration::from_micros(50 + prng.below(self.delay_us_max))
     }
 
-    /// How often a message from one to another arrives.
+    /// Draws how many copies of a message arrive.
     pub fn copies(&self, cuts: &Cuts, prng: &mut Prng, from: u32, to: u32) -> u32 {
         let strikes = |per_mille: u64, prng: &mut Prng| per_mille > 0 && prng.below(1_000) < per_mille;
         if !cuts.connects(from, to) || strikes(self.lost_per_mille, prng) {
@@ -37,12 +37,12 @@ impl Air {
     }
 }
 
-/// The ways that are cut. Nobody is told: packets just vanish.
+/// The directed links that silently drop all packets.
 #[derive(Default)]
 pub struct Cuts(BTreeMap<(u32, u32), Time>);
 
 impl Cuts {
-    /// Cuts the way from one node to another, or heals it.
+    /// Cuts or heals the link from one node to another.
     pub fn set_way(&mut self, from: u32, to: u32, cut: bool, now: Time) {
         if cut {
             self.0.entry((from, to)).or_insert(now);
@@ -51,7 +51,7 @@ impl Cuts {
         }
     }
 
-    /// Heals all.
+    /// Heals all links.
     pub fn heal(&mut self) {
         self.0.clear();
     }
@@ -60,17 +60,17 @@ impl Cuts {
         !self.0.contains_key(&(from, to))
     }
 
-    /// Since when the link between two nodes is cut, one way at least.
+    /// Since when the link between two nodes has been cut in at least one direction.
     pub fn since(&self, one: u32, other: u32) -> Option<Time> {
         [(one, other), (other, one)].iter().filter_map(|way| self.0.get(way)).min().copied()
     }
 }
 
-/// The ways that drop large packets. A connection that has lost one delivers nothing until TCP gives it up.
+/// The directed links that drop large packets. A connection that has lost one delivers nothing until TCP times out.
 #[derive(Default)]
 pub struct BlackHoles {
     pub ways: BTreeSet<(u32, u32)>,
-    /// Until when, by the node that opened the connection, its peer, and the end that sends.
+    /// When each stall ends, by the node that opened the connection, its peer, and the sending end.
     blocked: BTreeMap<(u32, u32, u32), Time>,
 }
 

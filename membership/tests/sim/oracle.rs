@@ -1,25 +1,25 @@
-//! What must be true of every run, whatever is done to it. It looks after every step.
+//! The oracle: membership's safety invariants, checked after every step.
 
 use crate::{Feed, Table, Transition, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The oracle.
+/// The global history against which nodes are checked.
 #[derive(Default)]
 pub struct Oracle {
     masters: BTreeMap<u64, u32>,
-    /// What happened, by number, as the first said who knew.
+    /// Each transition, by number, as first published.
     steps: BTreeMap<u64, Transition>,
     views: BTreeMap<u64, View>,
     dead: BTreeSet<(u32, u64)>,
-    /// Lives that were UP and then DOWN, in the order of their ends.
+    /// The incarnations that went DOWN, in order.
     pub ends: Vec<(u32, u64)>,
-    /// What was violated; a run is good while this is empty.
+    /// Invariant violations; a run passes if this stays empty.
     pub faults: Vec<String>,
     pub looks: u64,
 }
 
 impl Oracle {
-    /// One master a term, and one at a time that is sure of it.
+    /// Checks that a term has one master, and that at most one node holds the Raft lease.
     pub fn master(&mut self, node: u32, term: u64, sure: &[u32]) {
         self.looks += 1;
         let master = *self.masters.entry(term).or_insert(node);
@@ -31,7 +31,8 @@ impl Oracle {
         }
     }
 
-    /// A node publishes: the same steps as everybody, in order, without holes. Gives the lives that ended just now.
+    /// Checks that a node publishes the same transitions as all others, in order and without gaps. Returns the incarnations that
+    /// just ended.
     pub fn published(&mut self, node: u32, before: &Table, feed: &Feed) -> Vec<(u32, u64)> {
         self.looks += 1;
         let mut table = before.clone();
@@ -57,7 +58,7 @@ impl Oracle {
         ended
     }
 
-    /// A view is seen; gives the lives that were alive before and are not any more.
+    /// Records a view, and returns the incarnations that it ends.
     fn learn(&mut self, node: u32, view: &View) -> Vec<(u32, u64)> {
         if let Some(known) = self.views.get(&view.epoch) {
             if known != view {
@@ -84,7 +85,7 @@ impl Oracle {
         ended
     }
 
-    /// A node holds a lease.
+    /// Checks that a lease holder is not DOWN.
     pub fn leased(&mut self, node: u32, life: u64) {
         self.looks += 1;
         if self.dead.contains(&(node, life)) {
@@ -92,12 +93,12 @@ impl Oracle {
         }
     }
 
-    /// The newest epoch that anybody has published.
+    /// The newest epoch that any node has published.
     pub fn epoch(&self) -> u64 {
         self.views.last_key_value().map_or(0, |(&epoch, _)| epoch)
     }
 
-    /// How many transitions of this kind made `lives` DOWN.
+    /// The number of transitions that ended an incarnation of one of `nodes`.
     pub fn steps_that_end(&self, nodes: &[u32]) -> usize {
         let ends = |step: &&Transition| {
             step.changes.iter().any(|change| {

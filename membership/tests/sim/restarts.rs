@@ -1,4 +1,4 @@
-//! Scenes of daemons that start again while much is changed.
+//! Scenarios in which daemons restart while the table changes.
 
 use super::scenes::all_say;
 use super::world::World;
@@ -6,8 +6,8 @@ use crate::command::Describe;
 use crate::core::Canary;
 use crate::{Act, NodeState, Property};
 
-/// A voter that was away when its log became long enough for a snapshot makes one as soon as it is back. Once it made it before it had
-/// read the last: of an empty table, which it then founded a second time.
+/// A voter that was absent while the log grew makes a snapshot as soon as it returns. It must read the previous one first, or it
+/// would save an empty table and then create the cluster again.
 #[test]
 fn a_voter_that_starts_again_makes_no_snapshot_before_it_has_read_the_last() {
     for seed in super::seeds(0, 20) {
@@ -21,7 +21,7 @@ fn a_voter_that_starts_again_makes_no_snapshot_before_it_has_read_the_last() {
                 world.change(master, Act::Describe(Describe { node: 1, property }));
                 world.run(15);
             }
-            // Its disk is slow: what the others say is here before what it has written itself.
+            // With a slow disk, the others' messages arrive before the node has read its own snapshot.
             world.disk_us_max = 300_000;
             world.start_daemon(3, 0);
             world.run(60);
@@ -38,8 +38,8 @@ fn a_voter_that_starts_again_makes_no_snapshot_before_it_has_read_the_last() {
     }
 }
 
-/// One node at a time gets a new version: an older one that does not know a command follows the others, is not master, and goes on where it
-/// stopped when it knows it.
+/// A rolling upgrade: an older voter that does not know a command follows the others, does not become master, and resumes where
+/// it stopped once it is upgraded.
 #[test]
 fn a_voter_of_an_older_version_keeps_the_table_of_the_others() {
     for seed in super::seeds(0, 30) {

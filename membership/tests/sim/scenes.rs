@@ -1,4 +1,4 @@
-//! Scenes: one thing happens, and what must come of it.
+//! Scripted scenarios in direct mode: one fault or request each, and its required outcome.
 
 use super::ground::row;
 use super::network::Air;
@@ -8,7 +8,7 @@ use crate::talk::{Ask, Replace, Say};
 use crate::{Act, Event, NodeState};
 use base::NodeId;
 
-/// Everybody but `dead` says that it is in `state`.
+/// True if all other nodes see `dead` in `state`.
 pub fn all_say(world: &World, dead: u32, state: NodeState) -> bool {
     world.machines.keys().filter(|&&id| id != dead).all(|&id| world.state(id, dead) == Some(state))
 }
@@ -64,7 +64,7 @@ fn a_killed_node_is_down_within_a_second_also_the_master() {
     }
 }
 
-/// Supervisors serve the others only since these are UP: nobody may vote, and so be master, before he hears them.
+/// Nodes get heartbeats only once they are UP, so none may vote, and thus become master, before they arrive.
 #[test]
 fn a_master_that_is_killed_as_soon_as_others_vote_is_down_within_a_second() {
     for seed in super::seeds(0, 60) {
@@ -211,7 +211,7 @@ fn join_leave_and_remove_are_decided_by_the_master() {
     assert!(world.is_leased(master), "a machine that joined and never started is not waited for");
     world.add_machine(4, &joined);
     assert!(world.run_until(2_000, World::at_rest), "{}", world.describe());
-    // It leaves: DOWN at once, its row stays; then it is removed.
+    // A node that leaves is DOWN at once and keeps its row, until it is removed.
     let life = world.machines[&4].life;
     world.change(master, Act::Remove(4));
     world.machines.get_mut(&4).unwrap().left = true;
@@ -277,7 +277,7 @@ fn a_lost_voter_is_replaced_and_so_is_one_whose_disk_was_wiped() {
         assert!(world.run_until(8_000, healed), "seed {seed}: {}", world.describe());
         world.start_node(victim, 0);
         assert!(world.run_until(3_000, World::at_rest), "seed {seed}: {}", world.describe());
-        // Another loses its disk: it is put in its own place.
+        // Another voter loses its disk, and is replaced under a new disk id.
         let wiped = *world.view(1).voters.iter().find(|&&id| Some(id) != world.master()).unwrap();
         let disk = world.machines[&wiped].disk_id;
         world.kill_node(wiped);
@@ -348,7 +348,7 @@ fn a_master_that_leaves_gives_the_mastership_to_another_first() {
         }
         assert!(world.now.since(left) < super::world::MS * 200, "seed {seed}: {}", world.describe());
         assert!(world.master().is_some_and(|now| now != master), "seed {seed}: {}", world.describe());
-        // The others do not talk to it any more: it asks when it has heard no master for a while.
+        // The others no longer contact it, so it learns of its end from a hello after the master timeout.
         assert!(world.run_until(1_500, |world| world.machines[&master].evictions > 0), "seed {seed}");
         assert!(world.run_until(3_000, World::at_rest), "seed {seed}: {}", world.describe());
         super::check(&world, seed);

@@ -1,4 +1,4 @@
-//! Storms: random faults for a while, then peace, in which everything must come to rest.
+//! Random fault tests: faults are injected for a while, then stop, and the cluster must converge.
 
 use super::check;
 use super::network::Air;
@@ -7,26 +7,26 @@ use crate::Act;
 use crate::core::Canary;
 use base::Prng;
 
-/// The longest that a world may take to come to rest.
+/// The time limit for convergence.
 const REST_MS: u32 = 20_000;
 
-/// What the world of a storm is.
+/// The kind of cluster under test.
 #[derive(Clone, Copy)]
 pub enum Kind {
-    /// Its master hears and reaches all nodes itself.
+    /// Direct mode.
     Small,
-    /// Its nodes watch one another.
+    /// Observer mode.
     Watched,
-    /// It is set from the one to the other and back again and again.
+    /// Switches between the two modes repeatedly.
     Crossing,
-    /// The same, and its lease and failure timeout keep changing.
+    /// Switches modes too, and keeps changing the lease and failure timeout.
     Retimed,
 }
 
-/// Settings that make every world watched, or none.
+/// Values of `direct_max` that force observer mode, and direct mode.
 const SETTINGS: [u32; 2] = [3, 200];
 
-/// Random faults for a while, then peace.
+/// Injects random faults for a while, then heals them all.
 pub fn storm(seed: u64, kind: Kind, canary: Canary) -> World {
     let (sizes, direct_max) = match kind {
         Kind::Small => ([3, 3, 4, 5], SETTINGS[1]),
@@ -98,13 +98,13 @@ fn strike(world: &mut World, size: u32) {
         7 => world.pause(one, length * 2),
         8 => world.disk_us_max = 1 + world.prng.below(200_000),
         9 => {
-            // The master, of all nodes.
+            // Target the master.
             let master = world.master().unwrap_or(one);
             if world.prng.one_in(2) { world.isolate(master, true) } else { world.pause(master, length) }
         }
         10 => {
-            // With it the promises of this disk are gone: it is another voter when it comes back. A second one may go only
-            // when the first was replaced: else a majority of the promises is lost, and nothing can be decided any more.
+            // A wiped node loses its Raft state and returns as a different voter. Wipe a second one only after the first is
+            // replaced, or a majority of the state is lost and nothing can commit again.
             let whole = world.at_rest() && world.keeps_all_promises();
             world.kill_node(one);
             if whole {
@@ -113,12 +113,12 @@ fn strike(world: &mut World, size: u32) {
             world.start_node(one, length);
         }
         11 => {
-            // The master, and another with it.
+            // Isolate the master together with another node.
             let master = world.master().unwrap_or(other);
             world.isolate_all(&[master, one], true);
         }
         12 => {
-            // Connections to the master are closed although it lives, while it cannot hear one, or everybody.
+            // Close the connections to a live master, which may also be unable to receive from one node.
             let master = world.master().unwrap_or(one);
             if one != master {
                 world.set_way(one, master, true);
@@ -127,14 +127,14 @@ fn strike(world: &mut World, size: u32) {
             world.lose_links(master, if spared == 1 { 0 } else { spared });
         }
         13 => {
-            // Only the new master hears too little of one of the nodes.
+            // Only the next master misses one node's messages.
             let master = world.master().unwrap_or(one);
             for id in (1..=size).filter(|&id| id != one && id != master) {
                 world.set_way(one, id, true);
             }
             world.run(length);
             if world.prng.one_in(2) {
-                // Nor does the old master tell it, and still renews that node's lease.
+                // The old master does not relay them either, and still renews that node's lease.
                 world.isolate_all(&[master, one], true);
             }
             world.lose_links(master, 0);
@@ -144,7 +144,7 @@ fn strike(world: &mut World, size: u32) {
     world.run(length);
 }
 
-/// A storm, and what must be true after it.
+/// Runs one seed through faults and recovery, and asserts the invariants.
 pub fn judge(seed: u64, kind: Kind) -> World {
     let mut world = storm(seed, kind, Canary::None);
     check(&world, seed);

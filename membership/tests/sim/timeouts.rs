@@ -1,4 +1,4 @@
-//! The cluster's lease and failure timeout, with direct and with watched detection.
+//! Tests of the cluster's lease and failure timeout, in direct and observer mode.
 
 use super::scenes::all_say;
 use super::storm::Kind;

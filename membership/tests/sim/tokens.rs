@@ -1,6 +1,6 @@
-//! Machines that come with one token at the same time, and a master that is lost between the check of the token and its use.
+//! Concurrent joins with one token, while the master fails between checking the token and spending it.
 //!
-//! Invariant: whatever is lost, a token for one lets one machine in, and that one may ask again.
+//! Invariant: whatever fails, a single-use token admits one machine, which may retry.
 
 use super::ground::row;
 use super::world::World;
@@ -15,7 +15,7 @@ const KEY: [u8; 32] = [3; 32];
 const TICKET: TicketId = TicketId([7; 16]);
 const EXPIRES: u64 = 86_400;
 
-/// A machine that wants in, in each attempt with the same words.
+/// A joining machine, which sends the same request in every attempt.
 struct Newcomer {
     machine: MachineNumber,
     row: Node,
@@ -26,7 +26,7 @@ struct Newcomer {
 impl Newcomer {
     fn new(number: u8, token: &Token) -> Newcomer {
         let machine: MachineNumber = [number; 16];
-        // Both call themselves by one name.
+        // Both machines use the same name.
         let row = Node { name: "twin".into(), ..row(10 + u32::from(number)) };
         let bytes = row.encode_to_vec();
         let proof = token.proof(&machine, &bytes).to_vec();
@@ -34,7 +34,7 @@ impl Newcomer {
         Newcomer { machine, row, enter, session: 1_000 + u64::from(number) }
     }
 
-    /// What the member does that it has come to: its token is checked against the table that is known there.
+    /// Checks the token as a seed would, against that member's view.
     fn is_checked_by(&self, world: &World, member: u32) -> bool {
         let (key, enter) = (ClusterKey::from_bytes(KEY), &self.enter);
         let tickets = &world.view(member).tickets;
@@ -46,7 +46,7 @@ impl Newcomer {
         world.ask(master, Ask::Change(Change { command, session: self.session, forwarded: true }));
     }
 
-    /// Asks whoever is master until it is answered. The node that it is, or why it is none.
+    /// Retries at the current master until there is a reply. Returns the node id, or the refusal.
     fn asks_on(&self, world: &mut World) -> Result<u32, String> {
         for _ in 0..100 {
             let Some(master) = world.master() else {
@@ -67,8 +67,8 @@ impl Newcomer {
     }
 }
 
-/// The master is lost at any moment: before it has heard of either, when it has agreed with nobody yet, or when the ticket is spent and the machine
-/// not told. (A new master that had looked at the ticket only when it was checked would let both in.)
+/// The master fails at a random moment: before either request arrives, before one commits, or after the ticket is spent but
+/// before the reply. A new master that relied only on the seed's check would admit both.
 #[test]
 fn two_machines_with_one_token_and_one_name_are_one_node_though_the_master_is_lost() {
     let mut first = [0, 0];
@@ -82,7 +82,7 @@ fn two_machines_with_one_token_and_one_name_are_one_node_though_the_master_is_lo
         let seeds = ["10.0.0.1:7100".parse().unwrap()];
         let token = Token::new(&ClusterKey::from_bytes(KEY), &ticket, "c", &seeds).unwrap();
         let twins = [1, 2].map(|number| Newcomer::new(number, &token));
-        // Each has come to another member.
+        // Each machine contacts a different member.
         let others: Vec<u32> = (1..=3).filter(|node| *node != master).collect();
         for (twin, member) in twins.iter().zip(&others) {
             assert!(twin.is_checked_by(&world, *member), "seed {seed}: nobody has used it");

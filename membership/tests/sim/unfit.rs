@@ -1,4 +1,4 @@
-//! Nodes that send heartbeats but are of no use: they receive nothing, lose large packets, or have no data daemon.
+//! Nodes that send heartbeats but are unfit: they receive nothing, lose large packets, or have no data daemon.
 
 use super::scenes::all_say;
 use super::world::World;

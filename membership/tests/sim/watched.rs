@@ -1,4 +1,4 @@
-//! Scenes of clusters whose nodes watch one another: one thing happens, and what must come of it.
+//! Scripted scenarios in observer mode: one fault each, and its required outcome.
 
 use super::scenes::all_say;
 use super::world::World;

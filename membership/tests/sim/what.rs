@@ -1,16 +1,16 @@
-//! What can happen in this world.
+//! The events of the membership simulation.
 
 use crate::talk::{Answer, Request};
 use crate::{Echo, Heartbeat};
 use replog::Envelope;
 
-/// What is going to happen.
+/// A scheduled simulation event.
 pub enum What {
     Tick {
         node: u32,
         run: u64,
     },
-    /// The core wanted to be woken.
+    /// A deadline that the core requested.
     Wake {
         node: u32,
         run: u64,
@@ -23,12 +23,12 @@ pub enum What {
         node: u32,
         life: u64,
     },
-    /// The supervisor hears from its daemon whom to serve.
+    /// `ssi-init` gets new heartbeat targets from its daemon.
     Aim {
         node: u32,
         run: u64,
     },
-    /// The disk does what was ordered.
+    /// The disk executes its queued operations.
     Disk {
         node: u32,
         run: u64,
@@ -37,7 +37,7 @@ pub enum What {
         to: u32,
         beat: Heartbeat,
     },
-    /// A supervisor's heartbeat is answered.
+    /// A lease reply reaches `ssi-init`.
     Echo(Echo),
     Request {
         from: u32,
@@ -55,7 +55,7 @@ pub enum What {
         to: u32,
         envelope: Envelope,
     },
-    /// A connection was closed by somebody on the way.
+    /// The network closed a connection.
     Closed {
         node: u32,
         run: u64,

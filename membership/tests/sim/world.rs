@@ -1,5 +1,5 @@
-//! A world of cores: virtual time, clocks that drift, a network that delays, loses, doubles and is cut, disks that keep only
-//! what was made safe.
+//! The simulated cluster: virtual time, drifting clocks, a network with delay, loss, duplication and partitions, and disks that
+//! keep only synced data.
 
 mod effects;
 mod happening;
@@ -29,11 +29,11 @@ pub struct World {
     pub black_holes: BlackHoles,
     pub machines: BTreeMap<u32, Machine>,
     pub oracle: Oracle,
-    /// Crashes may strike between two effects, one time in so many; 0: never.
+    /// A daemon crashes between two effects one time in this many; 0 for never.
     pub torn_one_in: u64,
-    /// The longest that a disk takes, microseconds.
+    /// The maximum disk latency in microseconds.
     pub disk_us_max: u64,
-    /// How long a daemon takes to tell its supervisor whom to serve.
+    /// How long a daemon takes to pass new heartbeat targets to `ssi-init`.
     pub aim_ms: u32,
     pub fencing: bool,
     pub canary: Canary,
@@ -46,12 +46,12 @@ pub struct World {
 }
 
 impl World {
-    /// `size` machines that are in the table and start now; the first has founded the cluster.
+    /// Starts `size` machines that are already in the table. The first created the cluster.
     pub fn new(seed: u64, size: u32) -> World {
         World::set_to(seed, size, DIRECT_MAX)
     }
 
-    /// The same; up to `direct_max` nodes the master hears all itself.
+    /// As `new`, with direct mode up to `direct_max` nodes.
     pub fn set_to(seed: u64, size: u32, direct_max: u32) -> World {
         let mut view = table::founded("blue", &row(1), 16_384);
         view.direct_max = direct_max;
@@ -83,7 +83,7 @@ impl World {
         world
     }
 
-    /// A world whose nodes are all UP and agree.
+    /// A world whose nodes are all UP and have the same view.
     pub fn settled(seed: u64, size: u32) -> World {
         World::settled_with(seed, size, Canary::None)
     }
@@ -106,12 +106,12 @@ impl World {
         self.plan(Duration::ZERO, What::StartNode { node: id });
     }
 
-    /// Lets `ms` pass.
+    /// Runs for `ms` of virtual time.
     pub fn run(&mut self, ms: u32) {
         self.run_until(ms, |_| false);
     }
 
-    /// Lets time pass until `done`, at most `ms`; false if it was never done.
+    /// Runs until `done` holds, for at most `ms`. Returns whether it held.
     pub fn run_until(&mut self, ms: u32, done: impl Fn(&World) -> bool) -> bool {
         let end = self.now + MS * ms;
         while !done(self) {
@@ -128,13 +128,13 @@ impl World {
         done(self)
     }
 
-    /// SIGKILL for everything of a node at once, or its power.
+    /// Cuts a node's power.
     pub fn kill_node(&mut self, node: u32) {
         self.machine(node).alive = false;
         self.stop_daemon(node, true);
     }
 
-    /// SIGKILL for `ssid` alone.
+    /// Kills only `ssid`, as by SIGKILL.
     pub fn kill_daemon(&mut self, node: u32) {
         self.stop_daemon(node, false);
     }
@@ -148,7 +148,7 @@ impl World {
         self.tell_links(node, false);
     }
 
-    /// A node that is off loses the disk with its log; the file `table` stays.
+    /// Wipes the Raft store of a powered-off node. The file `table` stays.
     pub fn wipe(&mut self, node: u32) {
         let World { machines, prng, .. } = self;
         let Some(machine) = machines.get_mut(&node) else { return };
@@ -156,13 +156,13 @@ impl World {
         machine.make_disk(node, false, prng);
     }
 
-    /// SIGSTOP for everything of a node, for a while.
+    /// Pauses a whole node for `ms`, as by SIGSTOP.
     pub fn pause(&mut self, node: u32, ms: u32) {
         let until = self.now + MS * ms;
         self.machine(node).paused_until = until;
     }
 
-    /// This run of a node's `ssid` is another than those of the others.
+    /// Injects a bug into this run of a node's `ssid`.
     pub fn infect(&mut self, node: u32, canary: Canary) {
         let daemon = self.machine(node).daemon.as_mut();
         daemon.expect("it runs").core.infect(canary);
@@ -176,13 +176,13 @@ impl World {
         self.plan(MS * after_ms, What::StartNode { node });
     }
 
-    /// Cuts the link between two nodes, or heals it. Nobody is told: packets just vanish.
+    /// Cuts or heals the link between two nodes. Packets are dropped silently.
     pub fn set_cut(&mut self, one: u32, other: u32, cut: bool) {
         self.set_way(one, other, cut);
         self.set_way(other, one, cut);
     }
 
-    /// Cuts one way only.
+    /// Cuts or heals one direction only.
     pub fn set_way(&mut self, from: u32, to: u32, cut: bool) {
         self.cuts.set_way(from, to, cut, self.now);
     }
@@ -199,8 +199,7 @@ impl World {
         }
     }
 
-    /// Connections to a daemon are closed by somebody on the way although it lives, but one in `spared` (0: all are); they come
-    /// back soon.
+    /// Closes the connections to a live daemon, which soon reconnect. One in `spared` stays open (0: none).
     pub fn lose_links(&mut self, node: u32, spared: u64) {
         let others: Vec<u32> = self.machines.keys().copied().filter(|&id| id != node).collect();
         for other in others {
@@ -222,7 +221,7 @@ impl World {
         running.into_iter().for_each(|node| self.tell_links(node, true));
     }
 
-    /// Gives a core an event now.
+    /// Delivers an event to a core now.
     pub fn give(&mut self, node: u32, event: Event) {
         let now = self.now;
         let machine = self.machine(node);
@@ -252,7 +251,7 @@ impl World {
         }
     }
 
-    /// All who are master at this moment.
+    /// All nodes that consider themselves master now.
     pub fn masters(&self) -> Vec<u32> {
         let is_master = |machine: &Machine| {
             let shown = machine.clock.show(self.now);
@@ -263,7 +262,7 @@ impl World {
         self.machines.iter().filter(|(_, machine)| is_master(machine)).map(|(&id, _)| id).collect()
     }
 
-    /// All whose log has a lease: they are sure of being the only master.
+    /// The nodes that hold a Raft lease, and so are sure to be the only master.
     fn surely_masters(&self) -> Vec<u32> {
         let is_sure = |machine: &Machine| {
             let until = machine.daemon.as_ref().and_then(|daemon| daemon.core.log().lease_until());
@@ -272,7 +271,7 @@ impl World {
         self.machines.iter().filter(|(_, machine)| is_sure(machine)).map(|(&id, _)| id).collect()
     }
 
-    /// Asks a node something in its own name; the answer goes to `answers`.
+    /// Sends a node a request in its own name. The reply is stored in its machine's `replies`.
     pub fn ask(&mut self, node: u32, ask: Ask) {
         self.next_request += 1;
         let id = RequestId(self.next_request);
@@ -282,7 +281,7 @@ impl World {
         self.give(node, Event::Request { id, from: NodeId(node), request });
     }
 
-    /// Asks a node for a change of the table.
+    /// Requests a change of the table at a node.
     pub fn change(&mut self, node: u32, act: Act) {
         let session = self.prng.next_u64();
         let command = Some(Command { at_ms: 0, act: Some(act) });
@@ -307,13 +306,13 @@ impl World {
         machine.daemon.as_ref().is_some_and(|daemon| daemon.core.lease(shown).is_some())
     }
 
-    /// The supervisor of a machine knows that its life is not DOWN, whatever has become of its daemon.
+    /// True if the machine's `ssi-init` holds a lease from lease replies, regardless of its daemon.
     pub fn is_upheld(&self, node: u32) -> bool {
         let machine = &self.machines[&node];
         machine.alive && machine.clock.show(self.now) < machine.upheld
     }
 
-    /// Every machine runs, is UP in its present life in every machine's view, and all views are one.
+    /// True if every machine runs, all have the same view, and it shows each UP in its current incarnation.
     pub fn all_up(&self) -> bool {
         let first = self.machines.values().next().map(|machine| machine.table().view());
         self.machines.iter().all(|(&id, machine)| {
@@ -325,7 +324,7 @@ impl World {
         })
     }
 
-    /// All are UP, may serve, and as many vote as should.
+    /// True if all nodes are UP with a lease, and have one master and the right number of voters.
     pub fn at_rest(&self) -> bool {
         let few = self.machines.len().min(3);
         let voters = if few == 2 { 1 } else { few };
@@ -335,7 +334,7 @@ impl World {
             && self.masters().len() == 1
     }
 
-    /// The voters are those of all machines' disks as they are now, on all of them.
+    /// True if all voters have the same configuration, and it names their current disks.
     pub fn keeps_all_promises(&self) -> bool {
         let voters = |machine: &Machine| {
             let log = machine.daemon.as_ref().map(|daemon| daemon.core.log().voters().clone());
@@ -343,7 +342,7 @@ impl World {
         };
         let Some(master) = self.master() else { return false };
         let present = voters(&self.machines[&master]);
-        // None: they are being changed, and a majority of those before and of those after is needed.
+        // Empty means joint consensus, which needs majorities of both sets.
         !present.is_empty()
             && present.iter().all(|member| {
                 let machine = &self.machines[&member.node.0];
@@ -351,7 +350,7 @@ impl World {
             })
     }
 
-    /// So many nodes keep the log, as the master knows.
+    /// True if the master's configuration has this many voters.
     pub fn keeps_promises_on(&self, nodes: usize) -> bool {
         let master = self.master().and_then(|id| self.machines[&id].daemon.as_ref());
         master.is_some_and(|daemon| daemon.core.log_voters().len() == nodes)

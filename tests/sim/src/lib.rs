@@ -1,27 +1,28 @@
-//! One simulated world of whole nodes: what membership, its log and the locks promise *together*.
+//! A deterministic simulation of whole nodes, which checks what membership, Raft and the lock manager guarantee *together*.
 //!
 //! ```text
-//!   programs     ask, hold, convert, let go, die; declare what they hold to a daemon that is there again
+//!   programs     lock, convert, unlock, die; declare their locks to a restarted daemon
 //!      |  ^
 //!      v  | grants                                         views, leases
-//!   dlm: Handle = shell + Node  <-------------------------------------------  membership: Driven = shell + Core + log
-//!      |  ^   line, post, tokens, directory, masters                             |  ^              |  ^
+//!   dlm: Handle = runtime + Node  <-----------------------------------------  DrivenMembership = runtime + Core + Raft
+//!      |  ^   channel, cached locks, directory, masters,                         |  ^              |  ^
 //!      v  |   recovery                                                           v  |              v  |
-//!   fabric: Endpoint, sessions, calls once --------------------------------------+--+           SimDisk   forgets what was
-//!      |  ^                                                                                               not made safe
-//!      v  |                                         heartbeats: datagrams, lost and doubled
-//!   fabric::sim::Network   the one clock; delays, broken links, ways that are closed, power failures, SIGSTOP
+//!   fabric: Endpoint, sessions, at-most-once calls ------------------------------+--+           SimDisk   loses unsynced
+//!      |  ^                                                                                               data
+//!      v  |                                         heartbeats: datagrams, lost and duplicated
+//!   fabric::sim::Network   the global clock; delays, broken links, partitions, power failures, SIGSTOP
 //! ```
 //!
-//! All that is drawn in the middle is the code that the daemons run, shells included: only threads, sockets, clocks and disks are the world's. It runs on one
-//! thread and draws all chance from the seed, so a seed is a run.
+//! The middle layers are the daemons' own code, including their runtimes. Only threads, sockets, clocks and disks are simulated.
+//! It runs on one thread and draws all randomness from the seed, so a seed reproduces a run.
 //!
-//! After every step the oracles look: the locks' at all that programs are told (`dlm/tests/sim/oracle.rs`), membership's at all views, masters and leases
-//! (`membership/tests/sim/oracle.rs`). A holder counts until its life is DOWN in an agreed view, and on what guards storage until what it had under way
-//! is over; so a lease that outlasts that, or a master that gives on too early, is two holders. When the faults stop, everything must come to rest.
+//! After every step the lock oracle checks all replies to programs (`dlm/tests/sim/oracle.rs`), and the membership oracle all
+//! views, masters and leases (`membership/tests/sim/oracle.rs`). A lock counts as held until its incarnation is DOWN in a
+//! committed view, and a lock that guards storage until the holder's in-flight I/O has ended. So a lease that lasts too long, or
+//! a master that regrants too early, shows as two holders. When the faults stop, the cluster must converge.
 //!
-//! A failure prints its seed, what happened last, and the line that runs it again. `CLUSTER_SEED=N` runs that seed alone, `CLUSTER_SEEDS=N` so many,
-//! `CLUSTER_NODES=N` sets the size.
+//! A failure prints its seed, the last events, and the command that repeats it. `CLUSTER_SEED=N` runs that seed alone,
+//! `CLUSTER_SEEDS=N` runs N seeds, and `CLUSTER_NODES=N` sets the size.
 #![cfg(test)]
 
 #[path = "../../../membership/tests/sim/agenda.rs"]
@@ -51,7 +52,7 @@ mod users;
 mod views;
 mod world;
 
-// What the shared files know as their crate's own.
+// The shared files import these names from `crate`.
 use dlm::{
     Convert, Declare, Effect, Event, Flags, Grant, Key, LockId, Lockspace, Mode, Name, Owner, Refusal,
     Request, Scope, Transaction, Unlock, mode,
@@ -91,7 +92,7 @@ fn locks_obey_views_and_leases_whatever_happens() {
     assert!(few || ends > count / 2 && declared as usize > count / 2, "the storms are none");
 }
 
-/// Bugs that stand between membership and locks, made by wrong settings of right code.
+/// Bugs between membership and locks, injected by misconfiguring correct code.
 #[test]
 fn canaries_are_heard() {
     for wrong in [Wrong::GivesOnAtOnce, Wrong::LeaseOutlasts, Wrong::ForgetsPrograms] {

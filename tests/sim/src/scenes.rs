@@ -1,13 +1,14 @@
-//! Bugs that other lock managers had where they meet their membership. Each is played with real views, which come when they come.
+//! Scenarios for bugs that other lock managers had at their interface with membership. Each runs with real views and their
+//! natural timing.
 
 use crate::storm::{begun, rest};
 use crate::users::Habit;
 use crate::world::{Plan, World};
 
-/// Seeds of each scene.
+/// The number of seeds per scenario.
 const SEEDS: u64 = 4;
 
-/// Plays a scene with some seeds, then peace.
+/// Runs a scenario with several seeds, and requires convergence afterwards.
 fn play(plan: &Plan, scene: impl Fn(&mut World)) {
     for seed in 0..SEEDS {
         let mut world = begun(seed, plan.clone(), true);
@@ -20,7 +21,7 @@ fn play(plan: &Plan, scene: impl Fn(&mut World)) {
     }
 }
 
-/// The power of the node that is master of a tree goes; gives it.
+/// Cuts the power of a node that masters a lock tree, and returns it.
 fn kill_a_master(world: &mut World) -> u32 {
     assert!(world.run_until(10_000, |world| world.lock_master().is_some()), "{}", world.describe());
     let master = world.lock_master().expect("just now there was one");
@@ -28,15 +29,15 @@ fn kill_a_master(world: &mut World) -> u32 {
     master
 }
 
-/// *A master chosen in an aborted recovery.* Another node died while the first one's locks were being recovered; who had been chosen meanwhile went on as master
-/// beside the one that the next recovery chose.
+/// *A master chosen in an aborted recovery.* A second node died while the first one's locks were being recovered. The master
+/// chosen meanwhile stayed master, beside the one that the next recovery chose.
 #[test]
 fn a_death_during_a_recovery_leaves_one_master() {
     play(&Plan { nodes: Some(5), keys: 4, ..Plan::default() }, |world| {
         world.run(300);
         let first = kill_a_master(world);
         assert!(world.run_until(5_000, |world| !world.lives(first)), "{}", world.describe());
-        // Its recovery takes a few messages.
+        // The recovery takes a few messages.
         let length = world.prng.below(4) as u32;
         world.run(length);
         let second = kill_a_master(world);
@@ -46,8 +47,8 @@ fn a_death_during_a_recovery_leaves_one_master() {
     });
 }
 
-/// *A conversion between PR and CW in flight during a recovery.* Neither mode covers the other; the new master took the one that was asked for as granted, beside
-/// readers.
+/// *A conversion between PR and CW in flight during a recovery.* Neither mode covers the other. The new master took the requested
+/// mode as granted, beside readers.
 #[test]
 fn conversions_between_pr_and_cw_survive_their_masters() {
     play(&Plan { nodes: Some(4), keys: 1, habit: Habit::Swaps, ..Plan::default() }, |world| {
@@ -61,7 +62,8 @@ fn conversions_between_pr_and_cw_survive_their_masters() {
     });
 }
 
-/// *A stale value block after a reset.* The master died with the last value; the new one gave an older one, from a node that had read it long ago, as if it were valid.
+/// *A stale value block after a reset.* The master died with the last value. The new one returned an older value as valid, from a
+/// node that had read it long ago.
 #[test]
 fn no_old_value_is_read_after_the_master_has_gone() {
     play(&Plan { nodes: Some(4), keys: 1, ..Plan::default() }, |world| {

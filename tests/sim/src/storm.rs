@@ -1,16 +1,16 @@
-//! Storms: random faults for a while, then peace, in which everything must come to rest.
+//! Random fault tests: faults are injected for a while, then stop, and the cluster must converge.
 
 use crate::air::Air;
 use crate::world::{Plan, World};
 use fabric::sim::Faults;
 use std::time::Duration;
 
-/// The longest that a world may take to come to rest.
+/// The time limit for convergence.
 const REST_MS: u32 = 60_000;
-/// Strikes of one storm.
+/// The number of faults in one run.
 const STRIKES: u32 = 10;
 
-/// A storm and the peace after it.
+/// Injects random faults, then heals them and waits for convergence.
 pub fn storm(seed: u64, plan: Plan, is_told: bool) -> World {
     let mut world = begun(seed, Plan { fencing: seed.is_multiple_of(3), ..plan }, is_told);
     for _ in 0..STRIKES {
@@ -20,7 +20,7 @@ pub fn storm(seed: u64, plan: Plan, is_told: bool) -> World {
     world
 }
 
-/// A world whose nodes have found each other.
+/// A world whose cluster has formed.
 pub fn begun(seed: u64, plan: Plan, is_told: bool) -> World {
     let mut world = World::new(seed, plan, is_told);
     if !world.run_until(10_000, World::is_whole) {
@@ -29,7 +29,7 @@ pub fn begun(seed: u64, plan: Plan, is_told: bool) -> World {
     world
 }
 
-/// Peace, in which everything must come to rest.
+/// Heals all faults, and records a failure unless the cluster converges.
 pub fn rest(world: &mut World) {
     calm(world);
     if !world.run_until(REST_MS, World::is_at_rest) {
@@ -37,7 +37,7 @@ pub fn rest(world: &mut World) {
     }
 }
 
-/// The faults stop, and programs begin nothing new.
+/// Stops all faults, and stops programs from starting new work.
 fn calm(world: &mut World) {
     world.note(|| "peace".into());
     (world.air, world.disk_us_max) = (Air::default(), 2_000);
@@ -77,7 +77,7 @@ fn strike(world: &mut World) {
         8 | 9 => world.pause(one, length * 2),
         10 => world.disk_us_max = 1 + world.prng.below(200_000),
         11 => {
-            // The master of all, just now.
+            // Target the current membership master.
             let master = world.master().unwrap_or(one);
             if world.prng.one_in(2) { world.isolate(master, true) } else { world.pause(master, length) }
         }
@@ -90,7 +90,7 @@ fn strike(world: &mut World) {
     world.run(length);
 }
 
-/// A storm that must leave nothing wrong; if it does, it is told.
+/// Runs one seed. On a failure, repeats it with tracing and panics with the trace.
 pub fn judge(seed: u64, plan: Plan) -> World {
     let world = storm(seed, plan.clone(), false);
     if world.fault.is_some() {

@@ -1,6 +1,6 @@
-//! The world: machines, the network between them, and the oracles that look at all they say.
+//! The simulated cluster: machines, their network, and the oracles that check their output.
 //!
-//! Invariant: the same seed gives the same run, told or not. After a fault nothing more happens.
+//! Invariant: the same seed gives the same run, with or without tracing. The run stops at the first violation.
 
 mod bell;
 mod lives;
@@ -28,43 +28,44 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use what::What;
 
 pub const MS: Duration = Duration::from_millis(1);
-/// How long what a node had under way reaches storage after it was declared DOWN, nanoseconds. Lock managers reckon with a little more: clocks drift.
+/// How long a node's in-flight I/O can reach storage after it is declared DOWN, in nanoseconds. Lock managers assume a little
+/// more, because clocks drift.
 pub const UNDER_WAY: u64 = 960_000_000;
-/// What [`crate::circles`] reckons with, nanoseconds.
+/// The lease that the deadlock oracle assumes, in nanoseconds.
 pub const LEASE: u64 = UNDER_WAY;
 pub const PATIENCE: u64 = 1_000_000_000;
-/// Who asks so much later than another one may all the same be ahead of it in a queue.
+/// A request made up to this much later than another may still be ahead of it in a queue.
 pub const OVERTAKES: u64 = 4_000_000_000;
-/// Who wants to be called at once is called after this.
+/// The delay of a call that is due immediately.
 const AT_ONCE: Duration = Duration::from_micros(10);
-/// Steps of one moment at most.
+/// The maximum number of steps without time advancing.
 const STEPS_MAX: u32 = 10_000;
 
-/// A mistake that stands between right parts.
+/// A bug injected at the interface between correct components.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Wrong {
     #[default]
     Nothing,
-    /// Lock masters give on what guards storage as soon as its holder is DOWN.
+    /// Lock masters regrant a lock that guards storage as soon as its holder is DOWN.
     GivesOnAtOnce,
-    /// Nodes believe in their lease for longer than the master waits before it declares them DOWN.
+    /// Leases last longer than the master waits before it declares a node DOWN.
     LeaseOutlasts,
-    /// A daemon that is there again does not wait for what the programs of its node hold.
+    /// A restarted daemon does not wait for its programs to declare their locks.
     ForgetsPrograms,
 }
 
-/// A node, and what its lock manager says that it is master of, in which era.
+/// A node, with the era and the lock trees that its lock manager claims to master.
 type Mastered = (NodeId, (Epoch, Vec<Key>));
 
-/// What there is.
+/// The simulation's parameters.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// `None`: as the seed wants it, three to five.
+    /// `None` for three to five, chosen by the seed.
     pub nodes: Option<u32>,
-    /// Programs of a node.
+    /// The number of programs per node.
     pub programs: u64,
     pub habit: Habit,
-    /// Resources.
+    /// The number of lock resources.
     pub keys: u64,
     pub fencing: bool,
     pub wrong: Wrong,
@@ -80,19 +81,19 @@ pub struct World {
     pub now: Time,
     pub prng: Prng,
     pub plan: Plan,
-    /// What heartbeats suffer. What else is said suffers what the network does.
+    /// The faults of UDP heartbeats. All other messages use the fabric's simulated network.
     pub air: Air,
-    /// The longest that a disk takes, microseconds.
+    /// The maximum disk latency in microseconds.
     pub disk_us_max: u64,
     pub locks: locks::Oracle,
     pub views: views::Oracle,
-    /// What was wrong first.
+    /// The first invariant violation.
     pub fault: Option<String>,
-    /// Locks that a new run of a daemon was told of.
+    /// The number of locks declared to restarted daemons.
     pub declared: u64,
-    /// Programs begin nothing new.
+    /// Programs start no new work.
     pub is_over: bool,
-    /// Since when.
+    /// When the faults stopped.
     pub peace: Time,
     machines: BTreeMap<u32, Machine>,
     network: Network,
@@ -101,7 +102,7 @@ pub struct World {
     rung: Arc<AtomicBool>,
     teller: UnboundedSender<Effect>,
     told: UnboundedReceiver<Effect>,
-    /// The newest view that anybody has published, and who lives in it.
+    /// The newest epoch that any node has published. The next field has its live incarnations.
     newest: u64,
     lives: BTreeMap<u32, u64>,
     masters: Vec<Mastered>,
@@ -111,7 +112,7 @@ pub struct World {
 }
 
 impl World {
-    /// Machines that are in the table and start now; the first has founded the cluster.
+    /// Starts machines that are already in the table. The first created the cluster.
     pub fn new(seed: u64, plan: Plan, is_told: bool) -> World {
         let size = plan.nodes.unwrap_or([3, 3, 4, 5][(seed % 4) as usize]);
         let mut view = table::founded("blue", &row(1), 16_384);
@@ -157,7 +158,7 @@ impl World {
         Faults { latency_min, latency_max, silence: Duration::from_secs(4), ..Faults::default() }
     }
 
-    /// How the fabric suffers from now on.
+    /// Sets the fabric's faults from now on.
     pub fn set_faults(&mut self, faults: Faults) {
         self.network.set_faults(faults);
     }
@@ -166,12 +167,12 @@ impl World {
         self.machines.len() as u32
     }
 
-    /// Lets `ms` pass.
+    /// Runs for `ms` of virtual time.
     pub fn run(&mut self, ms: u32) {
         self.run_until(ms, |_| false);
     }
 
-    /// Lets time pass until `done`, at most `ms`; false if it was never done.
+    /// Runs until `done` holds, for at most `ms`. Returns whether it held.
     pub fn run_until(&mut self, ms: u32, done: impl Fn(&World) -> bool) -> bool {
         let end = self.now + MS * ms;
         let mut steps = 0;
@@ -189,7 +190,7 @@ impl World {
         self.fault.is_none() && done(self)
     }
 
-    /// Until something has happened.
+    /// Runs the network until the next event or wake-up, and handles it.
     fn step(&mut self, end: Time) {
         let until = self.agenda.next_time().map_or(end, |at| at.min(end));
         let (rung, told) = (&self.rung, &self.told);
@@ -209,7 +210,7 @@ impl World {
         self.look_at_masters();
     }
 
-    /// Whoever has rung is called; if it is paused, when it goes on.
+    /// Schedules a call for every component that was woken. A paused node's calls run when it resumes.
     fn answer_bells(&mut self) {
         if !self.rung.swap(false, Relaxed) {
             return;
@@ -297,14 +298,14 @@ impl World {
         self.plan_in(due.since(now), What::Beat { node, life });
     }
 
-    /// Who says that it is master of which trees.
+    /// Passes each node's claimed lock trees to the oracle.
     fn look_at_masters(&mut self) {
         let daemons =
             self.machines.iter().filter_map(|(&node, machine)| Some((node, machine.daemon.as_ref()?)));
         let masters: Vec<Mastered> =
             daemons.map(|(node, daemon)| (NodeId(node), daemon.locks.mastered())).collect();
         if masters != self.masters {
-            // A tree may have gone from one to the other since.
+            // A tree may have moved between nodes since the last check.
             self.machines.keys().for_each(|&node| self.locks.masters_nothing(NodeId(node)));
             for (node, (era, trees)) in &masters {
                 if let Err(why) = self.locks.masters(*node, *era, trees.iter().copied()) {
@@ -318,7 +319,7 @@ impl World {
         }
     }
 
-    /// SIGSTOP for everything of a node, for a while.
+    /// Pauses a whole node for `ms`, as by SIGSTOP.
     pub fn pause(&mut self, node: u32, ms: u32) {
         self.note(|| format!("{node}: rests for {ms} ms"));
         let until = self.now + MS * ms;
@@ -327,7 +328,7 @@ impl World {
         self.plan_in(MS * ms, What::GoesOn { node });
     }
 
-    /// A pause is over, unless another one has begun: what it has put off happens now, in its order.
+    /// Ends a pause, unless another has started, and runs the deferred events in order.
     fn go_on(&mut self, node: u32) {
         let now = self.now;
         let machine = self.machine(node);
@@ -341,14 +342,14 @@ impl World {
         }
     }
 
-    /// Cuts one way, or heals it.
+    /// Cuts or heals one direction of a link.
     pub fn set_way(&mut self, from: u32, to: u32, is_cut: bool) {
         self.note(|| format!("from {from} to {to}: {}", if is_cut { "cut" } else { "healed" }));
         self.cuts.set_way(from, to, is_cut, self.now);
         self.network.set_way(address(from), address(to), !is_cut);
     }
 
-    /// Cuts a node off, or heals that.
+    /// Cuts a node off, or reconnects it.
     pub fn isolate(&mut self, node: u32, is_cut: bool) {
         for other in (1..=self.size()).filter(|other| *other != node) {
             self.set_way(node, other, is_cut);
@@ -371,7 +372,7 @@ impl World {
 }
 
 impl Drop for World {
-    /// Calls that are under way hold their endpoints, and these their descriptors: a run has thousands of worlds.
+    /// Pending calls keep their endpoints and descriptors alive, and a test creates thousands of worlds.
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.machines.values_mut().for_each(|machine| machine.stop(&self.network, false, &mut self.prng));

@@ -1,4 +1,4 @@
-//! What a core wants done: carried out in its order, and torn in between where a test asks for crashes.
+//! Executes a core's effects in order, with crashes between them if the test enables that.
 
 use super::{MS, World};
 use crate::Feed;
@@ -11,7 +11,7 @@ use prost::Message;
 use replog::{Done, Envelope};
 use std::time::Duration;
 
-/// Bytes of a snapshot in one message.
+/// The size of a snapshot chunk.
 const CHUNK_BYTES: usize = 1_000;
 
 impl World {
@@ -100,7 +100,7 @@ impl World {
         self.plan(Duration::from_micros(after), What::Disk { node, run });
     }
 
-    /// The disk carries out what was ordered.
+    /// Executes a node's queued disk operations.
     pub(super) fn turn_disk(&mut self, node: u32) {
         let machine = self.machine(node);
         let Some(daemon) = &mut machine.daemon else { return };

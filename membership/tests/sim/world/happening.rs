@@ -1,4 +1,4 @@
-//! What happens, one by one: ticks, beats, deliveries, starts. A machine that is paused has it all later.
+//! Dispatches simulation events: ticks, heartbeats, deliveries and starts. A paused machine's events are deferred.
 
 use super::{MS, World};
 use crate::command::{Fenced, Life};
@@ -10,7 +10,7 @@ use base::{Incarnation, NodeId, Time};
 use std::time::Duration;
 
 impl World {
-    /// Until when the daemon that this is for is paused, if it is.
+    /// When the pause ends, if this event's node is paused.
     fn pause_of(&self, what: &What) -> Option<Time> {
         let node = match what {
             What::Tick { node, .. }
@@ -133,7 +133,7 @@ impl World {
         self.tell_links(node, true);
     }
 
-    /// The links of a daemon that starts or dies: the other ends know soon, its own end when it starts.
+    /// Schedules link events for a daemon that starts or dies: at its peers, and at itself when it starts.
     pub(super) fn tell_links(&mut self, node: u32, linked: bool) {
         let others: Vec<u32> = self.machines.keys().copied().filter(|&id| id != node).collect();
         for other in others {
@@ -164,7 +164,7 @@ impl World {
         machine.sent.insert(sequence, shown);
         let beat =
             Heartbeat { node: NodeId(node), incarnation: Incarnation(life), sequence: machine.sequence };
-        // It looks at the clock often enough to begin with what it is told.
+        // Wake often enough to pick up new heartbeat targets.
         let due = machine.beats.due().unwrap_or(now).max(now + MS).min(now + MS * 10);
         for to in listeners {
             for _ in 0..self.copies(node, to.0) {

@@ -1,4 +1,4 @@
-//! How what is sent arrives: datagrams as the air and the cuts have it, messages of the fabric also by way of another node.
+//! Message delivery: datagrams suffer all network faults, while fabric messages can also be relayed by another node.
 
 use super::{MS, World};
 use crate::sim::machine::Machine;
@@ -9,7 +9,7 @@ impl World {
         self.air.delay(&mut self.prng)
     }
 
-    /// After how long each copy of a message of the fabric arrives: where the link is cut another node passes it on, once that is noticed.
+    /// The delay of each copy of a fabric message. Across a cut link another node relays it, once the cut is detected.
     pub(super) fn arrivals(&mut self, from: u32, to: u32) -> Vec<Duration> {
         let Some(since) = self.cuts.since(from, to) else {
             return (0..self.copies(from, to)).map(|_| self.delay()).collect();
@@ -24,7 +24,7 @@ impl World {
         vec![(since + MS * 350).since(self.now) + self.delay() + self.delay()]
     }
 
-    /// How often a datagram from one to another arrives.
+    /// Draws how many copies of a datagram arrive.
     pub(super) fn copies(&mut self, from: u32, to: u32) -> u32 {
         self.air.copies(&self.cuts, &mut self.prng, from, to)
     }

@@ -1,10 +1,10 @@
-//! Bells: how a shell says that it wants to be called. In the daemon a thread sleeps there.
+//! Wake-up flags, by which a runtime asks to be called. In the daemon a sleeping thread is woken instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Wake, Waker};
 
-/// A bell, and the one that rings with all of them.
+/// One component's wake-up flag, and the flag that all of them set.
 #[derive(Default)]
 pub struct Bell {
     is_rung: AtomicBool,
@@ -12,17 +12,17 @@ pub struct Bell {
 }
 
 impl Bell {
-    /// A bell of the world in which `all` rings.
+    /// Creates a flag that also sets `all`.
     pub fn new(all: &Arc<AtomicBool>) -> Arc<Bell> {
         Arc::new(Bell { is_rung: AtomicBool::new(false), all: all.clone() })
     }
 
-    /// True if it has rung since the last time.
+    /// True if the flag was set since the last call.
     pub fn take(&self) -> bool {
         self.is_rung.swap(false, Relaxed)
     }
 
-    /// What rings it.
+    /// A waker that sets the flag.
     pub fn waker(self: &Arc<Bell>) -> Waker {
         Waker::from(self.clone())
     }
@@ -35,15 +35,15 @@ impl Wake for Bell {
     }
 }
 
-/// Whether somebody wants to be called at once again and again: in the daemon his thread would never sleep.
+/// Detects a component that keeps asking to be called at once, whose thread in the daemon would never sleep.
 #[derive(Default)]
 pub struct Hurry(u32);
 
 impl Hurry {
-    /// So often in a row at most.
+    /// The maximum number of such calls in a row.
     const MOST: u32 = 100;
 
-    /// It has been called, and wants to be again `at_once`. True if that is too often.
+    /// Records a call, and whether the next is due `at_once`. Returns true beyond the limit.
     pub fn note(&mut self, at_once: bool) -> bool {
         self.0 = if at_once { self.0 + 1 } else { 0 };
         self.0 > Hurry::MOST

@@ -1,6 +1,7 @@
-//! Beginnings and ends: of daemons, of nodes, and what the others make of them.
+//! Starting and killing daemons and nodes, and passing the resulting views to the oracles.
 //!
-//! Invariant: an end is told to the locks' oracle when the first node publishes it, not when it happens: until then what the dead hold counts.
+//! Invariant: the lock oracle learns of a death when the first node publishes it, not when it happens. Until then the dead node's
+//! locks count as held.
 
 use super::machine::address;
 use super::what::What;
@@ -11,11 +12,11 @@ use membership::command::{Fenced, Life};
 use membership::{Ended, NodeState};
 use std::time::Duration;
 
-/// Programs declare within so many milliseconds, or not at all.
+/// Programs declare their locks within this many milliseconds, or never.
 const GRACE_MS: u64 = 300;
 
 impl World {
-    /// SIGKILL for everything of a node at once, or its power.
+    /// Cuts a node's power.
     pub fn kill_node(&mut self, node: u32) {
         self.note(|| format!("{node}: its power is off"));
         self.network.set_power(address(node), false);
@@ -25,14 +26,14 @@ impl World {
         machine.programs.clear();
     }
 
-    /// SIGKILL for `ssid` alone: its programs live on.
+    /// Kills only `ssid`, as by SIGKILL. Its programs keep running.
     pub fn kill_daemon(&mut self, node: u32) {
         if self.machine(node).daemon.is_none() {
             return;
         }
         self.note(|| format!("{node}: ssid is killed"));
         self.end_daemon(node, false);
-        // Of what programs had under way, all or nothing was done: they rely on what is left in either case.
+        // Each pending request was executed entirely or not at all, so programs rely only on what holds in both cases.
         self.locks.interrupted(NodeId(node));
         self.machine(node).programs.iter_mut().for_each(|program| program.user.interrupted());
     }
@@ -43,12 +44,12 @@ impl World {
         machines.get_mut(&node).expect("it is there").stop(network, with_power, prng);
     }
 
-    /// `ssid` starts after so long.
+    /// Starts `ssid` after `after_ms`.
     pub fn start_daemon(&mut self, node: u32, after_ms: u32) {
         self.plan_in(MS * after_ms, What::StartDaemon { node });
     }
 
-    /// A node that is off starts after so long.
+    /// Starts a powered-off node after `after_ms`.
     pub fn start_node(&mut self, node: u32, after_ms: u32) {
         self.plan_in(MS * after_ms, What::StartNode { node });
     }
@@ -92,7 +93,7 @@ impl World {
         self.plan_in(MS * (GRACE_MS as u32 + 1), What::AllDeclared { node, run });
     }
 
-    /// Membership of a node is called, and what it says is looked at.
+    /// Drives a node's membership, and checks its output.
     pub(super) fn turn(&mut self, node: u32) {
         let now = self.now;
         let machine = self.machine(node);
@@ -136,7 +137,7 @@ impl World {
         }
     }
 
-    /// All whose log has a lease: they are sure of being the only master.
+    /// The nodes that hold a Raft lease, and so are sure to be the only master.
     fn surely_masters(&self) -> Vec<u32> {
         let is_sure = |machine: &super::Machine| {
             let until = machine.daemon.as_ref().and_then(|daemon| daemon.driven.core().log().lease_until());
@@ -165,7 +166,7 @@ impl World {
         });
     }
 
-    /// What a node has published since the last time.
+    /// Checks the transitions that a node has published since the last call.
     fn learn(&mut self, node: u32) {
         let Some(daemon) = &mut self.machine(node).daemon else { return };
         let before: Table = daemon.table.clone();
@@ -193,7 +194,7 @@ impl World {
         }
     }
 
-    /// The newest view, for the locks' oracle.
+    /// Passes the newest view to the lock oracle.
     fn settle_lives(&mut self, view: &View) {
         for row in &view.nodes {
             let (node, life) = (row.node_id(), row.incarnation);

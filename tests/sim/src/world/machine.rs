@@ -1,6 +1,6 @@
-//! One machine: its clock, its disk, its supervisor's life with the programs in it, and its daemon's run.
+//! A simulated machine: its clock, its disk, its incarnation with the programs in it, and its daemon.
 //!
-//! Invariant: programs outlive their daemon, nothing outlives its life but the disk.
+//! Invariant: programs outlive their daemon, and only the disk outlives the incarnation.
 
 use super::bell::{Bell, Hurry};
 use super::what::What;
@@ -22,38 +22,37 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 
-/// The log behind a snapshot weighs no more than this: so there are some.
+/// Small, so that snapshots occur.
 const SNAPSHOT_AFTER_BYTES: usize = 3_000;
-/// What the lock managers reckon with; see [`super::UNDER_WAY`].
+/// The lease that the lock managers assume; see `IN_FLIGHT_IO`.
 const LEASE: Duration = Duration::from_millis(1_000);
 
-/// A program: a user of locks.
+/// A program that uses locks.
 pub struct Program {
     pub user: User,
-    /// The daemon's run that knows it.
+    /// The daemon run that knows this program.
     pub run: u64,
 }
 
-/// What there is of a daemon while it runs.
+/// The state of a running daemon.
 pub struct Daemon {
     pub endpoint: Endpoint,
     pub driven: Driven<SimDisk>,
     pub membership: membership::Handle,
     pub locks: dlm::Handle,
-    /// When they want to be called, besides when their bells ring.
+    /// When membership and the lock manager are next due, apart from wake-ups.
     pub turn_at: Option<Time>,
     pub tick_at: Option<Time>,
     pub turn_bell: Arc<Bell>,
     pub tick_bell: Arc<Bell>,
-    /// Of its lock manager, and of its membership.
+    /// The spin detectors of the lock manager and of membership.
     pub hurry: Hurry,
     pub turn_hurry: Hurry,
     pub is_writing: bool,
-    /// What the oracle has seen of its table.
+    /// The daemon's table as the oracle last saw it.
     pub table: Table,
 }
 
-/// One machine.
 pub struct Machine {
     pub id: u32,
     pub clock: Drift,
@@ -61,13 +60,13 @@ pub struct Machine {
     disk_id: DiskId,
     saved: Arc<Mutex<Table>>,
     pub daemon: Option<Daemon>,
-    /// Starts and ends of its daemon so far.
+    /// The number of starts and exits of the daemon so far.
     pub run: u64,
     pub life: u64,
-    /// The supervisor lives.
+    /// `ssi-init` is running.
     pub is_alive: bool,
     pub paused_until: Option<Time>,
-    /// What would have happened in the pause.
+    /// The events deferred by the pause.
     pub put_off: Vec<What>,
     pub beats: Beats,
     pub aim: Option<Aim>,
@@ -77,13 +76,13 @@ pub struct Machine {
     last_holder: u64,
 }
 
-/// Where a node's daemon listens, as its row says.
+/// The address of a node's daemon, from its row.
 pub fn address(node: u32) -> SocketAddr {
     row(node).control_address.parse().expect("a row has an address")
 }
 
 impl Machine {
-    /// A machine that is off, with the table on its disk and a store for the log, of which the first is the only voter.
+    /// Creates a powered-off machine with a saved table and a Raft store. Node 1 is the only initial voter.
     pub fn new(id: u32, view: &View, prng: &mut Prng) -> Machine {
         let (mut disk, disk_id) = (SimDisk::default(), DiskId(u128::from(prng.next_u64()) | 1));
         let me = Member { node: NodeId(id), disk: disk_id };
@@ -109,12 +108,12 @@ impl Machine {
         }
     }
 
-    /// SIGSTOP has stopped all of it.
+    /// True while the whole machine is stopped.
     pub fn is_paused(&self) -> bool {
         self.paused_until.is_some()
     }
 
-    /// Begins a life with new programs.
+    /// Starts an incarnation with new programs.
     pub fn begin(&mut self, life: u64, now: Time, plan: &Plan) {
         (self.life, self.is_alive, self.sequence, self.aim) = (life, true, 0, None);
         (self.beats, self.paused_until) = (Beats::new(now), None);
@@ -126,12 +125,12 @@ impl Machine {
     pub fn program(&mut self, plan: &Plan) -> Program {
         self.last_holder += 1;
         let mut user = User::new(NodeId(self.id), self.last_holder, plan.habit, plan.keys);
-        // Its patience is a tenth of a second to one.
+        // Gives the program a timeout of 0.1 to 1 s.
         user.moment = 50_000;
         Program { user, run: 0 }
     }
 
-    /// Starts `ssid`. Programs that are there already will tell it what they hold.
+    /// Starts `ssid`. Existing programs will declare their locks to it.
     pub fn start(
         &mut self,
         network: &Network,
@@ -203,7 +202,7 @@ impl Machine {
         }
     }
 
-    /// All programs connect, each under the number that it has had.
+    /// Connects all programs, each under its previous holder id.
     fn join_all(&mut self, locks: &dlm::Handle, told: &UnboundedSender<Effect>) {
         let mut order: Vec<&mut Program> = self.programs.iter_mut().collect();
         order.sort_by_key(|program| program.user.owner.holder);
@@ -212,7 +211,7 @@ impl Machine {
         }
     }
 
-    /// A program is gone, and another one is in its place. Gives the one that is gone.
+    /// Replaces a program by a new one, and returns the old one.
     pub fn replace(&mut self, at: usize, plan: &Plan, told: &UnboundedSender<Effect>) -> Program {
         let mut next = self.program(plan);
         if let Some(daemon) = &self.daemon {
@@ -223,7 +222,7 @@ impl Machine {
         std::mem::replace(&mut self.programs[at], next)
     }
 
-    /// The daemon tells the supervisor whom to serve by the newest view.
+    /// Updates the heartbeat targets from the newest view.
     pub fn take_aim(&mut self) {
         let Some(daemon) = &self.daemon else { return };
         let (view, life) = (daemon.table.view(), Incarnation(self.life));
@@ -232,7 +231,7 @@ impl Machine {
         self.aim = Some(aim);
     }
 
-    /// Ends `ssid`; if the power goes, what was not synced is lost or torn.
+    /// Kills `ssid`. With a power failure, unsynced data is lost or torn.
     pub fn stop(&mut self, network: &Network, with_power: bool, prng: &mut Prng) {
         let Some(daemon) = self.daemon.take() else { return };
         self.run += 1;
@@ -245,13 +244,13 @@ impl Machine {
         self.disk = Some(disk);
     }
 
-    /// True if its daemon may serve, by its own clock.
+    /// True if the daemon holds a lease, by its own clock.
     pub fn is_leased(&self) -> bool {
         self.daemon.as_ref().is_some_and(|daemon| daemon.membership.lease().is_held())
     }
 }
 
-/// A place at the lock manager, with a number that nobody has had.
+/// Connects to the lock manager, under an unused holder id of at least `holder`.
 fn join(locks: &dlm::Handle, told: &UnboundedSender<Effect>, holder: u64) -> Owner {
     loop {
         let owner = locks.join(told.clone());

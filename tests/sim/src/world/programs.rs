@@ -1,6 +1,6 @@
-//! What programs do, and what they are told.
+//! The simulated programs' lock requests, and the replies to them.
 //!
-//! Invariant: each answer is that to what the program does, or to its cancel.
+//! Invariant: every reply belongs to the program's pending request, or to its cancellation.
 
 use super::what::What;
 use super::{MS, World};
@@ -9,7 +9,7 @@ use crate::{Effect, Event, Refusal, circles};
 use base::NodeId;
 
 impl World {
-    /// A program does the next thing; while no daemon knows it, later.
+    /// Runs a program's next step, or defers it until a daemon knows the program.
     pub(super) fn act(&mut self, node: u32, life: u64, holder: u64) {
         self.last_tag += 1;
         let (tag, now, is_over) = (self.last_tag, self.now, self.is_over);
@@ -31,7 +31,7 @@ impl World {
             let after = MS * self.prng.below(900) as u32;
             self.plan_in(after, What::Cancels { node, life, tag });
         }
-        // Before it is said: what closes a circle may be refused at once.
+        // Check before submitting, because a request that closes a cycle may be refused at once.
         self.look_for_circles();
         locks.submit(event);
     }
@@ -56,7 +56,7 @@ impl World {
         locks.submit(event);
     }
 
-    /// A daemon that is there again hears what a program holds.
+    /// Declares a program's locks to a restarted daemon.
     pub(super) fn declare(&mut self, node: u32, holder: u64) {
         let machine = self.machine(node);
         let (run, life) = (machine.run, machine.life);
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// SIGKILL for one program; another one begins.
+    /// Kills one program, as by SIGKILL, and starts another.
     pub fn kill_program(&mut self, node: u32, at: usize) {
         self.hear_all();
         let World { machines, plan, teller, .. } = self;
@@ -98,7 +98,7 @@ impl World {
         self.plan_in(MS * 10, What::Acts { node, life, holder });
     }
 
-    /// Everything that programs have been told.
+    /// Handles all pending replies to programs.
     pub(super) fn hear_all(&mut self) {
         while let Ok(told) = self.told.try_recv() {
             if let Err(why) = self.hear(told) {

@@ -1,4 +1,4 @@
-//! What can be seen of a world from outside, and what has happened in it.
+//! Queries on the world's state, and its event trace.
 
 use super::World;
 use super::machine::Machine;
@@ -6,10 +6,10 @@ use base::NodeId;
 use membership::NodeState;
 use std::collections::VecDeque;
 
-/// What is told of a failure.
+/// The number of trace lines printed on a failure.
 const HISTORY_LINES: usize = 120;
 
-/// What has happened: all of it as a number, the last of it in words.
+/// The event trace: a hash of all lines, and the text of the last ones.
 #[derive(Default)]
 pub struct History {
     trace: u64,
@@ -17,7 +17,7 @@ pub struct History {
 }
 
 impl World {
-    /// The master of membership, if there is one.
+    /// The membership master, if there is one.
     pub fn master(&self) -> Option<u32> {
         let is_master = |machine: &Machine| {
             let shown = machine.clock.show(self.now);
@@ -26,12 +26,12 @@ impl World {
         self.machines.iter().find(|(_, machine)| is_master(machine)).map(|(&id, _)| id)
     }
 
-    /// True if a node lives in the newest view that anybody has.
+    /// True if the node is alive in the newest published view.
     pub fn lives(&self, node: u32) -> bool {
         self.lives.contains_key(&node)
     }
 
-    /// A node that is master of some tree.
+    /// A node that masters some lock tree.
     pub fn lock_master(&self) -> Option<u32> {
         let is_master = |machine: &Machine| {
             machine.daemon.as_ref().is_some_and(|daemon| !daemon.locks.mastered().1.is_empty())
@@ -39,7 +39,7 @@ impl World {
         self.machines.iter().find(|(_, machine)| is_master(machine)).map(|(&id, _)| id)
     }
 
-    /// All run, agree that all are UP, and may serve.
+    /// True if all nodes run, have the same view, are UP in it, and hold a lease.
     pub fn is_whole(&self) -> bool {
         let view = |machine: &Machine| machine.daemon.as_ref().map(|daemon| daemon.table.view().epoch);
         let first = self.machines.values().next().and_then(view);
@@ -55,7 +55,7 @@ impl World {
                 .all(|(&id, machine)| is_up(machine, id) && machine.is_leased() && view(machine) == first)
     }
 
-    /// And no program has or wants anything.
+    /// True if the cluster is whole, and no program holds or awaits a lock.
     pub fn is_at_rest(&self) -> bool {
         let programs = self.machines.values().flat_map(|machine| &machine.programs);
         let mut users = programs.map(|program| &program.user);
@@ -73,12 +73,12 @@ impl World {
         }
     }
 
-    /// All that has happened, as a number; 0: it was not told.
+    /// The hash of the whole trace; 0 without tracing.
     pub fn trace(&self) -> u64 {
         self.history.as_ref().map_or(0, |history| history.trace)
     }
 
-    /// What happened last, and how everybody is.
+    /// The last events, and the state of every node and program.
     pub fn describe(&self) -> String {
         let lines = self.history.iter().flat_map(|history| &history.lines);
         let mut text: String = lines.map(|line| format!("{line}\n")).collect();

@@ -1,41 +1,41 @@
-//! What the world itself has planned. (What is on its way in the fabric is the network's.)
+//! The events that the world schedules itself. Messages in flight on the fabric belong to its simulated network.
 
 use membership::Heartbeat;
 
-/// What is going to happen.
+/// A scheduled simulation event.
 pub enum What {
-    /// A daemon's membership wants to be called.
+    /// A daemon's membership is due.
     Turn { node: u32, run: u64 },
-    /// Its lock manager wants to.
+    /// A daemon's lock manager is due.
     Tick { node: u32, run: u64 },
-    /// A daemon is told of the heartbeats that have come.
+    /// A daemon receives the heartbeats that have arrived.
     Listen { node: u32, run: u64 },
-    /// Its disk does what was ordered.
+    /// A daemon's disk executes its queued operations.
     Disk { node: u32, run: u64 },
-    /// A supervisor looks whether it must beat.
+    /// `ssi-init` sends a heartbeat if one is due.
     Beat { node: u32, life: u64 },
     /// A heartbeat arrives.
     Datagram { to: u32, beat: Heartbeat },
-    /// A program does the next thing.
+    /// A program takes its next step.
     Acts { node: u32, life: u64, holder: u64 },
-    /// It has lost patience with this.
+    /// A program cancels this request.
     Cancels { node: u32, life: u64, tag: u64 },
-    /// It tells a daemon that is there again what it holds.
+    /// A program declares its locks to a restarted daemon.
     Declares { node: u32, run: u64, holder: u64 },
-    /// Nobody declares any more.
+    /// The time for declaring locks is over.
     AllDeclared { node: u32, run: u64 },
-    /// The power of a node is off, as the master wanted.
+    /// A node's power is off, as the master requested.
     Fenced { by: u32, run: u64, node: u32, life: u64 },
-    /// A pause of a node is over.
+    /// A node's pause ends.
     GoesOn { node: u32 },
     /// `ssid` starts.
     StartDaemon { node: u32 },
-    /// The whole node does, in a new life.
+    /// The whole node starts, as a new incarnation.
     StartNode { node: u32 },
 }
 
 impl What {
-    /// Who does it, if a pause of the node puts it off.
+    /// The node whose pause defers this event, if any.
     pub fn node(&self) -> Option<u32> {
         match self {
             What::Turn { node, .. }
