@@ -1,22 +1,23 @@
-//! Programs and the lock manager of their node: the protocol on the local socket, and the programs' end of it.
+//! The protocol on the lock manager's local socket, and its client side.
 //!
 //! ```text
-//!  program                                             server (crate::server)
+//!  client                                              server (crate::server)
 //!    | connect, ServiceHello "locks"                     |
 //!    |-------------------------------------------------->|
-//!    | Welcome, and with it one end of a second socket   |
+//!    | welcome, carrying one end of the notice socket    |
 //!    |<--------------------------------------------------|
-//!    | Call ------------ first socket -----------------> |
-//!    | <---------------- first socket ------------ Reply |   one for each call, in their order, at once
-//!    | <---------------- second socket ---------- Notice |   completions and blocking callbacks, when they happen
+//!    | Call ------------- call socket -----------------> |
+//!    | <----------------- call socket ------------ Reply |   one per call, in order, immediately
+//!    | <---------------- notice socket ---------- Notice |   completions and blocking callbacks, asynchronously
 //! ```
 //!
-//! Invariant: a call is answered by one reply; a reply without an error promises one completion with the call's tag, and nothing else does.
-//! The second socket can be polled: it is readable exactly when there is something to tell.
+//! Invariant: each call gets one reply. A successful reply promises one completion with the call's tag, and nothing else does.
+//! The notice socket can be polled: it is readable exactly when a notice is pending.
 //!
-//! A connection that is kept ([`Connection::keep`]) goes on with the next run of the server: it opens with `Resume`, declares what the program has, and says `Resumed`.
+//! A resumable connection ([`Connection::keep`]) survives a server restart: it sends `Resume`, reclaims each lock with `Declare`,
+//! then sends `Resumed`.
 //!
-//! A connection is a holder: when its last descriptor is closed, its locks go.
+//! A connection is a lock owner: closing its last descriptor releases its locks.
 
 mod connection;
 mod line;

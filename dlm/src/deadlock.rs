@@ -1,13 +1,13 @@
-//! Deadlocks over several resources and tables: the graph of who waits for whom, its circles, and which wait of each is refused.
+//! Cycle search and victim selection in a wait-for graph that spans resources and nodes.
 //!
 //! ```text
-//!  gather:   every site's edges  --> cycles()      suspects: edges from different moments may make a circle that never was
-//!  confirm:  every site's edges again --> victim() all edges of the circle are still there: each was there from its first sighting
-//!                                                  to its second, so at the end of the first gathering all were: it is a deadlock
+//!  gather:   every site's edges       --> cycles()  candidates only: edges sampled at different times can form a phantom cycle
+//!  confirm:  every site's edges again --> victim()  an edge seen twice existed all the time between, so if all are seen again,
+//!                                                   the whole cycle existed at the end of the first round: a real deadlock
 //! ```
 //!
-//! Invariant: an edge is one wait and one grant (or one wait ahead in a queue), named by numbers that are never used again. Who waits
-//! does nothing else meanwhile, so a circle that existed lasts until a wait in it is refused.
+//! Invariant: an edge is one wait plus one grant (or one wait ahead in the queue), identified by ids that are never reused. A
+//! waiting actor does nothing else, so a cycle lasts until one of its waits is refused.
 
 use crate::event::{Actor, LockId};
 use crate::table::{Edge, Held};
@@ -15,37 +15,37 @@ use base::NodeId;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// An edge and the node whose table has it.
+/// A wait-for edge and the node that reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sighting {
-    /// The node.
+    /// The node whose table has the edge.
     pub site: NodeId,
-    /// The edge.
+    /// The wait and its blocker.
     pub edge: Edge,
 }
 
-/// A circle of waits: each blocker is the next one's waiter. It begins with the youngest actor's wait.
+/// A wait-for cycle, starting at the youngest actor's wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cycle {
-    /// Its edges.
+    /// Each edge's blocker is the next edge's waiter.
     pub edges: Vec<Sighting>,
 }
 
-/// The wait that is to be refused.
+/// The wait to refuse in order to break a deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Victim {
-    /// The node whose table has it.
+    /// The node whose table has the wait.
     pub site: NodeId,
-    /// Who waits.
+    /// The waiting actor.
     pub actor: Actor,
-    /// With which lock.
+    /// The waiting lock.
     pub lock: LockId,
-    /// The wait's number.
+    /// The wait's sequence number in its table.
     pub wait: u64,
 }
 
 impl Cycle {
-    /// The youngest actor's wait, if every edge is still there.
+    /// The youngest actor's wait, if every edge of the cycle is also in `again`.
     pub fn victim(&self, again: &BTreeSet<Sighting>) -> Option<Victim> {
         let youngest = self.edges.first()?;
         let edge = youngest.edge;
@@ -54,9 +54,10 @@ impl Cycle {
     }
 }
 
-/// The circles that must be broken: when the youngest actor of each gives up its wait, none is left.
+/// The cycles to break: refusing the youngest actor's wait in each leaves the graph acyclic.
 ///
-/// First those of grants alone: who is only ahead of one of them in a queue would give up for nothing, since that one waits for the grant too.
+/// Cycles of grant edges come first. An actor that is merely queued ahead would be a useless victim, since the waiter behind it
+/// is blocked by the grant too.
 pub fn cycles(sightings: &[Sighting]) -> Vec<Cycle> {
     let is_grant = |sighting: &&Sighting| matches!(sighting.edge.held, Held::Grant { .. });
     let grants: Vec<Sighting> = sightings.iter().filter(is_grant).copied().collect();
@@ -72,7 +73,7 @@ pub fn cycles(sightings: &[Sighting]) -> Vec<Cycle> {
 fn circles(mut graph: Graph) -> Vec<Cycle> {
     let mut found = Vec::new();
     graph.trim();
-    // Youngest first: whoever is looked at is the youngest of any circle that it is in.
+    // Youngest first, so that each actor is the youngest of any cycle still through it.
     for actor in graph.edges.keys().rev().copied().collect::<Vec<_>>() {
         if let Some(edges) = graph.shortest_circle(actor) {
             found.push(Cycle { edges });
@@ -96,7 +97,7 @@ impl Graph {
         Graph { edges }
     }
 
-    /// This one waits no more; and neither does its node, if that has asked for nobody else.
+    /// Removes an actor's waits, and any node's request that no remaining owner or transaction waits for.
     fn gives_up(&mut self, actor: Actor) {
         self.edges.remove(&actor);
         let is_user = |waiter: &Actor| matches!(waiter, Actor::Owner(_) | Actor::Transaction(_));
@@ -105,7 +106,7 @@ impl Graph {
         self.edges.retain(|waiter, _| !matches!(waiter, Actor::Asker(..)) || asked_for.contains(waiter));
     }
 
-    /// Removes who waits only for those who do not wait: what is left is near a circle.
+    /// Repeatedly removes actors whose blockers do not wait. Every remaining actor leads into a cycle.
     fn trim(&mut self) {
         let mut waiters: BTreeMap<Actor, Vec<Actor>> = BTreeMap::new();
         for sighting in self.edges.values().flatten() {
@@ -125,7 +126,7 @@ impl Graph {
         }
     }
 
-    /// The shortest way from `start` back to it.
+    /// The shortest cycle through `start`, by breadth-first search.
     fn shortest_circle(&self, start: Actor) -> Option<Vec<Sighting>> {
         let mut reached_by: BTreeMap<Actor, Sighting> = BTreeMap::new();
         let mut next = VecDeque::from([start]);

@@ -1,7 +1,7 @@
-//! What a table is told, and what it says: plain values.
+//! The inputs (events) and outputs (effects) of a lock table.
 //!
-//! Invariant: a request, conversion, unlock or cancel is answered by exactly one effect that carries its tag and
-//! [ends](Effect::ended) it; before it there may be one [`Effect::Queued`].
+//! Invariant: each request, conversion, unlock or cancel is [completed](Effect::ended) by exactly one effect with its tag. One
+//! [`Effect::Queued`] may precede it.
 
 mod config;
 mod lockspace;
@@ -17,276 +17,277 @@ use crate::policy::Scope;
 use crate::resource::Value;
 use base::{Epoch, NodeId, Time};
 
-/// Bytes of a value block.
+/// The size of a value block.
 pub const VALUE_BYTES: usize = 32;
 
-/// A lock of one table. Never used again for another one.
+/// Identifies a lock within one table. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockId(pub u64);
 
-/// Who has a lock: a holder (a process, a thread, or the node itself) on a node.
+/// The owner of a lock: a process, a thread or the node itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner {
-    /// The node.
+    /// The owner's node.
     pub node: NodeId,
-    /// The holder's number on it.
+    /// The owner's id on that node.
     pub holder: u64,
 }
 
-/// Requests of one transaction are made by one actor: it waits for one at a time, and lets go of nothing meanwhile. 0: the owner is the actor.
+/// Groups requests into one actor for deadlock detection: it waits for one at a time and releases nothing meanwhile. With 0, the
+/// owner is the actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Transaction(pub u64);
 
 impl Transaction {
-    /// Who acts in a transaction, or for itself.
+    /// This transaction, or `owner` if it is 0.
     pub(crate) fn actor(self, owner: Owner) -> Actor {
         if self == Transaction(0) { Actor::Owner(owner) } else { Actor::Transaction(self) }
     }
 }
 
-/// Who waits and who is waited for, when deadlocks are searched.
+/// A vertex of the wait-for graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Actor {
-    /// A node that has asked for a token.
+    /// A node that waits for a lock from the resource's master.
     Asker(NodeId, Key),
-    /// A node that has one and was called back.
+    /// A node whose cached lock has received a blocking callback.
     Holder(NodeId, Key),
     /// An owner without a transaction.
     Owner(Owner),
-    /// A transaction, wherever in the cluster.
+    /// A transaction, which may span nodes.
     Transaction(Transaction),
 }
 
-/// A new lock is wanted.
+/// A request for a new lock.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
-    /// The caller's name for this request: comes back in its effects.
+    /// Chosen by the caller; echoed in the request's effects.
     pub tag: u64,
-    /// Whose it will be.
+    /// The owner of the new lock.
     pub owner: Owner,
-    /// On whose behalf.
+    /// The transaction, for deadlock detection.
     pub transaction: Transaction,
-    /// Where the name is; with a parent: where the parent is.
+    /// The resource's lockspace. A child resource is in its parent's.
     pub lockspace: Lockspace,
-    /// A granted lock of the same owner: the resource is below that lock's resource.
+    /// A granted lock of the same owner, on the parent resource.
     pub parent: Option<LockId>,
     /// The resource's name.
     pub name: Name,
-    /// The mode.
+    /// The requested mode.
     pub mode: Mode,
-    /// About what of the resource.
+    /// The part of the resource to lock.
     pub scope: Scope,
-    /// Flags.
+    /// Options of the request.
     pub flags: Flags,
-    /// When to give up waiting.
+    /// When the request times out.
     pub deadline: Option<Time>,
 }
 
-/// A lock is to have another mode.
+/// A request to change the mode of a lock.
 #[derive(Clone, Copy, Debug)]
 pub struct Convert {
-    /// The caller's name for this conversion.
+    /// Chosen by the caller; echoed in the conversion's effects.
     pub tag: u64,
-    /// Who says so: the lock's owner.
+    /// The caller, which must own the lock.
     pub owner: Owner,
-    /// The lock.
+    /// The lock to convert.
     pub lock: LockId,
     /// The new mode.
     pub mode: Mode,
-    /// A smaller scope; only with a mode that the present one covers. `None`: as before.
+    /// A narrower scope, allowed only if the granted mode covers the new one. `None` keeps the scope.
     pub scope: Option<Scope>,
-    /// Flags.
+    /// Options of the conversion.
     pub flags: Flags,
-    /// What the value block becomes, for the conversions that write it (VALBLK).
+    /// The new value block, for conversions that write it (VALBLK).
     pub value: Option<[u8; VALUE_BYTES]>,
-    /// When to give up waiting.
+    /// When the conversion times out.
     pub deadline: Option<Time>,
 }
 
-/// A lock is to go.
+/// A request to release a lock.
 #[derive(Clone, Copy, Debug)]
 pub struct Unlock {
-    /// The caller's name for this unlock.
+    /// Chosen by the caller; echoed in the unlock's effect.
     pub tag: u64,
-    /// Who says so: the lock's owner.
+    /// The caller, which must own the lock.
     pub owner: Owner,
-    /// The lock.
+    /// The lock to release.
     pub lock: LockId,
-    /// Flags.
+    /// Options of the unlock.
     pub flags: Flags,
-    /// What the value block becomes, from PW or EX with VALBLK.
+    /// The new value block, written from PW or EX with VALBLK.
     pub value: Option<[u8; VALUE_BYTES]>,
 }
 
-/// A lock that a program had under an earlier run of the lock manager, and has still.
+/// Reclaims a lock that a client held before the daemon restarted.
 #[derive(Clone, Copy, Debug)]
 pub struct Declare {
-    /// The lock, as if it were asked for: granted at once, or refused.
+    /// The lock as a request, which is granted immediately or refused.
     pub request: Request,
-    /// The value block, if its program knows what it is: it has read or written it under this grant, in CW or more.
+    /// The value block, if the client read or wrote it under this grant, in CW or higher.
     pub value: Option<[u8; VALUE_BYTES]>,
-    /// The token of its last grant.
+    /// The fencing token of the last grant.
     pub token: u64,
 }
 
-/// Who is gone.
+/// Selects locks to purge, and gives the reason.
 #[derive(Clone, Copy, Debug)]
 pub enum Gone {
-    /// A holder: its process ended.
+    /// An owner's process exited.
     Holder(Owner),
-    /// One lock of an owner: nobody has it any more.
+    /// One lock of an owner is lost.
     Lock(Owner, LockId),
-    /// A node is DOWN; its locks that guard storage are held over until `until`, or until it is FENCED.
+    /// A node is DOWN. Its guarded locks are retained until `until`, or until it is FENCED.
     Down {
-        /// The node.
+        /// The failed node.
         node: NodeId,
-        /// When its lease has surely run out.
+        /// When its lease has certainly expired.
         until: Time,
     },
-    /// A node is FENCED: nothing of it is left.
+    /// A node is FENCED: all its locks are dropped.
     Fenced(NodeId),
-    /// The orphans of a node: nobody will adopt them.
+    /// Drop all orphans of a node.
     Orphans(NodeId),
-    /// The orphans of one holder: nobody will adopt them.
+    /// Drop the orphans of one owner.
     OrphansOf(Owner),
 }
 
-/// What a table is told.
+/// An input to a lock table.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// A new lock.
+    /// Requests a new lock.
     Request(Request),
-    /// A lock that is held since an earlier run.
+    /// Reclaims a lock held before a daemon restart.
     Declare(Declare),
-    /// All has been declared that will be.
+    /// Ends the reclaim phase.
     Declared,
-    /// Another mode.
+    /// Converts a lock to another mode.
     Convert(Convert),
-    /// A lock goes.
+    /// Releases a lock.
     Unlock(Unlock),
-    /// The pending request or conversion of a lock is to end.
+    /// Cancels the pending request or conversion of a lock.
     Cancel {
-        /// The caller's name for this.
+        /// Chosen by the caller; echoed in the cancel's effect.
         tag: u64,
-        /// Who says so: the lock's owner.
+        /// The caller, which must own the lock.
         owner: Owner,
-        /// The lock.
+        /// The waiting or converting lock.
         lock: LockId,
     },
-    /// Somebody is gone.
+    /// Purges the locks of a departed owner or node.
     Gone(Gone),
-    /// A verdict from outside (the deadlock detector's): this wait of this lock is refused, if it still lasts.
+    /// Refuses one wait if it is still pending. Sent by the deadlock detector.
     Victim {
-        /// The lock.
+        /// The waiting lock.
         lock: LockId,
-        /// The wait's number.
+        /// The wait's sequence number.
         wait: u64,
-        /// Why.
+        /// The refusal to report.
         why: Refusal,
     },
-    /// What waits with AWAIT is granted, in this mode and scope, by whoever decides. It goes with all that is granted here.
+    /// Grants an AWAIT request, as its master decided. The grant must be compatible with this table's granted locks.
     Allow {
-        /// The lock.
+        /// The waiting lock.
         lock: LockId,
-        /// The mode.
+        /// The granted mode.
         mode: Mode,
-        /// What it is about.
+        /// The granted scope.
         scope: Scope,
-        /// The fencing token; 0: the table's next one.
+        /// The fencing token; 0 takes the table's next one.
         token: u64,
-        /// The resource's value.
+        /// The resource's value block.
         value: Value,
     },
-    /// What waits with AWAIT is refused.
+    /// Refuses an AWAIT request.
     Deny {
-        /// The lock.
+        /// The waiting lock.
         lock: LockId,
-        /// Why.
+        /// The refusal to report.
         why: Refusal,
     },
-    /// What the resource's value is, as its new master has found out. Nothing if there is no such resource.
+    /// Sets a resource's value block, as its new master recovered it. Ignored if the resource does not exist.
     Value {
-        /// Where the name is.
+        /// The resource's lockspace.
         lockspace: Lockspace,
-        /// The resource's name; it is a root.
+        /// The name of a root resource.
         name: Name,
-        /// Its value.
+        /// The new value block.
         value: Value,
     },
-    /// The same of a lock's resource.
+    /// Sets the value block of a lock's resource.
     ValueOf {
-        /// The lock.
+        /// A lock on the resource.
         lock: LockId,
-        /// Its resource's value.
+        /// The new value block.
         value: Value,
     },
-    /// A new view: tokens are of this epoch from now on.
+    /// A new membership view: later fencing tokens carry this epoch.
     Epoch(Epoch),
-    /// Tokens are larger than this one from now on.
+    /// Later fencing tokens must exceed this one.
     Floor(u64),
-    /// Time has passed, [`crate::Table::next_deadline`] is reached.
+    /// [`crate::Table::next_deadline`] has been reached.
     Tick,
-    /// Time has passed, and nothing may be granted: waits end at their deadline, and nobody is served before the next `Tick`.
+    /// A tick while nothing may be granted: waits time out, but the queues are not served until the next `Tick`.
     Expire,
 }
 
-/// Remarks on a grant.
+/// Flags that accompany a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Status {
-    /// Granted in the other mode (ALTPR, ALTCW).
+    /// Granted in the alternate mode (ALTPR, ALTCW).
     pub is_other_mode: bool,
-    /// The former mode was given up meanwhile (CONVDEADLK).
+    /// The lock was demoted to NL while it waited (CONVDEADLK).
     pub was_demoted: bool,
-    /// The value block is not valid: a writer died, or said so.
+    /// The value block is not valid: a writer died or invalidated it.
     pub value_not_valid: bool,
 }
 
-/// What it proves to hold this: nobody else on the resource has an incompatible mode for anything in `scope`, until the owner unlocks, converts, or is gone.
+/// A granted lock. No other owner has an incompatible mode on any part of `scope` until the owner unlocks, converts or exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// The request or conversion that it answers.
+    /// The tag of the request or conversion.
     pub tag: u64,
-    /// The lock.
+    /// The granted lock.
     pub lock: LockId,
-    /// Whose it is.
+    /// The lock's owner.
     pub owner: Owner,
-    /// The mode that it has now.
+    /// The granted mode.
     pub mode: Mode,
-    /// What it is about.
+    /// The granted scope.
     pub scope: Scope,
-    /// Larger than any given before on this table.
+    /// The fencing token, larger than any that this table issued before.
     pub token: u64,
-    /// Remarks.
+    /// Flags of the grant.
     pub status: Status,
-    /// The value block and its serial number, if it was to be read.
+    /// The value block and its serial number, if the request read it.
     pub value: Option<([u8; VALUE_BYTES], u64)>,
 }
 
-/// Why something was refused.
+/// Why a lock operation was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Refusal {
-    /// NOQUEUE, and it cannot be granted at once.
+    /// A NOQUEUE request cannot be granted immediately.
     #[error("the lock is held by another owner")]
     Again,
-    /// Its deadline passed.
+    /// The request's deadline passed.
     #[error("timed out waiting for the lock")]
     TimedOut,
-    /// It was cancelled.
+    /// The request was cancelled.
     #[error("it was cancelled")]
     Cancelled,
-    /// It would wait for ever.
+    /// The request is a deadlock victim.
     #[error("deadlock detected")]
     Deadlock,
     /// No such lock, or it is not the caller's.
     #[error("the caller has no such lock")]
     NoLock,
-    /// The lock already waits or converts.
+    /// The lock is already waiting or converting.
     #[error("the lock is waiting or converting: cancel that first")]
     Busy,
     /// There is nothing to cancel.
     #[error("the lock has no pending request")]
     NotPending,
-    /// There are locks below it.
+    /// The lock has child locks.
     #[error("the lock still has child locks: unlock them first")]
     HasChildren,
     /// No orphan of that name.
@@ -300,66 +301,66 @@ pub enum Refusal {
     Limit(&'static str),
 }
 
-/// What must be told to whom.
+/// An output of a lock table, addressed to a lock owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The request or conversion waits; the answer comes later.
+    /// The request or conversion is queued and completes later.
     Queued {
-        /// Which.
+        /// The tag of the request or conversion.
         tag: u64,
-        /// Its lock.
+        /// The waiting lock.
         lock: LockId,
-        /// Whose.
+        /// The lock's owner.
         owner: Owner,
     },
     /// The completion callback: granted.
     Granted(Grant),
     /// The completion callback: refused. A request leaves no lock, a conversion leaves it as it was.
     Refused {
-        /// Which.
+        /// The tag of the refused operation.
         tag: u64,
-        /// The lock, if there is (or was) one.
+        /// The lock, if one was created.
         lock: Option<LockId>,
-        /// Whose.
+        /// The caller.
         owner: Owner,
-        /// The mode that the lock has, if it has one. (NL, if it was given up in a conversion deadlock.)
+        /// The lock's granted mode, if any. NL if it was demoted in a conversion deadlock.
         mode: Option<Mode>,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
     /// The unlock or cancel is done.
     Done {
-        /// Which.
+        /// The tag of the unlock or cancel.
         tag: u64,
-        /// The lock.
+        /// The lock that it applied to.
         lock: LockId,
-        /// Whose.
+        /// The lock's owner.
         owner: Owner,
     },
-    /// The blocking callback: somebody wants this mode, and this lock is in the way.
+    /// The blocking callback: this lock blocks another request.
     Blocking {
-        /// The lock that is in the way.
+        /// The blocking lock.
         lock: LockId,
-        /// Whose.
+        /// The lock's owner.
         owner: Owner,
-        /// The mode that is wanted.
+        /// The mode of the blocked request.
         mode: Mode,
-        /// About what.
+        /// The scope of the blocked request.
         scope: Scope,
     },
-    /// The lock went with its owner; what it waited for is not answered.
+    /// The lock was purged with its owner. Its pending request gets no other completion.
     Purged {
-        /// The lock.
+        /// The purged lock.
         lock: LockId,
-        /// Whose it was.
+        /// The former owner.
         owner: Owner,
-        /// The request or conversion that ends so.
+        /// The tag of the pending request or conversion, if any.
         tag: Option<u64>,
     },
 }
 
 impl Effect {
-    /// The tag of what this effect ends.
+    /// The tag of the operation that this effect completes.
     pub fn ended(&self) -> Option<u64> {
         match self {
             Effect::Granted(grant) => Some(grant.tag),
@@ -369,7 +370,7 @@ impl Effect {
         }
     }
 
-    /// The lock of what this effect ends.
+    /// The lock of the operation that this effect completes.
     pub(crate) fn lock_of_what_ended(&self) -> Option<LockId> {
         match self {
             Effect::Granted(grant) => Some(grant.lock),

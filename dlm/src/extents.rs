@@ -1,16 +1,16 @@
-//! The ranges of one resource: who is where, in logarithmic time.
+//! Interval trees over the extent locks of one resource, for overlap queries in logarithmic time.
 //!
-//! Twelve interval trees share one arena: one for each granted mode, one for each wanted mode. Each is a treap ordered by (first, lock) in which
-//! every node knows the largest `last` below it.
+//! Twelve trees share one arena: one per granted mode and one per requested mode. Each is a treap ordered by (first, lock), whose
+//! nodes store the largest `last` of their subtree.
 //!
 //! ```text
-//!            [40, 49] up to 90          conflict with [s, e]:  a range that meets it, visited left to right
-//!            /               \          room below s:          largest `last` among ranges that begin before s
-//!   [10, 90] up to 90   [60, 65] up to 65   room above e:      smallest `first` among ranges that end after e
+//!            [40, 49] up to 90               conflict with [s, e]:  overlapping ranges, visited left to right
+//!            /               \               room below s:          largest `last` among ranges that begin before s
+//!   [10, 90] up to 90   [60, 65] up to 65    room above e:          smallest `first` among ranges that end after e
 //! ```
 //!
-//! Invariant: `last_most` of a node is the maximum of `last` over its subtree. Priorities come from a counter, so the shape depends on
-//! the history alone.
+//! Invariant: a node's `max_last` is the maximum of `last` over its subtree. Priorities come from a fixed-seed generator, so the
+//! shape depends only on the sequence of operations.
 
 use crate::mode::{Mode, ModeSet};
 use crate::policy::Span;
@@ -27,12 +27,11 @@ struct Node {
     right: u32,
 }
 
-/// Which of a lock's interests.
+/// Selects the trees of granted or of requested ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interest {
-    /// What it has.
     Granted,
-    /// What it waits for.
+    /// Requested and not yet granted.
     Wanted,
 }
 
@@ -72,7 +71,7 @@ impl Extents {
         self.roots[interest as usize][mode as usize] = self.merge(joined, above);
     }
 
-    /// Takes a lock's range, which was added so, out.
+    /// Removes a lock's range. The arguments must match those of `insert`.
     pub fn remove(&mut self, interest: Interest, mode: Mode, span: Span, lock: u32) {
         let root = self.roots[interest as usize][mode as usize];
         let (below, rest) = self.split(root, (span.first, lock));
@@ -82,7 +81,7 @@ impl Extents {
         self.roots[interest as usize][mode as usize] = self.merge(below, above);
     }
 
-    /// Shows the locks with one of `modes` whose ranges meet `span`, until `stop` says true; says whether it did.
+    /// Calls `stop` for each lock in one of `modes` that overlaps `span`, until it returns true. Returns whether it did.
     pub fn any(
         &self,
         interest: Interest,
@@ -94,7 +93,7 @@ impl Extents {
         modes.strongest_first().any(|mode| self.visit(roots[mode as usize], span, &mut stop))
     }
 
-    /// `required`, grown within `desired` up to the nearest range of anybody with one of `modes`, granted or wanted.
+    /// Grows `required` within `desired`, up to the nearest granted or requested range in one of `modes`.
     pub fn grown(&self, modes: ModeSet, required: Span, desired: Span) -> Span {
         let mut grown = desired;
         for mode in modes.strongest_first() {
@@ -160,7 +159,7 @@ impl Extents {
         self.nodes[index as usize].last_most = node.span.last.max(below[0]).max(below[1]);
     }
 
-    /// Those before `key`, and the others.
+    /// Splits a treap into the nodes before `key` and the rest.
     fn split(&mut self, root: u32, key: (u64, u32)) -> (u32, u32) {
         let Some(node) = self.at(root) else { return (NONE, NONE) };
         if (node.span.first, node.lock) < key {
@@ -176,7 +175,7 @@ impl Extents {
         }
     }
 
-    /// Both as one; all of `below` comes before all of `above`.
+    /// Joins two treaps. Every key of `below` precedes every key of `above`.
     fn merge(&mut self, below: u32, above: u32) -> u32 {
         let (Some(one), Some(other)) = (self.at(below), self.at(above)) else {
             return below.min(above);
@@ -233,7 +232,7 @@ mod tests {
             expected.sort_unstable();
             prop_assert_eq!(seen, expected);
             let grown = extents.grown(modes, asked, Span::ALL);
-            // Number by number, as far as nobody is.
+            // Reference result: grow one unit at a time until a range is hit.
             let free = |number: u64| !list.iter().any(|(_, span, _)| span.first <= number && number <= span.last);
             let first = (0..asked.first).rev().take_while(|number| free(*number)).last().unwrap_or(asked.first);
             let last = (asked.last + 1..100).take_while(|number| free(*number)).last().unwrap_or(asked.last);

@@ -1,4 +1,4 @@
-//! What a request may ask for besides a mode. The numbers are libdlm's (`linux/dlmconstants.h`), so that its programs pass theirs on.
+//! Request flags. The values are libdlm's (`linux/dlmconstants.h`), so its callers' flags pass through unchanged.
 
 use std::ops::BitOr;
 
@@ -7,49 +7,50 @@ use std::ops::BitOr;
 pub struct Flags(pub u32);
 
 impl Flags {
-    /// None.
+    /// The empty set.
     pub const NONE: Flags = Flags(0);
-    /// Do not wait: refuse (`Again`) what cannot be granted at once.
+    /// Refuse with `Again` instead of waiting.
     pub const NOQUEUE: Flags = Flags(0x0001);
-    /// Move the value block (see [`crate::mode::value_move`]).
+    /// Read or write the value block (see `mode::value_transfer`).
     pub const VALBLK: Flags = Flags(0x0008);
-    /// Conversion: stand behind other waiting conversions, even if it could be granted in place.
+    /// Conversion: queue behind pending conversions even if it could be granted in place.
     pub const QUECVT: Flags = Flags(0x0010);
-    /// Where the value would be written: mark it not valid instead.
+    /// Invalidate the value block instead of writing it.
     pub const IVVALBLK: Flags = Flags(0x0020);
-    /// Conversion: in a conversion deadlock give up the granted mode (for NL) and wait on, rather than be refused.
+    /// Conversion: on a conversion deadlock, demote the lock to NL and keep waiting instead of failing.
     pub const CONVDEADLK: Flags = Flags(0x0040);
-    /// The lock outlives its owner: it becomes an orphan. A conversion with this flag makes it so once it is granted.
+    /// The lock outlives its owner as an orphan. On a conversion, this takes effect once it is granted.
     pub const PERSISTENT: Flags = Flags(0x0080);
-    /// This wait is never the victim of a deadlock, and is not looked at when one is searched for.
+    /// Deadlock detection ignores this wait, so it is never a victim.
     pub const NODLCKWT: Flags = Flags(0x0100);
-    /// The holder gives way when called back: nobody who waits for it counts as deadlocked by it.
+    /// The holder releases on a blocking callback, so deadlock detection ignores waits for this lock.
     pub const NODLCKBLK: Flags = Flags(0x0200);
-    /// New NL lock: grant at once, whoever waits.
+    /// New NL lock: grant immediately, ahead of any waiters.
     pub const EXPEDITE: Flags = Flags(0x0400);
-    /// With NOQUEUE: tell those who are in the way all the same.
+    /// With NOQUEUE: send blocking callbacks even though the request does not wait.
     pub const NOQUEUEBAST: Flags = Flags(0x0800);
-    /// Wait at the head of the queue; so nobody in that queue is a reason to wait.
+    /// Enter the queue at its head, ahead of all its waiters.
     pub const HEADQUE: Flags = Flags(0x1000);
-    /// Grant as soon as no granted lock is in the way, whoever waits.
+    /// Grant as soon as no granted lock conflicts, ignoring queue order.
     pub const NOORDER: Flags = Flags(0x2000);
     /// Adopt the orphan of this name and mode.
     pub const ORPHAN: Flags = Flags(0x4000);
-    /// If the mode cannot be granted at once, PR will do.
+    /// Accept PR if the requested mode cannot be granted immediately.
     pub const ALTPR: Flags = Flags(0x8000);
-    /// If the mode cannot be granted at once, CW will do.
+    /// Accept CW if the requested mode cannot be granted immediately.
     pub const ALTCW: Flags = Flags(0x1_0000);
-    /// Unlock even if it waits, converts, or has locks below it.
+    /// Unlock even if the lock is waiting, is converting or has child locks.
     pub const FORCEUNLOCK: Flags = Flags(0x2_0000);
     /// The request has a deadline.
     pub const TIMEOUT: Flags = Flags(0x4_0000);
-    /// (ours) The lock guards shared storage: after its node's death it is given on only when that node can touch nothing any more.
+    /// SSI extension. The lock guards shared storage: if its node fails, it is regranted only once that node can no longer do
+    /// I/O.
     pub const GUARD: Flags = Flags(0x100_0000);
-    /// (ours) Conversion: while it waits, other conversions pass it as if it were not there. New requests stand behind it all the same.
+    /// SSI extension for conversions. Other conversions may overtake this one while it waits; new requests may not.
     pub const YIELD: Flags = Flags(0x200_0000);
-    /// (ours) The table does not grant it: somebody else decides, see [`crate::Event::Allow`] and [`crate::Event::Deny`].
+    /// SSI extension. The table only queues the request; [`crate::Event::Allow`] or [`crate::Event::Deny`] completes it.
     pub const AWAIT: Flags = Flags(0x400_0000);
-    /// (ours) Conversion: once it is granted, the lock is no longer PERSISTENT.
+    /// SSI extension for conversions. Clears PERSISTENT once the conversion is granted.
     pub const TRANSIENT: Flags = Flags(0x800_0000);
 
     /// The flags that a lock keeps after a conversion with the flags `conversion` is granted.
@@ -58,7 +59,7 @@ impl Flags {
         Flags(kept.0 | conversion.0 & Flags::PERSISTENT.0)
     }
 
-    /// These without `other`.
+    /// These flags with those of `other` cleared.
     pub const fn without(self, other: Flags) -> Flags {
         Flags(self.0 & !other.0)
     }

@@ -1,4 +1,4 @@
-//! What the rest of a daemon holds of the lock manager: where it is told of the cluster, and where threads and tasks of the same process lock.
+//! The in-process API: the daemon feeds it membership changes, and its threads and tasks take locks through it.
 
 mod alone;
 mod holds;
@@ -28,7 +28,7 @@ use std::task::Waker;
 use threads::Threads;
 use tokio::sync::mpsc::UnboundedSender;
 
-/// The lock manager of one node: its part in the locks of the cluster. Clones are the same one.
+/// A handle to one node's lock manager. Clones share the same manager.
 #[derive(Clone)]
 pub struct Handle {
     shared: Arc<Shared>,
@@ -43,17 +43,20 @@ impl Handle {
         Handle { shared, threads }
     }
 
-    /// A lock on `name` for this process. Awaited, or waited for, it is a [`Lock`], which is held until it is dropped.
+    /// Requests a lock on `name` for this process. Awaiting or waiting on the result gives a [`Lock`], held until dropped.
     ///
-    /// In a space that guards ([`Lockspace::guarding`]) it protects shared storage, also from a node that is dead and does not know it yet.
+    /// In a guarded lockspace ([`Lockspace::guarding`]) the lock protects shared storage, even from a node that was declared dead
+    /// and is still running.
     ///
-    /// NOQUEUE: not if somebody really uses what is in the way; VALBLK: with the value block. Who asks again for what this process has let go, and
-    /// nobody has asked for since, has it without a message, and without another thread's help.
+    /// With NOQUEUE the request fails only if a conflicting lock is really in use, not merely cached. VALBLK reads the value
+    /// block. Reacquiring a lock that this process released, and that no other owner has requested since, needs no message and no
+    /// thread switch.
     pub fn lock(&self, space: Lockspace, name: Name, mode: Mode, flags: Flags) -> Locking<'_> {
         Locking::new(self, space, name, mode, flags)
     }
 
-    /// Starts it, as a service of `endpoint` and with a thread of its own. It grants nothing before its first [`Handle::view`].
+    /// Starts the lock manager as a service of `endpoint`, with its own timer thread. It grants nothing before the first
+    /// [`Handle::view`].
     ///
     /// # Errors
     /// [`Error::Limit`]; [`Error::Thread`].
@@ -61,7 +64,8 @@ impl Handle {
         shell::start(config, endpoint)
     }
 
-    /// The same without a thread, for a world that makes its own time: `keeper` is woken when [`Handle::tick`] must be called before it said.
+    /// As `start` without the thread, for simulated time. The waker is woken when [`Handle::tick`] is due earlier than it last
+    /// returned.
     ///
     /// # Errors
     /// [`Error::Limit`].
@@ -71,44 +75,45 @@ impl Handle {
         Ok(handle)
     }
 
-    /// Time has passed for a manager that is driven; when it must be told so again.
+    /// Runs the due timers of a `driven` manager and returns when to call again.
     pub fn tick(&self) -> Option<Time> {
         self.shared.tick()
     }
 
-    /// The trees that this node says it is master of, and in which era.
+    /// The current era and the resource trees that this node masters.
     pub fn mastered(&self) -> (Epoch, Vec<Key>) {
         self.shared.look(|state| (state.core().era(), state.core().mastered().collect()))
     }
 
-    /// As [`Handle::resume`] where no book is kept, and an earlier run has had programs.
+    /// Starts the reclaim phase like [`Handle::resume`], but without a recovery store.
     pub fn declare_first(&self) {
         self.shared.turn(|state, _| state.declare_first());
     }
 
-    /// Keeps in `book` what the next run must know. If an earlier run in the same life of the node has left something, programs declare what they hold
-    /// before anything else ([`Event::Declare`]), until [`Event::Declared`]. To be said before the first view.
+    /// Saves the state that the daemon's next run needs in the given store. If a previous run in this node incarnation left
+    /// state, clients reclaim their locks ([`Event::Declare`]) before anything else, until [`Event::Declared`]. Call before the
+    /// first view.
     pub fn resume(&self, book: &mut Book, left: &Left) {
         self.shared.turn(|state, _| state.resume(book, left));
     }
 
-    /// A new view: since when those who live do, and who is in it.
+    /// Applies a membership view. `era` is the last epoch in which an incarnation began or ended.
     pub fn view(&self, era: Epoch, members: Vec<Member>) {
         self.shared.turn(|state, now| state.view(now, era, members));
     }
 
-    /// Whether the node has its lease: without it nothing new is granted, whatever it holds; what is asked meanwhile waits.
+    /// Reports whether the node holds its lease. Without it requests wait, even for locks that the node has cached.
     pub fn lease(&self, has_lease: bool) {
         self.threads.right.tell(has_lease);
         self.shared.turn(|state, now| state.lease(now, has_lease));
     }
 
-    /// The node in whose directory a resource tree is looked up, in the last view.
+    /// The directory node of a resource tree in the current view.
     pub fn directory_of(&self, key: &Key) -> Option<NodeId> {
         self.shared.look(|state| state.core().directory_of(key))
     }
 
-    /// Follows membership's views from now on, until membership or the handle's last clone is gone.
+    /// Applies membership's views and lease changes, until membership or the handle's last clone is gone.
     pub async fn follow(self, membership: membership::Handle) {
         let (me, own) = (self.shared.node, shell::life(membership.local()));
         let mut views = membership.watch();
@@ -122,7 +127,7 @@ impl Handle {
             }
             self.lease(lease.is_held());
             tokio::select! {
-                // In an order, so that a simulated run is the same each time.
+                // A fixed polling order keeps simulated runs deterministic.
                 biased;
                 changed = views.changed() => if changed.is_err() { return },
                 changed = lease.changed() => if changed.is_none() { return },
@@ -131,29 +136,29 @@ impl Handle {
     }
 }
 
-/// For whoever serves programs.
+/// The interface for the socket server.
 impl Handle {
-    /// The node whose programs these are.
+    /// The local node's id.
     pub fn node(&self) -> NodeId {
         self.shared.node
     }
 
-    /// The time that deadlines are in.
+    /// The current time on the clock that deadlines use.
     pub fn now(&self) -> Time {
         self.shared.now()
     }
 
-    /// A new owner; what becomes of its locks is told to `effects`, in order. What an owner waits for is bounded by its locks, so the channel is, too.
+    /// Registers a new owner, whose effects are sent to `effects` in order. The owner's lock limit bounds the channel.
     pub fn join(&self, effects: UnboundedSender<Effect>) -> Owner {
         self.shared.turn(|state, _| state.owners().join(Arc::new(effects)))
     }
 
-    /// Something in an owner's name.
+    /// Submits an event on behalf of an owner.
     pub fn submit(&self, event: Event) {
         self.shared.submit(event);
     }
 
-    /// The owner is gone: its locks go, its PERSISTENT ones stay as orphans.
+    /// Removes an owner and releases its locks. PERSISTENT locks remain as orphans.
     pub fn leave(&self, owner: Owner) {
         self.shared.turn(|state, now| {
             state.owners().leave(owner);
@@ -166,34 +171,34 @@ impl Handle {
         self.shared.look(shell::State::has_right)
     }
 
-    /// Waits until it may.
+    /// Waits until the node may grant locks.
     pub async fn served(&self) {
         if let Some(mut lease) = self.shared.look(|state| state.own_lease().cloned()) {
             lease.wait().await;
         }
     }
 
-    /// Nodes whose lock managers speak another version: locks between them and this one wait.
+    /// Nodes whose lock managers use an incompatible protocol version. Requests that need them wait.
     pub fn unlike(&self) -> Vec<NodeId> {
         self.shared.look(shell::State::unlike)
     }
 
-    /// Who waits for whom, on all nodes.
+    /// Collects the wait-for graph from all nodes.
     pub async fn survey(&self) -> Survey {
         self.shared.survey().await
     }
 
-    /// Other nodes that ask about the programs of this one are answered by this.
+    /// Sets the handler of other nodes' queries about this node's clients.
     pub fn answer_with(&self, programs: Arc<dyn Programs>) {
         self.shared.lists.set(programs);
     }
 
-    /// Has another node take orphans away; says how that ended (see [`crate::client::status`]).
+    /// Purges orphans on another node and returns a code from [`crate::client::status`].
     pub async fn purge_at(&self, node: NodeId, order: &Order) -> u32 {
         self.shared.purge_at(node, order).await
     }
 
-    /// The locks of other nodes' programs.
+    /// Lists the locks of the clients on all other nodes.
     pub async fn list_elsewhere(&self) -> Listing {
         self.shared.list_elsewhere().await
     }

@@ -1,12 +1,12 @@
-//! Keys: a resource by its whole path, in a fixed number of bytes.
+//! Fixed-size keys that identify a resource by its whole path.
 //!
 //! ```text
-//!  root      lockspace | name | 0
-//!  below it  lockspace | name of the root | SHA-256 over the path: each step hashes the step above it and the name
+//!  root    lockspace | name | 0
+//!  child   lockspace | name of the root | SHA-256 over the path: each step hashes its parent's digest and its own name
 //! ```
 //!
-//! Invariant: two resources have one key only if SHA-256 gives the same digest for two paths. (A path may have 8 names of 64 bytes: too much for each
-//! message and each map.)
+//! Invariant: two resources share a key only on a SHA-256 collision. A full path of up to 8 names of 64 bytes would be too large
+//! for every message and map.
 
 use crate::event::Lockspace;
 use crate::name::Name;
@@ -14,10 +14,10 @@ use sha2::{Digest, Sha256};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// The bit of a lockspace's number that no lockspace has: a master's table keeps what is below a root there, under its digest.
+/// A reserved bit of the lockspace id. The master table stores child resources under it, named by their digest.
 const BELOW: u32 = 1 << 31;
 
-/// Where below its root a resource is.
+/// The SHA-256 digest of a resource's path below its root.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Branch(pub [u8; 32]);
 
@@ -25,7 +25,7 @@ impl Branch {
     /// The root itself.
     pub const ROOT: Branch = Branch([0; 32]);
 
-    /// One step down, from a resource with this branch below the root `root`.
+    /// The digest of the child `name` of the resource that has this digest in the tree `root`.
     pub fn step(&self, root: Name, name: Name) -> Branch {
         let mut hash = Sha256::new();
         if *self == Branch::ROOT {
@@ -49,21 +49,21 @@ impl fmt::Debug for Branch {
     }
 }
 
-/// A resource: its tree, and where in it. A root's key is also that of its tree.
+/// Identifies a resource across the cluster. A root's key also identifies its tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
-    /// The lockspace.
+    /// The tree's lockspace.
     pub lockspace: Lockspace,
     /// The root's name.
     pub name: Name,
-    /// Where below it.
+    /// The path below the root.
     pub branch: Branch,
 }
 
 impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.name.hash(state);
-        // Most are roots: nothing need be said about where below itself one is.
+        // Most keys are roots, so skip hashing their all-zero digest.
         if self.branch != Branch::ROOT {
             state.write(&self.branch.0);
         }
@@ -77,17 +77,17 @@ impl Key {
         Key { lockspace, name, branch: Branch::ROOT }
     }
 
-    /// The key of the root above.
+    /// The key of this resource's root.
     pub fn root(&self) -> Key {
         Key { branch: Branch::ROOT, ..*self }
     }
 
-    /// The key of what has this name below it.
+    /// The key of the child resource `name`.
     pub fn child(&self, name: Name) -> Key {
         Key { branch: self.branch.step(self.name, name), ..*self }
     }
 
-    /// Where a master's table has it: all resources of all trees are roots there.
+    /// The resource's name in the master table, which stores every resource as a root.
     pub(crate) fn flat(&self) -> (Lockspace, Name) {
         match self.branch {
             Branch::ROOT => (self.lockspace, self.name),
@@ -95,7 +95,7 @@ impl Key {
         }
     }
 
-    /// True if a lockspace may have this number.
+    /// True unless the id uses the reserved bit.
     pub(crate) fn may_be(lockspace: Lockspace) -> bool {
         lockspace.0 & BELOW == 0
     }

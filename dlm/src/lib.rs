@@ -16,9 +16,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`Locking`] adds a timeout, a scope or a parent to a request, and [`Lock`] has the token, conversions and the blocking
-//! callback. Other processes reach a node's [`server`] through [`client`]. [`Table`] is the pure core, from [`Event`]s to
-//! [`Effect`]s. `docs/design/locks.md` has the invariants and the protocol.
+//! `LockFuture` adds a timeout, a scope or a parent to a request, and [`Lock`] has the fencing token, conversions and the
+//! blocking callback. Other processes reach a node's [`server`] through [`client`]. [`Table`] is the pure core, from [`Event`]s
+//! to [`Effect`]s. `docs/design/locks.md` has the invariants and the protocol.
 
 pub mod client;
 pub mod deadlock;

@@ -1,13 +1,13 @@
-//! A lock: one owner's interest in one resource.
+//! A lock in a table: one owner's granted and requested modes on one resource.
 //!
 //! ```text
 //!  state        granted        pending
 //!  Waiting      None           Some        a new request in the waiting queue
 //!  Granted      Some           None
-//!  Converting   Some           Some        has the old mode, waits for the new one
+//!  Converting   Some           Some        holds the old mode, waits for the new one
 //! ```
 //!
-//! Invariant: state, granted and pending are as in the table.
+//! Invariant: `state`, `granted` and `pending` match one of these rows.
 
 use crate::event::{Actor, LockId, Owner, Transaction};
 use crate::flags::Flags;
@@ -16,18 +16,18 @@ use crate::policy::Scope;
 use crate::queue::Link;
 use base::Time;
 
-/// In which queue of its resource a lock is.
+/// The queue of its resource that a lock is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum State {
-    /// Has its mode.
+    /// Holds a mode.
     Granted,
-    /// Has a mode and waits for another one.
+    /// Holds a mode and waits for another.
     Converting,
     /// Waits for its first mode.
     Waiting,
 }
 
-/// What is asked for: by a new request or a conversion.
+/// The parameters of a new request or a conversion.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish {
     pub tag: u64,
@@ -37,19 +37,19 @@ pub struct Wish {
     pub deadline: Option<Time>,
 }
 
-/// A wish that waits.
+/// A queued request or conversion.
 #[derive(Clone, Copy, Debug)]
 pub struct Pending {
     pub wish: Wish,
-    /// Since when.
+    /// When it was queued.
     pub since: Time,
-    /// Its number: unlike that of every other wait of this table.
+    /// The wait's sequence number, unique in its table.
     pub number: u64,
-    /// Place in its queue: smaller ones are ahead.
+    /// Queue position; smaller is nearer the head.
     pub place: i64,
 }
 
-/// A lock.
+/// One owner's lock on one resource.
 #[derive(Clone, Debug)]
 pub struct Lock {
     pub owner: Owner,
@@ -60,22 +60,22 @@ pub struct Lock {
     pub state: State,
     pub granted: Option<Mode>,
     pub pending: Option<Pending>,
-    /// What it holds; while it waits, what it requires.
+    /// The granted scope, or the required one while the lock waits.
     pub scope: Scope,
-    /// The flags of its request that describe the lock. Only PERSISTENT can change, by a conversion.
+    /// The request's flags that stay with the lock. A conversion can change only PERSISTENT.
     pub lasting: Flags,
     pub token: u64,
-    /// The modes for which its holder has been called back since its last grant; for IBITS, about which aspects in each mode.
+    /// The modes of the blocking callbacks sent since the last grant. For IBITS, `notified_bits` has the bits per mode.
     pub called: ModeSet,
     pub called_bits: Option<Box<[u64; 6]>>,
-    /// The lock above it, and how many are below it.
+    /// The parent lock.
     pub parent: Option<LockId>,
     pub children: u32,
-    /// Its node is DOWN and not yet harmless: only time or a fence ends it.
+    /// Retained after its node went DOWN, until the node is fenced or its lease expires.
     pub held_over: bool,
-    /// Its owner is gone, and wanted it to stay.
+    /// The lock is PERSISTENT and its owner has exited.
     pub orphan: bool,
-    /// Its granted mode was given up in a conversion deadlock.
+    /// Demoted to NL in a conversion deadlock.
     pub demoted: bool,
 }
 
@@ -84,7 +84,7 @@ pub const LASTING: Flags =
     Flags(Flags::PERSISTENT.0 | Flags::GUARD.0 | Flags::NODLCKBLK.0 | Flags::NODLCKWT.0);
 
 impl Lock {
-    /// Who acts through it, for deadlocks.
+    /// The lock's vertex in the wait-for graph.
     pub fn actor(&self) -> Actor {
         self.transaction.actor(self.owner)
     }

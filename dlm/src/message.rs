@@ -1,7 +1,9 @@
-//! What nodes say to each other about locks.
+//! Messages between the lock managers of two nodes.
 //!
-//! Invariant: messages of one node to another arrive once and in their order, while both lives last (the fabric sees to it). Each carries the
-//! era in which it was sent ([`Envelope`]).
+//! In field names, `life` is an incarnation and `tokens` are a node's cached locks.
+//!
+//! Invariant: messages between two live incarnations arrive once and in order. Each carries the era in which it was sent
+//! ([`Envelope`]).
 
 mod report;
 
@@ -16,319 +18,320 @@ use crate::resource::Value;
 use crate::table::Edge;
 use base::{Epoch, Incarnation, NodeId};
 
-/// A message and who sent it when.
+/// A message with its sender and era.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Envelope {
     /// The sender.
     pub from: NodeId,
-    /// Its life.
+    /// The sender's incarnation.
     pub life: Incarnation,
-    /// The last era that it knew: the epoch of the last view in which a life began or ended.
+    /// The sender's era: the epoch of the last view in which an incarnation began or ended.
     pub era: Epoch,
-    /// What it says.
+    /// The payload.
     pub message: Message,
 }
 
-/// A node wants a token, or its token in a stronger mode.
+/// A node requests a lock from the master, or an up-conversion of its cached lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ask {
-    /// The asker's number for this: never used again by this life.
+    /// The request id, never reused by the requester's incarnation.
     pub tag: u64,
-    /// For what.
+    /// The resource.
     pub key: Key,
-    /// The mode.
+    /// The requested mode.
     pub mode: Mode,
-    /// The token that the asker has, by its lock at the master. A master that knows another one of this node has a `Drop` to come: an ask that
-    /// goes by way of the directory can overtake it.
+    /// The master's id of the requester's cached lock, if any. If the master knows a different lock of this node, a `Drop` is
+    /// still in flight: a request routed through the directory can overtake it.
     pub holds: Option<LockId>,
-    /// Refuse it if somebody really uses what is in its way, or waits before it.
+    /// A trylock: refuse it if a conflicting lock is really in use or another request is queued ahead.
     pub tries: bool,
-    /// The value block will be read under a mode beside which others may write it: it must be what it is at some moment from now on.
+    /// The value block will be read in NL or CR, beside a possible writer, so the master must fetch a value no older than this
+    /// request.
     pub reads: bool,
-    /// A user's lock on a resource with scopes: nothing of the node's, and `holds` is that lock at the master.
+    /// Set for one owner's scoped lock, which is not cached. `holds` is then that lock's id at the master.
     pub scoped: Option<Scoped>,
 }
 
-/// What a master must know of one user's request on a resource with scopes.
+/// The extra fields of a request for a scoped lock (IBITS or EXTENT).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scoped {
-    /// The lock in its node's own table.
+    /// The lock's id in the requester's local table.
     pub lock: LockId,
-    /// The owner, on the asker's node.
+    /// The owner's id on the requesting node.
     pub holder: u64,
-    /// On whose behalf.
+    /// The transaction, for deadlock detection.
     pub transaction: Transaction,
     /// The flags of the request or conversion.
     pub flags: Flags,
-    /// About what.
+    /// The requested scope.
     pub scope: Scope,
 }
 
-/// What a node gives back of its token.
+/// A node releases or down-converts a lock at its master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drop {
-    /// Of what.
+    /// The resource.
     pub key: Key,
-    /// The token's lock at the master.
+    /// The lock's id at the master.
     pub lock: LockId,
-    /// The mode that it keeps; `None`: nothing.
+    /// The mode that the node keeps; `None` releases the lock.
     pub mode: Option<Mode>,
-    /// The scope that it keeps, if it was not about the whole.
+    /// The scope that the node keeps, for a scoped lock.
     pub scope: Option<Scope>,
     /// The value block, if it was changed, and whether it is valid.
     pub value: Option<([u8; VALUE_BYTES], bool)>,
-    /// The largest fencing token that this node has given.
+    /// The largest fencing token that the sender has issued.
     pub floor: u64,
 }
 
-/// About deadlocks: see the detector. It counts in the era in which it was sent only.
+/// A message of the deadlock detector. Valid only in the era in which it was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Search {
-    /// To the detector: somebody here has waited for long.
+    /// To the detector: a local wait has lasted long enough to start a search.
     Wanted,
-    /// Detector to all: who waits for whom at yours?
+    /// Detector to all nodes: report your wait-for edges.
     Gather {
-        /// The detector's number for this.
+        /// The search round.
         round: u64,
     },
-    /// The answer.
+    /// The reply to `Gather`.
     Waits {
-        /// To which question.
+        /// The round of the `Gather`.
         round: u64,
-        /// Who waits for whom.
+        /// The sender's wait-for edges.
         edges: Vec<Edge>,
     },
-    /// Detector to whoever has said so: are these still there?
+    /// Detector to a reporting node: check whether these edges still exist.
     Confirm {
-        /// The detector's number for this.
+        /// The search round.
         round: u64,
-        /// What it has said.
+        /// Edges that the receiver reported.
         edges: Vec<Edge>,
     },
-    /// The answer: these are.
+    /// The reply to `Confirm`.
     StillWaits {
-        /// To which question.
+        /// The round of the `Confirm`.
         round: u64,
-        /// What is still so.
+        /// The edges that still exist.
         edges: Vec<Edge>,
     },
-    /// Detector to a user's node: refuse this wait, if it still lasts.
+    /// Detector to the victim's node: refuse this wait if it is still pending.
     Victim {
-        /// The user's lock.
+        /// The waiting lock.
         lock: LockId,
-        /// The wait's number.
+        /// The wait's sequence number.
         wait: u64,
     },
 }
 
-/// A message.
+/// A message between lock managers.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
-    /// To the directory: whoever is master, or else me.
+    /// To the directory: forward this request to the master, or make the sender the master.
     Lookup(Ask),
-    /// To the master.
+    /// Requester to master: a lock request.
     Ask(Ask),
-    /// Directory to master: this node asks.
+    /// Directory to master: a request from another node.
     Forward {
-        /// The asker.
+        /// The requester.
         from: NodeId,
-        /// Its life.
+        /// The requester's incarnation.
         life: Incarnation,
-        /// What it wants.
+        /// The request.
         ask: Ask,
     },
-    /// Directory to asker: you are the master.
+    /// Directory to requester: you are now the master.
     Yours {
-        /// The tree.
+        /// The requested resource.
         key: Key,
-        /// Your fencing tokens are larger than this.
+        /// The new master's fencing tokens must exceed this.
         floor: u64,
     },
-    /// Master to asker.
+    /// Master to requester: the request is queued.
     Queued {
-        /// The ask.
+        /// The request id.
         tag: u64,
-        /// For what.
+        /// The resource.
         key: Key,
     },
-    /// Master to asker.
+    /// Master to requester: the request is granted.
     Granted {
-        /// The ask.
+        /// The request id.
         tag: u64,
-        /// For what.
+        /// The resource.
         key: Key,
-        /// The token's lock at the master.
+        /// The lock's id at the master.
         lock: LockId,
-        /// The mode that it has now.
+        /// The granted mode.
         mode: Mode,
-        /// What it is about.
+        /// The granted scope.
         scope: Scope,
         /// A fencing token larger than any before.
         token: u64,
         /// The value block.
         value: Value,
     },
-    /// Master to asker.
+    /// Master to requester: the request is refused.
     Denied {
-        /// The ask.
+        /// The request id.
         tag: u64,
-        /// For what.
+        /// The resource.
         key: Key,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
-    /// Asker to master: that ask is not wanted any more. It is answered all the same.
+    /// Requester to master: cancel a request. The request still gets a reply.
     Cancel {
-        /// The ask.
+        /// The request id.
         tag: u64,
-        /// For what.
+        /// The resource.
         key: Key,
     },
-    /// Master to holder: somebody wants this mode.
+    /// Master to holder: a blocking callback.
     Callback {
-        /// Of what.
+        /// The resource.
         key: Key,
-        /// Your token.
+        /// The blocking lock's id at the master.
         lock: LockId,
-        /// What is wanted.
+        /// The requested mode. For a cached lock, NL withdraws the callback.
         mode: Mode,
-        /// About what.
+        /// The requested scope.
         scope: Scope,
-        /// Say `InUse` if you cannot give way now.
+        /// The request is a trylock: reply `InUse` if the lock cannot be released now.
         tries: bool,
     },
-    /// Holder to master: I cannot give way for that mode now.
+    /// Holder to master: the lock is in use and cannot be released for a trylock.
     InUse {
-        /// Of what.
+        /// The resource.
         key: Key,
-        /// The mode that is wanted.
+        /// The trylock's mode.
         mode: Mode,
     },
-    /// Master to a holder that may change the value block: what is it now?
+    /// Master to a PW or EX holder: send the current value block.
     Fetch {
-        /// Of what.
+        /// The resource.
         key: Key,
-        /// Your token.
+        /// The holder's lock id at the master.
         lock: LockId,
-        /// The master's number for this.
+        /// The fetch id, chosen by the master.
         number: u64,
     },
-    /// Holder to master.
+    /// The reply to `Fetch`.
     Fetched {
-        /// Of what.
+        /// The resource.
         key: Key,
-        /// The master's number for this.
+        /// The fetch id.
         number: u64,
         /// The value block, if it was changed since the master saw it, and whether it is valid.
         value: Option<([u8; VALUE_BYTES], bool)>,
     },
-    /// Holder to master.
+    /// Holder to master: a release or down-conversion.
     Drop(Drop),
-    /// To a node: take the orphans of one of its holders away, or all that it has.
+    /// To a node: drop the orphans of one of its owners, or all its orphans.
     Purge {
-        /// Whose; `None`: all.
+        /// The owner's id; `None` for all owners.
         holder: Option<u64>,
     },
-    /// To the asker: I am not the master.
+    /// To the requester: the sender is not the master.
     NotMaster {
-        /// The ask.
+        /// The request id.
         tag: u64,
-        /// For what.
+        /// The resource.
         key: Key,
     },
-    /// Master to directory: I have no such tree any more.
+    /// Master to directory: remove the entry of an empty tree.
     Release {
-        /// The tree.
+        /// The tree's root.
         key: Key,
-        /// The largest fencing token given.
+        /// The largest fencing token issued.
         floor: u64,
     },
-    /// Directory to master.
+    /// The directory's reply to `Release`.
     Released {
-        /// The tree.
+        /// The tree's root.
         key: Key,
     },
-    /// About deadlocks.
+    /// A step of deadlock detection.
     Search(Search),
-    /// Master to holders: I want to give the tree away. Say nothing more to me about it until you are told who has it.
+    /// Master to holders: the tree is being remastered. Send nothing more about it until `Moved` names its master.
     Moving {
-        /// The tree.
+        /// The tree's root.
         key: Key,
-        /// Who shall have it.
+        /// The intended new master.
         to: NodeId,
-        /// The master's number for this.
+        /// The move id, chosen by the master.
         number: u64,
     },
-    /// Holder to master.
+    /// Holder to master: acknowledges `Moving`. With move id 0, the old master acknowledges `Taken`.
     Noted {
-        /// The tree.
+        /// The tree's root.
         key: Key,
-        /// The master's number for this.
+        /// The move id.
         number: u64,
     },
-    /// Master to the new one: what each node has.
+    /// Old master to new master: the granted locks of the tree.
     Tree {
-        /// The tree.
+        /// The tree's root.
         key: Key,
-        /// Tokens.
+        /// Each node's cached locks.
         tokens: Vec<(NodeId, Copy)>,
-        /// Users' locks with scopes.
+        /// Each node's scoped locks.
         scoped: Vec<(NodeId, ScopedCopy)>,
-        /// All who must be told.
+        /// The nodes that must receive `Moved`.
         nodes: Vec<NodeId>,
-        /// The largest fencing token given.
+        /// The largest fencing token issued.
         floor: u64,
-        /// More messages of it follow.
+        /// More parts follow.
         more: bool,
     },
-    /// New master to directory: I have it.
+    /// New master to directory: the sender now masters the tree.
     Took {
-        /// The tree.
+        /// The tree's root.
         key: Key,
     },
-    /// Directory to new master: I know.
+    /// The directory's reply to `Took`.
     Confirmed {
-        /// The tree.
+        /// The tree's root.
         key: Key,
     },
-    /// New master to the former one: forget it.
+    /// New master to old master: the directory is updated, so forget the tree.
     Taken {
-        /// The tree.
+        /// The tree's root.
         key: Key,
     },
-    /// New master, or one that stays, to holders: your locks of it are known here by these.
+    /// New master to holders, or old master after an aborted move: the ids of your locks at the sender.
     Moved {
-        /// The tree.
+        /// The tree's root.
         key: Key,
-        /// Tokens.
+        /// The receiver's cached locks.
         tokens: Vec<(Key, LockId)>,
-        /// Users' locks with scopes.
+        /// The receiver's scoped locks.
         scoped: Vec<Placed>,
-        /// More messages of it follow.
+        /// More parts follow.
         more: bool,
     },
-    /// To every owner of partitions, in a new era.
+    /// To every partition owner at the start of an era: the sender's recovery report.
     Report(Report),
-    /// Owner to master: a new run of this node's daemon has programs that still hold this.
+    /// Partition owner to master: a restarted daemon reclaims these locks for its clients.
     Declared {
-        /// The node.
+        /// The restarted node.
         node: NodeId,
-        /// The life that has declared it.
+        /// The daemon's new incarnation.
         life: Incarnation,
-        /// Its tokens.
+        /// The reclaimed cached locks.
         tokens: Vec<Copy>,
     },
-    /// Master to the new run: what has become of what was declared.
+    /// Master to a restarted daemon: the result of each reclaim.
     Restored(Vec<Restored>),
-    /// A new life to everybody: what an earlier one had, and was not declared, is nobody's any more.
+    /// A new incarnation to all nodes: reclaiming is over, so purge its predecessor's remaining locks.
     Settled,
-    /// Owner to all: my partitions serve; and these tokens of yours are known here by these locks.
+    /// Partition owner to all nodes: its partitions are recovered, and these are the new ids of the receiver's locks.
     Recovered {
-        /// Trees that have a new master: the sender.
+        /// The receiver's cached locks that the sender now masters.
         trees: Vec<(Key, LockId)>,
-        /// Your users' locks with scopes on them.
+        /// The receiver's scoped locks that the sender now masters.
         scoped: Vec<Placed>,
-        /// This was the last: all is said of this era.
+        /// This is the last part for this era.
         done: bool,
     },
 }

@@ -1,8 +1,8 @@
-//! The six modes of a lock: which go together, and which conversion moves the value block.
+//! The six lock modes: their compatibility, and which conversions transfer the value block.
 //!
 //! ```text
-//!              wanted   NL  CR  CW  PR  PW  EX
-//!  granted  NL           +   +   +   +   +   +       NL  null: holds a place
+//!           requested   NL  CR  CW  PR  PW  EX
+//!  granted  NL           +   +   +   +   +   +       NL  null
 //!           CR           +   +   +   +   +   .       CR  concurrent read
 //!           CW           +   +   +   .   .   .       CW  concurrent write
 //!           PR           +   +   .   +   .   .       PR  protected read
@@ -12,11 +12,11 @@
 //!  strength:   NL < CR < CW, PR < PW < EX            CW and PR: neither covers the other, their meet is CR
 //! ```
 //!
-//! Invariant: the matrix is symmetric, and a stronger mode goes with no more than a weaker one.
+//! Invariant: the matrix is symmetric, and a stronger mode conflicts with every mode that a weaker one does.
 
 use std::fmt;
 
-/// What a lock allows its holder, and thereby forbids others.
+/// A VMS lock mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Mode {
@@ -26,9 +26,9 @@ pub enum Mode {
     CR = 1,
     /// Concurrent write: others may write.
     CW = 2,
-    /// Protected read: nobody writes.
+    /// Protected read: no holder may write.
     PR = 3,
-    /// Protected write: nobody else writes, others read in CR.
+    /// Protected write: others may only read, in CR.
     PW = 4,
     /// Exclusive.
     EX = 5,
@@ -39,7 +39,7 @@ use Mode::{CR, CW, EX, NL, PR, PW};
 /// What a grant does with the value block, if the caller wants it (VALBLK).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueMove {
-    /// Nothing.
+    /// No transfer.
     Stays,
     /// The grant carries the resource's value.
     Read,
@@ -47,7 +47,7 @@ pub enum ValueMove {
     Write,
 }
 
-/// For each mode those that do not go with it.
+/// The incompatible modes of each mode.
 const CONFLICTS: [ModeSet; 6] = [
     ModeSet::of(&[]),
     ModeSet::of(&[EX]),
@@ -66,12 +66,12 @@ impl Mode {
         Mode::ALL.get(usize::try_from(number).ok()?).copied()
     }
 
-    /// The modes that do not go with this one.
+    /// The modes that are incompatible with this one.
     pub const fn conflicts(self) -> ModeSet {
         CONFLICTS[self as usize]
     }
 
-    /// True if two locks on the same thing may have these modes at once.
+    /// True if the two modes are compatible.
     pub const fn goes_with(self, other: Mode) -> bool {
         !self.conflicts().has(other)
     }
@@ -104,13 +104,13 @@ impl Mode {
         matches!(self, PW | EX)
     }
 
-    /// True if a conversion from this mode to `wanted` may be told to queue (QUECVT): it asks for more, or for something else.
+    /// True if a conversion to `wanted` may use QUECVT: the granted mode does not cover it.
     pub const fn may_queue(self, wanted: Mode) -> bool {
         !self.covers(wanted)
     }
 }
 
-/// What a grant of `wanted` moves, for a lock that has `granted` until then (`None`: a new lock).
+/// The value block transfer on a grant of `wanted` to a lock that held `granted` (`None` for a new lock).
 ///
 /// ```text
 ///  granted \ wanted  NL  CR  CW  PR  PW  EX
@@ -137,7 +137,7 @@ pub fn value_move(granted: Option<Mode>, wanted: Mode) -> ValueMove {
 pub struct ModeSet(u8);
 
 impl ModeSet {
-    /// The set of these.
+    /// The set of `modes`.
     pub const fn of(modes: &[Mode]) -> ModeSet {
         let (mut bits, mut at) = (0, 0);
         while at < modes.len() {
@@ -147,37 +147,37 @@ impl ModeSet {
         ModeSet(bits)
     }
 
-    /// True if `mode` is in it.
+    /// True if the set contains `mode`.
     pub const fn has(self, mode: Mode) -> bool {
         self.0 & (1 << mode as u8) != 0
     }
 
-    /// True if nothing is in it.
+    /// True if the set is empty.
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// What is in both.
+    /// The intersection.
     pub const fn and(self, other: ModeSet) -> ModeSet {
         ModeSet(self.0 & other.0)
     }
 
-    /// True if all of `other` is in this one.
+    /// True if `other` is a subset.
     pub const fn has_all(self, other: ModeSet) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Puts `mode` in.
+    /// Adds `mode`.
     pub fn insert(&mut self, mode: Mode) {
         self.0 |= 1 << mode as u8;
     }
 
-    /// Takes `mode` out.
+    /// Removes `mode`.
     pub fn remove(&mut self, mode: Mode) {
         self.0 &= !(1 << mode as u8);
     }
 
-    /// Its modes, strongest first.
+    /// Iterates over the modes, strongest first.
     pub fn strongest_first(self) -> impl Iterator<Item = Mode> {
         Mode::ALL.into_iter().rev().filter(move |mode| self.has(*mode))
     }
@@ -193,7 +193,7 @@ impl fmt::Debug for ModeSet {
 mod tests {
     use super::*;
 
-    /// The matrix as the module's drawing has it.
+    /// The compatibility matrix from the module documentation.
     const DRAWN: [&str; 6] = ["++++++", "+++++.", "+++...", "++.+..", "++....", "+....."];
 
     fn pairs() -> impl Iterator<Item = (Mode, Mode)> {

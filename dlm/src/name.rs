@@ -1,12 +1,12 @@
-//! Resource names: 1 to 64 bytes of anything, held inline.
+//! Resource names: 1 to 64 arbitrary bytes, stored inline.
 //!
-//! Invariant: a `Name` exists only if [`Name::new`] has checked its length, also when its bytes come from a peer.
+//! Invariant: [`Name::new`] has checked the length of every `Name`, including those from peers.
 
 use crate::error::Error;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// Bytes of a name at most.
+/// Maximum length of a resource name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
 /// The name of a resource within its parent, or within its lockspace.
@@ -17,10 +17,10 @@ pub struct Name {
 }
 
 impl Name {
-    /// The name with these bytes.
+    /// Copies `bytes` into a name.
     ///
     /// # Errors
-    /// [`Error::NameLength`] if there are none, or more than 64.
+    /// [`Error::NameLength`] if `bytes` is empty or longer than 64.
     pub fn new(bytes: &[u8]) -> Result<Name, Error> {
         if bytes.is_empty() || bytes.len() > NAME_BYTES_MAX {
             return Err(Error::NameLength { length: bytes.len() });
@@ -30,7 +30,7 @@ impl Name {
         Ok(name)
     }
 
-    /// Its bytes.
+    /// The name's bytes, without padding.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.length)]
     }
@@ -38,7 +38,7 @@ impl Name {
 
 impl PartialEq for Name {
     fn eq(&self, other: &Name) -> bool {
-        // Behind the name there are zeros: whole registers are compared, without a look at how long it is.
+        // The padding is zero, so the whole fixed-size array can be compared in registers.
         self.length == other.length && self.bytes == other.bytes
     }
 }

@@ -1,16 +1,16 @@
-//! One node's part in the locks of the cluster: its users, the directory of its partitions, the trees that it is master of.
+//! The pure state machine of one node: its local lock table, its directory partitions, and the resource trees that it masters.
 //!
 //! ```text
-//!  Event::User ------> users.rs    the node's own table: users against a *ward*, which has what the rest of the cluster may have
+//!  Event::User ------> local_table.rs    local owners compete with a proxy lock, which stands for the rest of the cluster
 //!                        |  ^
-//!               Lookup,  |  |  Granted, Callback                   all messages, also those to itself, go through `post`
+//!               Lookup,  |  |  Granted, Callback            all messages, including those to this node, go through `send`
 //!               Ask,Drop v  |
-//!  Event::Message --> directory.rs --Forward--> master.rs  a table of tokens: its owners are nodes
+//!  Event::Message --> directory.rs --Forward--> master.rs   the master table, whose lock owners are nodes
 //!  Event::View -----> recovery.rs
 //! ```
 //!
-//! Invariants: a token's mode as its holder knows it is never stronger than at its master: it is lowered here first and raised there first. So
-//! whatever copies survive are compatible with each other. A tree has one master in one era.
+//! Invariants: a cached lock's mode is never stronger at its holder than at its master, because it is lowered at the holder first
+//! and raised at the master first. The holders that survive a failure are therefore compatible. A tree has one master per era.
 
 mod asks;
 mod canary;
@@ -64,62 +64,62 @@ use std::time::Duration;
 use tokens::Token;
 use tries::Tries;
 
-/// Settings of a node.
+/// Settings of a node's lock manager.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The node.
+    /// The local node's id.
     pub node: NodeId,
-    /// This life of it.
+    /// The incarnation of this run of the daemon.
     pub life: Incarnation,
-    /// Settings of its tables.
+    /// Settings of the local table and the master table.
     pub table: event::Config,
-    /// Tokens kept for users to come, at most.
+    /// Maximum number of idle cached locks.
     pub tokens_idle_max: usize,
-    /// Empty trees kept, at most.
+    /// Maximum number of empty trees that stay mastered here.
     pub trees_idle_max: usize,
-    /// Lockspaces whose locks guard shared storage, besides those whose number says so ([`Lockspace::guards`]).
+    /// Lockspaces that guard shared storage, in addition to those whose id has the guard bit ([`Lockspace::guards`]).
     pub guarded: BTreeSet<Lockspace>,
-    /// After so long a node that was declared DOWN can touch nothing any more.
+    /// How long after being declared DOWN a node may still access storage.
     pub lease: Duration,
-    /// When a tree goes to another node.
+    /// When a tree moves to another master.
     pub remaster: Remaster,
 }
 
-/// What a node is told.
+/// An input to a node's state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A new view: every one in its order, none left out.
+    /// A new membership view. Views must be applied in order, with none skipped.
     View {
-        /// Its number.
+        /// The view's epoch.
         epoch: Epoch,
-        /// Who is in it.
+        /// The view's members.
         members: Vec<Member>,
     },
-    /// A message came.
+    /// A message from a peer.
     Message(Envelope),
-    /// A user of this node (whose owner names this node).
+    /// An operation of a lock owner on this node.
     User(event::Event),
-    /// Time has passed.
+    /// A timer tick.
     Tick,
-    /// Time has passed, and this node may grant nothing (it has no lease): what its own users wait for ends at its deadline.
+    /// A tick while the node has no lease and may grant nothing: local waits still time out.
     Expire,
 }
 
-/// What must be done.
+/// An output of a node's state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Send this.
+    /// Send a message to a peer.
     Send {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message.
         envelope: Envelope,
     },
-    /// Tell a user.
+    /// Deliver an effect to a local lock owner.
     User(event::Effect),
 }
 
-/// A node.
+/// The lock manager state of one node.
 #[derive(Clone, Debug)]
 pub struct Node {
     config: Config,
@@ -151,20 +151,20 @@ pub struct Node {
     recovery: Recovery,
     restart: Restart,
     notes: Notes,
-    /// Messages to this node itself, and of eras to come.
+    /// Messages from this node to itself. `early` holds messages from future eras.
     inbox: VecDeque<Envelope>,
     early: Vec<Envelope>,
     out: Vec<Effect>,
     detector: Detector,
     canary: Canary,
-    /// What the users' table says, for a moment.
+    /// A reusable buffer for the local table's effects.
     scratch: Vec<event::Effect>,
-    /// What the table of tokens says.
+    /// A reusable buffer for the master table's effects.
     said: Vec<event::Effect>,
 }
 
 impl Node {
-    /// A node that knows nothing yet; it serves after its first view.
+    /// Creates an empty node, which serves requests after its first view.
     ///
     /// # Errors
     /// [`Error::Limit`]: see [`Table::new`].
@@ -172,7 +172,7 @@ impl Node {
         let seed = config.table.seed;
         Ok(Node {
             users: Table::new(config.table)?,
-            // An owner there is a whole node.
+            // In the master table one owner is a whole node, so lift the per-owner limit.
             table: Table::new(event::Config { locks_per_owner: config.table.locks_max, ..config.table })?,
             now: Time::default(),
             cluster: Cluster::default(),
@@ -211,7 +211,7 @@ impl Node {
         })
     }
 
-    /// Applies one event; what must be done is added to `effects`, in order.
+    /// Applies one event and appends the resulting effects to `effects`, in order.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         self.now = now;
         match event {
@@ -227,7 +227,7 @@ impl Node {
         effects.append(&mut self.out);
     }
 
-    /// When [`Event::Tick`] has something to do.
+    /// When the next [`Event::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Time> {
         let held = self.recovery.held_until();
         let look_at = self.detector.look_at();
@@ -245,32 +245,32 @@ impl Node {
         self.cluster.era()
     }
 
-    /// The node in whose directory a tree is looked up.
+    /// The directory node of a tree.
     pub fn directory_of(&self, key: &Key) -> Option<NodeId> {
         self.cluster.owner(partition(key))
     }
 
-    /// The life of a node that lives, as far as this one knows: what is sent to the node is for that life alone.
+    /// The incarnation of a live node in the current view. Messages to the node are for that incarnation only.
     pub fn life_of(&self, node: NodeId) -> Option<Incarnation> {
         self.cluster.life(node)
     }
 
-    /// All nodes that live, as far as this one knows.
+    /// The live nodes in the current view.
     pub fn live(&self) -> Vec<NodeId> {
         self.cluster.live()
     }
 
-    /// How long a try waits for other nodes at most.
+    /// The longest time that a trylock waits for other nodes.
     pub(crate) fn try_within(&self) -> Duration {
         self.config.table.try_within
     }
 
-    /// The node's own users' locks (and the wards, whose owner is on node 0).
+    /// The local table: local owners' locks, and the proxy locks, whose owners are on node 0.
     pub fn users(&self) -> &Table {
         &self.users
     }
 
-    /// What this node knows of a tree, as text: for whoever looks into why somebody waits.
+    /// Dumps this node's state for a resource, to debug a stuck wait.
     pub fn describe(&self, key: &Key) -> String {
         let users = self.users.locks().filter(|lock| self.users.key_of(lock.lock) == Some(*key));
         format!(

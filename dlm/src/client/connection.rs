@@ -1,6 +1,6 @@
-//! A program's connection: calls that wait for their reply, and notices as they come.
+//! A client connection: synchronous calls and asynchronous notices.
 //!
-//! Invariant: the descriptors are closed on exec, unless the program says otherwise.
+//! Invariant: the descriptors are close-on-exec unless the client makes them inheritable.
 
 use super::line::{self, Line};
 use super::link::{Fetched, Link};
@@ -12,49 +12,49 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Names the socket of the lock manager, in a program's environment.
+/// The environment variable that holds the path of the lock manager's socket.
 pub const SOCKET_VARIABLE: &str = "SSI_DLM_SOCKET";
-/// Where the socket is inside a cluster's view.
+/// The socket's path inside the cluster's process view.
 const VIEW_SOCKET: &str = "/run/ssi/admin/dlm.sock";
 
-/// The socket that a program uses if it is told nothing: `SSI_DLM_SOCKET`, or the view's.
+/// The default socket path: `SSI_DLM_SOCKET` if set, else the path inside the cluster's process view.
 pub fn default_socket() -> PathBuf {
     let named = std::env::var_os(SOCKET_VARIABLE).filter(|name| !name.is_empty());
     named.map_or_else(|| VIEW_SOCKET.into(), PathBuf::from)
 }
 
-/// Both ends of a program's conversation.
+/// A client's connection to the lock manager of its node.
 pub struct Connection {
-    /// For calls.
+    /// Sends calls and receives their replies.
     pub calls: Calls,
-    /// For what is told.
+    /// Receives completions and blocking callbacks.
     pub notices: Notices,
 }
 
-/// The first socket: one call at a time.
+/// The call socket. One call is in flight at a time.
 pub struct Calls {
     link: Arc<Link>,
     line: Arc<Line>,
     last_tag: u64,
 }
 
-/// The second socket: it is readable when there is something to tell.
+/// The notice socket. It is readable when a notice is pending.
 pub struct Notices {
     link: Arc<Link>,
     line: Arc<Line>,
 }
 
 impl Connection {
-    /// Connects to the lock manager at `socket`. When that one ends, the connection ends.
+    /// Connects to the lock manager at `socket`. The connection ends when that daemon exits.
     ///
     /// # Errors
-    /// [`Error::NoServer`], or [`Error::Broken`] if it speaks something else.
+    /// [`Error::NoServer`], or [`Error::Broken`] on a protocol mismatch.
     pub fn connect(socket: &Path) -> Result<Connection, Error> {
         Ok(Connection::of(Link::new(line::open_first(socket)?, socket, false)))
     }
 
-    /// Connects to the lock manager at `socket`, and again to the next one, when that one ends: the program waits until it is there, and keeps what it has.
-    /// A thread sees to it, whatever the program does meanwhile.
+    /// Connects to the lock manager at `socket`. If the daemon restarts, a background thread reconnects and reclaims the client's
+    /// locks; calls block meanwhile.
     ///
     /// # Errors
     /// As [`Connection::connect`]; [`Error::Thread`].
@@ -70,12 +70,12 @@ impl Connection {
         Connection { calls, notices: Notices { link, line } }
     }
 
-    /// As [`Calls::close`].
+    /// Closes the connection and waits until the server has released its locks.
     pub fn close(self) {
         self.calls.close();
     }
 
-    /// Lets programs that this one executes inherit the conversation: with it goes what was locked, if this one is gone.
+    /// Lets executed programs inherit the sockets, so that the locks last until the last of those processes exits.
     ///
     /// # Errors
     /// As fcntl(2).
@@ -85,16 +85,16 @@ impl Connection {
 }
 
 impl Calls {
-    /// Ends the conversation, also for processes that have inherited it, and waits until the server has taken the locks away.
+    /// Closes the connection, also for processes that inherited it, and waits until the server has released the locks.
     pub fn close(self) {
         let line = self.link.end();
         if line.calls.shutdown(std::net::Shutdown::Write).is_ok() {
-            // Whatever comes, or goes wrong: this is the end.
+            // Drain until EOF or an error.
             while let Ok(1..) = (&line.calls).read(&mut [0; 512]) {}
         }
     }
 
-    /// The program wants nothing more: the connection is not made again.
+    /// Marks the session as ended, so that it does not reconnect.
     pub fn end(&self) {
         self.link.end();
     }
@@ -105,7 +105,7 @@ impl Calls {
         self.last_tag
     }
 
-    /// Calls, and waits for the reply, which is at once. If the answer has several replies, they come as one.
+    /// Sends a call and waits for its immediate reply. A multi-part reply is merged into one.
     ///
     /// # Errors
     /// [`Error::Refused`], or [`Error::Broken`] if the server is gone.
@@ -122,7 +122,7 @@ impl Calls {
         }
     }
 
-    /// Has `hook` called with the new second socket each time when the connection was made again.
+    /// Registers `hook`, which is called with the new notice socket after each reconnect.
     pub fn on_renewal(&self, hook: impl Fn(BorrowedFd<'_>) + Send + 'static) {
         self.link.on_renewal(Box::new(hook));
     }
@@ -131,13 +131,13 @@ impl Calls {
 impl Drop for Calls {
     fn drop(&mut self) {
         let line = self.link.end();
-        // It may be gone already.
+        // The socket may be closed already.
         let _ = line.calls.shutdown(std::net::Shutdown::Write);
     }
 }
 
 impl Notices {
-    /// The next notice; waits for it. `None`: the server is gone, and every lock of this connection with it.
+    /// Blocks for the next notice. `None` means that the server is gone and all locks of this connection are lost.
     ///
     /// # Errors
     /// [`Error::Broken`].
@@ -157,7 +157,7 @@ impl Notices {
         }
     }
 
-    /// The next notice, if one is there.
+    /// Returns the next notice without blocking.
     ///
     /// # Errors
     /// [`Error::Broken`], also if the server is gone.

@@ -1,6 +1,6 @@
-//! The two sockets of one conversation with one run of the lock manager.
+//! The call socket and the notice socket of one connection to one run of the daemon.
 //!
-//! Invariant: a call has its reply before the next one is made: whoever has the line for a call has it alone.
+//! Invariant: calls are serialized. A call receives its reply before the next is sent.
 
 use super::status;
 use super::wire::{Call, Notice, Reply, SERVICE, VERSION, What};
@@ -17,10 +17,10 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long the lock manager may take for a reply: it answers at once, whoever holds what.
+/// The server replies immediately, even if the requested lock is contended.
 const REPLY_WITHIN: Duration = Duration::from_secs(30);
 
-/// A conversation.
+/// The two sockets and their read buffers.
 pub struct Line {
     pub calls: UnixStream,
     pub notices: UnixStream,
@@ -28,30 +28,30 @@ pub struct Line {
     told: Mutex<FrameReader>,
 }
 
-/// A lock manager that has ended is begun anew by its keeper within this.
+/// The supervisor restarts an exited daemon within this time.
 const AGAIN_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
-/// What a socket says whose server has just ended. One that was never there says something else.
+/// Errors from a socket whose server has just exited. A server that never ran gives a different error.
 const MOMENTARY: [ErrorKind; 3] =
     [ErrorKind::ConnectionRefused, ErrorKind::ConnectionReset, ErrorKind::UnexpectedEof];
 
 /// Connects to the lock manager at `socket`.
 ///
 /// # Errors
-/// [`Error::NoServer`], or [`Error::Broken`] if it speaks something else.
+/// [`Error::NoServer`], or [`Error::Broken`] on a protocol mismatch.
 pub fn open(socket: &Path) -> Result<Line, Error> {
     let no_server = |source| Error::NoServer { path: socket.into(), source };
     let calls = UnixStream::connect(socket).map_err(no_server)?;
     calls.set_read_timeout(Some(REPLY_WITHIN)).map_err(no_server)?;
     let said = send(&calls, &encode_frame(&ServiceHello { service: SERVICE.into(), version: VERSION }));
     let mut replies = FrameReader::default();
-    // Who has no place for us says so before it hears us, and hangs up.
+    // A full server refuses and hangs up before reading the hello, so report its refusal before any send error.
     let notices = welcome(&calls, &mut replies)?.into();
     said?;
     Ok(Line { calls, notices, replies: Mutex::new(replies), told: Mutex::default() })
 }
 
-/// As [`open`], for a program that begins: a lock manager that has ended a moment ago is there again in another one.
+/// As [`open`], but retries while the daemon is restarting. For a client's first connection.
 ///
 /// # Errors
 /// As [`open`].
@@ -69,7 +69,7 @@ pub fn open_first(socket: &Path) -> Result<Line, Error> {
     }
 }
 
-/// The server's first word, and the descriptor that comes with it.
+/// Reads the server's first reply and returns the notice socket that it carries.
 fn welcome(calls: &UnixStream, replies: &mut FrameReader) -> Result<OwnedFd, Error> {
     let broken = |source: rustix::io::Errno| Error::Broken(source.into());
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -98,7 +98,7 @@ fn welcome(calls: &UnixStream, replies: &mut FrameReader) -> Result<OwnedFd, Err
 }
 
 impl Line {
-    /// Calls, and waits for the reply. If the answer has several replies, they come as one.
+    /// Sends a call and waits for its reply. A multi-part reply is merged into one.
     ///
     /// # Errors
     /// [`Error::Refused`], or [`Error::Broken`] if the server is gone.
@@ -140,10 +140,10 @@ impl Line {
         }
     }
 
-    /// The next notice, if one is there.
+    /// Returns the next notice without blocking.
     ///
     /// # Errors
-    /// [`Error::Broken`]; if the server is gone: UnexpectedEof.
+    /// [`Error::Broken`], with `UnexpectedEof` if the server is gone.
     pub fn notice(&self) -> Result<Option<Notice>, Error> {
         let mut told = self.told.lock();
         let mut buffer = [0; 4 << 10];

@@ -1,11 +1,13 @@
-//! What a program must say to a lock manager that has begun anew: what it holds, what it waits for, what was under way. Pure: calls, replies and notices in.
+//! Tracks a client's granted locks and unfinished calls, to reclaim them after a daemon restart. Pure: calls, replies and notices
+//! in.
 //!
 //! ```text
-//!  called --> under way --replied--> accepted --Completion--> (none)
-//!                |  the connection ends before the reply: called again       | the connection ends: told again (waits, conversions, cancels), or done (unlocks)
+//!  call --> in flight --reply--> accepted --Completion--> (none)
+//!              |                    | disconnect: requests, conversions and cancels are replayed; unlocks count as done
+//!              | disconnect: the caller resends
 //! ```
 //!
-//! Invariant: what is declared is what the program may rely on, whatever has become of what was under way.
+//! Invariant: the client may rely on each reclaimed mode, whether or not the old daemon carried out the unfinished calls.
 
 use super::status;
 use super::wire::{Call, Completion, Convert, Declare, Lock, Notice, Told, What};
@@ -14,43 +16,42 @@ use crate::flags::Flags;
 use crate::mode::{Mode, ValueMove, value_move};
 use std::collections::BTreeMap;
 
-/// A value block that is known.
+/// A value block, if the client knows its current contents.
 type Known = Option<[u8; VALUE_BYTES]>;
 
-/// A lock that is granted.
 #[derive(Clone, Debug)]
 struct Held {
-    /// How it was asked for.
+    /// The original request.
     lock: Lock,
     mode: Mode,
     value: Known,
     token: u64,
 }
 
-/// A call that has not come to its end.
+/// A call that has not completed.
 #[derive(Clone, Debug)]
 struct Under {
     what: What,
-    /// Its lock; 0: a new one that has no number yet.
+    /// 0 for a new lock that has no id yet.
     lkid: u32,
     is_accepted: bool,
 }
 
-/// All of one connection.
+/// The granted locks and unfinished calls of one connection.
 #[derive(Debug, Default)]
 pub struct Memory {
     held: BTreeMap<u32, Held>,
     under: BTreeMap<u64, Under>,
 }
 
-/// What follows from the end of a connection.
+/// The calls and completions that restore a session after a reconnect.
 #[derive(Debug, Default, PartialEq)]
 pub struct Plan {
-    /// To be said before anything else.
+    /// Sent first, between `Resume` and `Resumed`.
     pub declares: Vec<Call>,
-    /// To be said then.
+    /// Sent after `Resumed`.
     pub repeats: Vec<Call>,
-    /// What the program is told: it is done.
+    /// Completions to deliver locally: unlocks that count as done.
     pub done: Vec<Notice>,
 }
 
@@ -59,7 +60,7 @@ fn known(bytes: &[u8]) -> Known {
 }
 
 impl Memory {
-    /// A call is made.
+    /// Records a call that is about to be sent.
     pub fn called(&mut self, tag: u64, what: &What) {
         let lkid = match what {
             What::Lock(_) => 0,
@@ -71,19 +72,19 @@ impl Memory {
         self.under.insert(tag, Under { what: what.clone(), lkid, is_accepted: false });
     }
 
-    /// It was accepted, as being about this lock.
+    /// Records that the server accepted a call for lock `lkid`.
     pub fn accepted(&mut self, tag: u64, lkid: u32) {
         if let Some(under) = self.under.get_mut(&tag) {
             (under.is_accepted, under.lkid) = (true, lkid);
         }
     }
 
-    /// It was refused at once.
+    /// Forgets a call that the server refused in its reply.
     pub fn refused(&mut self, tag: u64) {
         self.under.remove(&tag);
     }
 
-    /// Everything that the connection has is gone without a word, if that is what was asked for.
+    /// Forgets all locks and calls if `what` dropped this connection's own locks, which sends no completions.
     pub fn forget_purged(&mut self, what: &What) {
         let is_own = match what {
             What::Purge(purge) => purge.pid == std::process::id(),
@@ -95,12 +96,12 @@ impl Memory {
         }
     }
 
-    /// True if the call has not come to its end.
+    /// True if the call has not completed.
     pub fn has(&self, tag: u64) -> bool {
         self.under.contains_key(&tag)
     }
 
-    /// The program is told something.
+    /// Applies a notice from the server.
     pub fn told(&mut self, notice: &Notice) {
         let Some(Told::Completion(end)) = &notice.told else { return };
         let Some(under) = self.under.remove(&end.tag) else { return };
@@ -136,16 +137,16 @@ impl Memory {
         held.mode = mode;
     }
 
-    /// The lock of an unlock that has not come to its end.
+    /// The target lock, if the call is an unfinished unlock.
     fn is_unlock(&self, tag: u64) -> Option<u32> {
         let under = self.under.get(&tag)?;
         matches!(under.what, What::Unlock(_)).then_some(under.lkid)
     }
 
-    /// What is to be said to the next lock manager.
+    /// Builds the calls to send to the restarted daemon.
     pub fn plan(&mut self) -> Plan {
         let mut plan = Plan::default();
-        // What is being unlocked is nobody's any more, whether that was carried out or not.
+        // A lock being unlocked is not reclaimed, whether or not the daemon carried out the unlock.
         let unlocks: Vec<(u64, u32)> =
             self.under.keys().filter_map(|tag| Some((*tag, self.is_unlock(*tag)?))).collect();
         for (tag, lkid) in unlocks {
@@ -162,7 +163,7 @@ impl Memory {
                 continue;
             };
             let left = held.mode.meet(wanted);
-            // Whether it was carried out or not: what it writes is the value from now on, as nobody else can have written since.
+            // Carried out or not, the conversion's value is now current: no other owner can have written since.
             let wrote = written(held.mode, left, convert).filter(|_| left == wanted);
             held.value = wrote.unwrap_or(held.value).filter(|_| left >= Mode::CW);
             held.mode = left;
@@ -181,7 +182,7 @@ impl Memory {
         plan
     }
 
-    /// Parents before those below them.
+    /// Adds a reclaim for each granted lock, parents before children.
     fn declare_held(&self, plan: &mut Plan) {
         let mut left: Vec<u32> = self.held.keys().copied().collect();
         while !left.is_empty() {
@@ -202,12 +203,12 @@ impl Memory {
     }
 }
 
-/// The value that comes with a completion, if it is valid and stays so under this mode.
+/// The completion's value block, if it is valid and `mode` keeps other owners from changing it.
 fn read(end: &Completion, mode: Mode) -> Known {
     known(&end.value).filter(|_| mode >= Mode::CW && end.flags & status::VALUE_NOT_VALID == 0)
 }
 
-/// What a conversion writes, if it writes: nothing that is known, if it says that the value is not valid.
+/// The value that a conversion writes. `None`: no write. `Some(None)`: the value is invalidated or unknown.
 fn written(from: Mode, to: Mode, convert: &Convert) -> Option<Known> {
     let flags = Flags(convert.flags);
     if value_move(Some(from), to) != ValueMove::Write {

@@ -1,4 +1,4 @@
-//! How something ended, as a number: libdlm's, which are Linux's errors and three of its own.
+//! Status codes and completion flags. They are libdlm's: Linux errno values and three codes of its own.
 
 use crate::event::Refusal;
 
@@ -8,49 +8,49 @@ pub const OK: u32 = 0;
 pub const NOT_PERMITTED: u32 = 1;
 /// No such lock, lockspace or orphan (ENOENT).
 pub const NOT_THERE: u32 = 2;
-/// NOQUEUE, and it cannot be granted at once (EAGAIN).
+/// A NOQUEUE request cannot be granted immediately (EAGAIN).
 pub const AGAIN: u32 = 11;
 /// A limit is reached (ENOMEM).
 pub const NO_ROOM: u32 = 12;
-/// The mode bits of the lockspace forbid it (EACCES).
+/// The lockspace's permission bits deny access (EACCES).
 pub const NO_ACCESS: u32 = 13;
-/// The lock is waiting or converting; the lockspace has locks (EBUSY).
+/// The lock is waiting or converting, or the lockspace has locks (EBUSY).
 pub const BUSY: u32 = 16;
-/// The lockspace is there already (EEXIST).
+/// The lockspace already exists (EEXIST).
 pub const EXISTS: u32 = 17;
-/// The lockspace has been taken away (ENODEV).
+/// The lockspace was removed (ENODEV).
 pub const NO_SPACE: u32 = 19;
-/// Contradictory (EINVAL).
+/// Invalid or contradictory arguments (EINVAL).
 pub const INVALID: u32 = 22;
-/// The lock manager's disk is full, so it could not know the program again after a restart (ENOSPC).
+/// The daemon's disk is full, so the client could not reclaim its locks after a restart (ENOSPC).
 pub const NOT_KEPT: u32 = 28;
-/// It would wait for ever (EDEADLK).
+/// The request was chosen as a deadlock victim (EDEADLK).
 pub const DEADLOCK: u32 = 35;
 /// The node has no quorum, and may grant nothing (ENOLCK).
 pub const NO_QUORUM: u32 = 37;
-/// There are locks below it (ENOTEMPTY).
+/// The lock has child locks (ENOTEMPTY).
 pub const HAS_CHILDREN: u32 = 39;
 /// The connection to the lock manager is gone, and the locks with it (ENOTCONN).
 pub const GONE: u32 = 107;
-/// Its deadline passed (ETIMEDOUT).
+/// The request timed out (ETIMEDOUT).
 pub const TIMED_OUT: u32 = 110;
 /// The lock is being unlocked already (EINPROGRESS).
 pub const UNLOCKING: u32 = 115;
-/// It was cancelled (libdlm's ECANCEL).
+/// The request was cancelled (libdlm's ECANCEL).
 pub const CANCELLED: u32 = 0x1_0001;
-/// It is unlocked (libdlm's EUNLOCK).
+/// The unlock completed (libdlm's EUNLOCK).
 pub const UNLOCKED: u32 = 0x1_0002;
-/// It is under way (libdlm's EINPROG).
+/// The request is in progress (libdlm's EINPROG).
 pub const UNDER_WAY: u32 = 0x1_0003;
 
-/// In the flags of a completion: the former mode was given up meanwhile.
+/// Completion flag: the lock was demoted to NL while it waited.
 pub const DEMOTED: u32 = 0x01;
-/// In the flags of a completion: the value block is not valid.
+/// Completion flag: the value block is not valid.
 pub const VALUE_NOT_VALID: u32 = 0x02;
-/// In the flags of a completion: granted in the other mode.
+/// Completion flag: granted in the alternate mode (ALTPR, ALTCW).
 pub const OTHER_MODE: u32 = 0x04;
 
-/// The number for a refusal.
+/// The status code of a refusal.
 pub fn of(why: Refusal) -> u32 {
     match why {
         Refusal::Again => AGAIN,
@@ -65,7 +65,7 @@ pub fn of(why: Refusal) -> u32 {
     }
 }
 
-/// What a number means, in words.
+/// The message for a status code.
 pub fn words(status: u32) -> &'static str {
     match status {
         OK => "granted",

@@ -1,356 +1,356 @@
-//! The messages on the local sockets, each in one of `base`'s frames.
+//! Protobuf messages of the local sockets, one per `base` frame.
 //!
-//! Invariant: numbers of modes, flags and statuses are libdlm's.
+//! Invariant: modes, flags and status codes have libdlm's values.
 
-/// The conversation's name in the hello.
+/// The service name in the hello.
 pub const SERVICE: &str = "locks";
-/// The version that both ends say in their hello.
+/// The protocol version in the hello.
 pub const VERSION: u32 = 1;
-/// Bytes of a lockspace's name at most.
+/// Maximum length of a lockspace name, in bytes.
 pub const SPACE_BYTES_MAX: usize = 64;
 
-/// What a program asks.
+/// A client's request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Call {
-    /// The program's name for this call: comes back in its reply and its completion.
+    /// Chosen by the client; echoed in the reply and the completion.
     #[prost(uint64, tag = "1")]
     pub tag: u64,
-    /// What.
+    /// The operation to perform.
     #[prost(oneof = "What", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
     pub what: Option<What>,
 }
 
-/// The calls.
+/// The operation of a call.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum What {
-    /// Makes this connection a holder in a lockspace. Once a connection.
+    /// Opens a lockspace. Allowed once per connection.
     #[prost(message, tag = "2")]
     Open(Open),
-    /// Takes a lockspace away; what this connection holds goes first.
+    /// Removes a lockspace, after releasing this connection's locks.
     #[prost(message, tag = "3")]
     Release(Release),
-    /// A new lock.
+    /// Requests a new lock.
     #[prost(message, tag = "4")]
     Lock(Lock),
-    /// Another mode.
+    /// Converts a lock to another mode.
     #[prost(message, tag = "5")]
     Convert(Convert),
-    /// A lock goes.
+    /// Releases a lock.
     #[prost(message, tag = "6")]
     Unlock(Unlock),
-    /// What this lock waits for is to end, as cancelled.
+    /// Cancels the pending request or conversion of this lock.
     #[prost(uint32, tag = "7")]
     Cancel(u32),
-    /// What this lock waits for is to end, as the victim of a deadlock.
+    /// Fails the pending request or conversion of this lock as a deadlock victim.
     #[prost(uint32, tag = "8")]
     DeadlockCancel(u32),
-    /// Locks go: this connection's, or orphans.
+    /// Drops this connection's locks, or orphans.
     #[prost(message, tag = "9")]
     Purge(Purge),
-    /// All locks of all programs in the cluster.
+    /// Lists the locks of all clients in the cluster.
     #[prost(message, tag = "10")]
     List(()),
-    /// Who waits for whom in a circle, in the whole cluster.
+    /// Lists the wait-for cycles in the cluster.
     #[prost(message, tag = "11")]
     Waits(()),
-    /// In place of `Open`, after the lock manager has begun anew: this connection goes on where the one with this ticket ended.
+    /// Replaces `Open` after a daemon restart: resumes the session that has this ticket.
     #[prost(uint64, tag = "12")]
     Resume(u64),
-    /// Between `Resume` and `Resumed`: a lock that the program has, or still waits for. Nothing completes that was granted before.
+    /// Between `Resume` and `Resumed`: reclaims a granted or waiting lock. A granted lock gets no completion.
     #[prost(message, tag = "13")]
     Declare(Declare),
-    /// All that there is has been declared.
+    /// All locks have been reclaimed.
     #[prost(message, tag = "14")]
     Resumed(()),
-    /// Which node this is, and whether it may grant locks at all.
+    /// Queries the node's id and whether it may grant locks.
     #[prost(message, tag = "15")]
     About(()),
-    /// The process that has this connection's locks from now on, for lists: as it sees its number itself.
+    /// Sets the pid that listings show for this connection, in the client's own pid namespace.
     #[prost(uint32, tag = "16")]
     Process(u32),
 }
 
-/// A lock that was there before the lock manager began anew.
+/// Reclaims a lock that the client had before the daemon restarted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Declare {
-    /// Its number.
+    /// The lock id that the client knows.
     #[prost(uint32, tag = "1")]
     pub lkid: u32,
-    /// How it was asked for; if it is granted: its mode now.
+    /// The original request, with the current mode if the lock is granted.
     #[prost(message, optional, tag = "2")]
     pub lock: Option<Lock>,
-    /// It is granted; otherwise it waits, and completes with this call's tag.
+    /// False if the lock still waits; it then completes with this call's tag.
     #[prost(bool, tag = "3")]
     pub granted: bool,
-    /// The value block, if the program has read or written it in CW or more, and has not had less since: 32 bytes.
+    /// The 32-byte value block, if the client read or wrote it in CW or higher and has not converted below CW since.
     #[prost(bytes = "vec", tag = "4")]
     pub value: Vec<u8>,
-    /// The token of its last grant.
+    /// The fencing token of the last grant.
     #[prost(uint64, tag = "5")]
     pub token: u64,
 }
 
-/// A lockspace is wanted.
+/// Opens or creates a lockspace.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Open {
-    /// Its name, 1 to 64 bytes.
+    /// The lockspace name, 1 to 64 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub name: Vec<u8>,
-    /// Make it, if it is not there.
+    /// Create the lockspace if it does not exist.
     #[prost(bool, tag = "2")]
     pub create: bool,
-    /// With `create`: only if this node has not made it.
+    /// With `create`: fail if it was already created on this node.
     #[prost(bool, tag = "3")]
     pub exclusive: bool,
-    /// With `create`: who may use it, as a file's mode; read and write are needed.
+    /// With `create`: permission bits as for a file. Access needs both read and write.
     #[prost(uint32, tag = "4")]
     pub mode: u32,
-    /// The program's process id as it sees it itself, for lists.
+    /// The client's pid in its own pid namespace, for listings.
     #[prost(uint32, tag = "5")]
     pub pid: u32,
-    /// The program will come back if the lock manager begins anew: it wants a ticket.
+    /// The client will resume after a daemon restart, and needs a ticket.
     #[prost(bool, tag = "6")]
     pub keeps: bool,
 }
 
-/// A lockspace is to go.
+/// Removes a lockspace.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Release {
-    /// Its name.
+    /// The lockspace name.
     #[prost(bytes = "vec", tag = "1")]
     pub name: Vec<u8>,
-    /// Even if others have locks in it: they lose them.
+    /// Remove it even if other clients have locks in it, which they lose.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
 
-/// A new lock is wanted.
+/// Requests a new lock.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Lock {
-    /// The resource, 1 to 64 bytes.
+    /// The resource name, 1 to 64 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub name: Vec<u8>,
-    /// The mode's number.
+    /// The requested mode, as libdlm's number.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
-    /// Flags.
+    /// Bits of `Flags`.
     #[prost(uint32, tag = "3")]
     pub flags: u32,
-    /// A granted lock of this connection, above it; 0: none.
+    /// The parent lock, granted to this connection; 0 for none.
     #[prost(uint32, tag = "4")]
     pub parent: u32,
-    /// Milliseconds until it gives up waiting; 0: never.
+    /// The timeout in milliseconds; 0 for none.
     #[prost(uint64, tag = "5")]
     pub timeout_ms: u64,
-    /// On whose behalf, for deadlocks; 0: nobody who holds anything else.
+    /// The transaction, for deadlock detection; 0 makes the lock a transaction of its own.
     #[prost(uint64, tag = "6")]
     pub transaction: u64,
 }
 
-/// Another mode is wanted.
+/// Converts a lock to another mode.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Convert {
-    /// The lock.
+    /// The lock to convert.
     #[prost(uint32, tag = "1")]
     pub lkid: u32,
-    /// The mode's number.
+    /// The new mode, as libdlm's number.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
-    /// Flags.
+    /// Bits of `Flags`.
     #[prost(uint32, tag = "3")]
     pub flags: u32,
-    /// What the value block becomes: nothing, or 32 bytes.
+    /// The value block to write: 32 bytes, or empty.
     #[prost(bytes = "vec", tag = "4")]
     pub value: Vec<u8>,
-    /// Milliseconds until it gives up waiting; 0: never.
+    /// The timeout in milliseconds; 0 for none.
     #[prost(uint64, tag = "5")]
     pub timeout_ms: u64,
 }
 
-/// A lock is to go.
+/// Releases a lock.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Unlock {
-    /// The lock.
+    /// The lock to release.
     #[prost(uint32, tag = "1")]
     pub lkid: u32,
-    /// Flags.
+    /// Bits of `Flags`.
     #[prost(uint32, tag = "2")]
     pub flags: u32,
-    /// What the value block becomes: nothing, or 32 bytes.
+    /// The value block to write: 32 bytes, or empty.
     #[prost(bytes = "vec", tag = "3")]
     pub value: Vec<u8>,
 }
 
-/// Locks are to go without a completion.
+/// Drops locks without sending completions.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Purge {
-    /// The node whose orphans go; 0: this one.
+    /// The node whose orphans to drop; 0 for the local node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// The process whose orphans go; 0: all; this connection's own: its locks.
+    /// The process whose orphans to drop; 0 for all. The connection's own pid drops its locks.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
 }
 
-/// The answer to a call.
+/// The immediate reply to a call.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Reply {
     /// The call's tag.
     #[prost(uint64, tag = "1")]
     pub tag: u64,
-    /// Not 0: refused, and this is why (see `status`).
+    /// A code from `status`; nonzero if the call was refused.
     #[prost(uint32, tag = "2")]
     pub status: u32,
-    /// `Lock`: the lock's number, unlike that of every other lock of this server.
+    /// For `Lock`: the new lock's id, unique among this server's locks.
     #[prost(uint32, tag = "3")]
     pub lkid: u32,
-    /// `List`: locks.
+    /// For `List`: one row per lock.
     #[prost(message, repeated, tag = "4")]
     pub rows: Vec<Row>,
-    /// `Waits`: circle by circle, each blocker the next one's waiter.
+    /// For `Waits`: the edges of each cycle in order. Each blocker is the next edge's waiter.
     #[prost(message, repeated, tag = "5")]
     pub waits: Vec<Wait>,
-    /// More of the same answer follows in the next reply.
+    /// Another part of this reply follows.
     #[prost(bool, tag = "6")]
     pub more: bool,
-    /// `List`, `Waits`: nodes that did not answer, so that their locks are missing.
+    /// For `List` and `Waits`: nodes that did not reply, whose locks are missing.
     #[prost(uint32, repeated, tag = "7")]
     pub silent: Vec<u32>,
-    /// `Open` with `keeps`: what `Resume` takes.
+    /// For `Open` with `keeps`: the ticket to pass to `Resume`.
     #[prost(uint64, tag = "8")]
     pub ticket: u64,
-    /// `About`: the node.
+    /// For `About`: the node's status.
     #[prost(message, optional, tag = "15")]
     pub about: Option<About>,
 }
 
-/// A node, as its lock manager knows it.
+/// The status of a node's lock manager.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct About {
-    /// Its number.
+    /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// It has its lease, so it may grant. Without a quorum it has none.
+    /// The node holds its lease, so it may grant locks. The lease requires a quorum.
     #[prost(bool, tag = "2")]
     pub serves: bool,
-    /// Nodes whose lock managers speak another version: during an upgrade.
+    /// Nodes whose lock managers use an incompatible protocol version, during an upgrade.
     #[prost(uint32, repeated, tag = "3")]
     pub unlike: Vec<u32>,
 }
 
-/// A lock in a list.
+/// One lock in a listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Row {
-    /// The lockspace.
+    /// The lockspace name.
     #[prost(bytes = "vec", tag = "1")]
     pub space: Vec<u8>,
-    /// The resource.
+    /// The resource name.
     #[prost(bytes = "vec", tag = "2")]
     pub name: Vec<u8>,
-    /// The node whose program has it.
+    /// The owner's node.
     #[prost(uint32, tag = "3")]
     pub node: u32,
-    /// The program.
+    /// The owner's pid.
     #[prost(uint32, tag = "4")]
     pub pid: u32,
-    /// Its user.
+    /// The owner's user id.
     #[prost(uint32, tag = "5")]
     pub uid: u32,
-    /// The lock.
+    /// The lock id that the client knows.
     #[prost(uint32, tag = "6")]
     pub lkid: u32,
-    /// The mode that it has.
+    /// The granted mode.
     #[prost(uint32, optional, tag = "7")]
     pub granted: Option<u32>,
-    /// The mode that it waits for.
+    /// The requested mode, while the lock waits or converts.
     #[prost(uint32, optional, tag = "8")]
     pub wanted: Option<u32>,
-    /// Milliseconds since it has been granted, or has waited.
+    /// Milliseconds since the lock was granted or began to wait.
     #[prost(uint64, tag = "9")]
     pub since_ms: u64,
-    /// The token of its last grant.
+    /// The fencing token of the last grant.
     #[prost(uint64, tag = "10")]
     pub token: u64,
-    /// Its program is gone, and it stays.
+    /// The lock is PERSISTENT and its owner has exited.
     #[prost(bool, tag = "11")]
     pub orphan: bool,
-    /// The lock above it; 0: none.
+    /// The parent lock; 0 for none.
     #[prost(uint32, tag = "12")]
     pub parent: u32,
-    /// The program is not in the cluster's view but on its node's host: `pid` is a number of the host.
+    /// The owner runs on the host, outside the cluster's process view, so `pid` is a host pid.
     #[prost(bool, tag = "14")]
     pub on_host: bool,
-    /// Its number in its node's table; 0: it is on its way there.
+    /// The lock's id in its node's local table; 0 if not assigned yet.
     #[prost(uint64, tag = "13")]
     pub lock: u64,
 }
 
-/// Somebody waits for somebody.
+/// One edge of a wait-for cycle.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Wait {
-    /// Who waits; `None`: no program, but something of a daemon.
+    /// The waiting lock; `None` if a daemon owns it rather than a client.
     #[prost(message, optional, tag = "1")]
     pub waiter: Option<Row>,
-    /// Until this is gone or does less; `None` as there.
+    /// The lock that blocks it; `None` if a daemon owns it.
     #[prost(message, optional, tag = "2")]
     pub blocker: Option<Row>,
-    /// The number of the circle that it is part of, from 1.
+    /// The number of the cycle, from 1.
     #[prost(uint32, tag = "3")]
     pub circle: u32,
 }
 
-/// What a program is told when it happens.
+/// An asynchronous notification to a client.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Notice {
-    /// What.
+    /// The notification. `None` only wakes the client.
     #[prost(oneof = "Told", tags = "1, 2")]
     pub told: Option<Told>,
 }
 
-/// The notices.
+/// The kinds of notification.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Told {
-    /// A call has come to its end.
+    /// A call has completed.
     #[prost(message, tag = "1")]
     Completion(Completion),
-    /// A lock is in somebody's way.
+    /// A lock blocks another request.
     #[prost(message, tag = "2")]
     Blocking(Blocking),
 }
 
-/// A call has come to its end.
+/// The final result of a call (the completion AST).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Completion {
     /// The call's tag.
     #[prost(uint64, tag = "1")]
     pub tag: u64,
-    /// Its lock.
+    /// The lock that the call referred to.
     #[prost(uint32, tag = "2")]
     pub lkid: u32,
-    /// How it ended (see `status`).
+    /// A code from `status`.
     #[prost(uint32, tag = "3")]
     pub status: u32,
-    /// Remarks: DEMOTED, VALUE_NOT_VALID, OTHER_MODE.
+    /// DEMOTED, VALUE_NOT_VALID and OTHER_MODE, from `status`.
     #[prost(uint32, tag = "4")]
     pub flags: u32,
-    /// The mode that the lock has now, if it has one.
+    /// The lock's granted mode now, if any.
     #[prost(uint32, optional, tag = "5")]
     pub mode: Option<u32>,
-    /// Granted: larger than any token given before.
+    /// For a grant: the fencing token, larger than any issued before.
     #[prost(uint64, tag = "6")]
     pub token: u64,
-    /// The value block, if it was to be read: 32 bytes.
+    /// The 32-byte value block, if the call read it.
     #[prost(bytes = "vec", tag = "7")]
     pub value: Vec<u8>,
 }
 
-/// A lock is in somebody's way.
+/// A lock blocks another request (the blocking AST).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Blocking {
-    /// The lock.
+    /// The blocking lock.
     #[prost(uint32, tag = "1")]
     pub lkid: u32,
-    /// The mode that somebody wants.
+    /// The mode of the blocked request.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
 }

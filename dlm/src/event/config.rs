@@ -1,29 +1,29 @@
-//! Settings of a table.
+//! Settings of a lock table.
 //!
-//! Invariant: a table is made only with settings that have passed [`Config::check`].
+//! Invariant: a table is created only with settings that passed [`Config::check`].
 
 use crate::error::Error;
 use crate::slab::ENTRIES_MAX;
 use std::time::Duration;
 
-/// Settings of a table.
+/// Limits and timeouts of a lock table.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Locks at most.
+    /// Maximum number of locks.
     pub locks_max: u32,
-    /// Resources at most.
+    /// Maximum number of resources.
     pub resources_max: u32,
-    /// Locks of one owner at most.
+    /// Maximum number of locks per owner.
     pub locks_per_owner: u32,
-    /// Converting and waiting locks of one resource at most.
+    /// Maximum number of converting and waiting locks per resource.
     pub queue_max: u32,
-    /// How long an empty resource tells of a writer's death.
+    /// How long an empty resource remembers that a writer's death invalidated its value block.
     pub loss_kept: Duration,
-    /// A wait that lasts longer is looked at for deadlocks.
+    /// How long a wait lasts before it triggers a deadlock search.
     pub patience: Duration,
-    /// A try (NOQUEUE) that nobody has answered for so long is refused: whoever would have to answer is away.
+    /// How long a trylock (NOQUEUE) waits for other nodes' replies before it is refused.
     pub try_within: Duration,
-    /// Seed of the hashes of names: nobody who may choose names should know it. No effect depends on it.
+    /// Seed of the name hashes. Keep it secret from clients that choose names. No effect depends on it.
     pub seed: u64,
 }
 
@@ -43,10 +43,10 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Checks that the limits can be kept.
+    /// Checks that each limit is in range.
     ///
     /// # Errors
-    /// [`Error::Limit`] names the first that cannot.
+    /// [`Error::Limit`] names the first that is not.
     pub fn check(&self) -> Result<(), Error> {
         let limits = [
             ("locks_max", self.locks_max, ENTRIES_MAX),

@@ -1,18 +1,18 @@
-//! A space of names, by number.
+//! Lockspace ids.
 //!
-//! Invariant: whether its locks guard shared storage is part of the number, so all who know the space know it.
+//! Invariant: whether a lockspace guards shared storage is a bit of its id, so every node that knows the id agrees.
 
-/// A space of names.
+/// The id of a namespace of resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lockspace(pub u32);
 
 impl Lockspace {
-    /// The bit of the number that says so on all nodes, also to those who rebuild what the dead held.
+    /// Marks a guarded lockspace. Being in the id, it is also known to nodes that rebuild a dead master's resources.
     const GUARDS: u32 = 1 << 30;
 
-    /// The space of the same name whose locks guard shared storage: what a node that is DOWN had in it, in any mode but NL, is given on only when that
-    /// node can touch nothing any more, because it is FENCED or its lease is over. Whoever writes to storage under a lock says so by this, and
-    /// on all nodes: to others the plain space is another one.
+    /// The guarded counterpart of this lockspace, for locks that protect shared storage. A DOWN node's locks in it, except NL,
+    /// are regranted only once the node is FENCED or its lease has expired. The two lockspaces are distinct, so every node that
+    /// writes to the storage must use the guarded one.
     #[must_use]
     pub const fn guarding(self) -> Lockspace {
         Lockspace(self.0 | Lockspace::GUARDS)

@@ -1,4 +1,4 @@
-//! A node that is its whole cluster: the same lock manager, with nobody to talk to.
+//! Runs the lock manager as a cluster of one node.
 
 use super::Handle;
 use crate::error::Error;
@@ -14,11 +14,11 @@ const NODE: NodeId = NodeId(1);
 const IDLE_MAX: usize = 65_536;
 
 impl Handle {
-    /// Starts the lock manager of a node that has no others, on the present tokio runtime. `run` counts its runs, from 1; `kept`: as for
-    /// [`Handle::resume`].
+    /// Starts a single-node lock manager on the current tokio runtime. `run` counts the daemon's runs from 1, and `kept` is
+    /// passed to [`Handle::resume`].
     ///
     /// # Errors
-    /// [`Error::Alone`]: no socket, or no random key; [`Error::Thread`].
+    /// [`Error::Alone`] if the socket or the random key cannot be created; [`Error::Thread`].
     pub async fn alone(run: u64, kept: Option<(&mut Book, &Left)>) -> Result<Handle, Error> {
         let key = ClusterKey::generate().map_err(|error| Error::Alone(error.to_string()))?;
         let peer = Peer { node: NODE, role: Role::Control };

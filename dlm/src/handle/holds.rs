@@ -1,16 +1,16 @@
-//! Locks that threads of this process hold, and those that they have let go and that are kept for the next one.
+//! The per-process lock cache: locks that threads hold, and released locks kept for reuse.
 //!
 //! ```text
-//!  (none) --granted--> used --put back--> idle --taken, without a word to the core--> used
-//!                        |                  |  somebody wants it, or too many are idle
+//!  (none) --granted--> used --put_back--> idle --take, without entering the core--> used
+//!                        |                  |  blocking callback, or eviction
 //!                        | wanted           v
-//!                        +--put back--> (unlocked at the core)
+//!                        +--put_back--> (unlocked in the core)
 //! ```
 //!
-//! Each is a lock of the core with one user at a time. So whoever finds an idle one that covers his mode has what the core would grant him: nobody
-//! else has anything incompatible, because the core says so.
+//! Each entry is a lock granted by the core, used by one thread at a time. An idle entry that covers a requested mode is
+//! therefore as good as a new grant: the core guarantees that no other owner holds an incompatible mode.
 //!
-//! Invariants: a hold that somebody wants is given to nobody new; the core's lock is never waited for while a shard's is held.
+//! Invariants: an entry that blocks another request is not reused. The core's mutex is never acquired while a shard's is held.
 
 use crate::event::LockId;
 use crate::message::Key;
@@ -23,38 +23,38 @@ use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::task::Waker;
 
-/// Threads that use different names seldom meet.
+/// Sharding keeps threads that use different names from contending.
 const SHARDS: usize = 16;
-/// Idle holds of one shard at most.
+/// Maximum number of idle entries per shard.
 const IDLE_MAX: usize = 2_048;
 
-/// A lock of the core.
+/// A lock that the core has granted to this process.
 #[derive(Debug)]
 pub struct Hold {
     key: Key,
     lock: LockId,
     mode: Mode,
     token: u64,
-    /// Who uses it does so in this mode.
+    /// The mode in which a thread is using the lock; `None` if idle.
     user: Option<Mode>,
-    /// What somebody wants, since the core's last grant.
+    /// The join of the blocking callbacks' modes since the last grant.
     wanted: Option<Mode>,
     waker: Option<Waker>,
-    /// It goes with its user.
+    /// Unlock on release instead of caching.
     is_single: bool,
-    /// Taken since the hand of the clock went by.
+    /// The reference bit of clock eviction.
     was_used: bool,
     is_on_clock: bool,
 }
 
-/// A hold that was taken: where it is, its lock and its token.
+/// Refers to a cache entry in use, with its lock id and fencing token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     pub(super) shard: u32,
     pub(super) id: u64,
-    /// The core's lock.
+    /// The lock's id in the core.
     pub lock: LockId,
-    /// The token of its last grant.
+    /// The fencing token of the last grant.
     pub token: u64,
 }
 
@@ -65,37 +65,36 @@ struct Shard {
     clock: VecDeque<u64>,
 }
 
-/// What the core must be told.
+/// An operation that the caller must submit to the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Follows {
-    /// This lock goes.
     Unlock(LockId),
-    /// This lock is needed in this weaker mode only.
+    /// Convert the lock down to this mode.
     Lower(LockId, Mode),
 }
 
-/// All of them.
+/// The sharded cache.
 pub struct Holds {
     shards: [Mutex<Shard>; SHARDS],
-    /// Where the core's locks are. Never waited for while a shard is held the other way round: shard first, then this.
+    /// Maps lock ids to (shard, entry id). Lock order: a shard first, then this map.
     places: Mutex<HashMap<LockId, (u32, u64), FixedState>>,
     hasher: FixedState,
 }
 
 impl Holds {
-    /// None. `seed`: nobody who may choose names should know it.
+    /// An empty cache. Keep the hash `seed` secret from clients that choose names.
     pub fn new(seed: u64) -> Holds {
         let shards = std::array::from_fn(|_| Mutex::default());
         Holds { shards, places: Mutex::default(), hasher: FixedState::with_seed(seed) }
     }
 
     fn shard(&self, hash: u64) -> (u32, &Mutex<Shard>) {
-        // The table inside uses the other end of the hash.
+        // The shard's hash table uses the other end of the hash.
         let shard = (hash >> 48) as usize % SHARDS;
         (shard as u32, &self.shards[shard])
     }
 
-    /// An idle hold that covers `mode`, which the caller uses from now on.
+    /// Takes an idle entry that covers `mode` and marks it as used.
     pub fn take(&self, key: &Key, mode: Mode) -> Option<Place> {
         let hash = self.hasher.hash_one(key);
         let (number, shard) = self.shard(hash);
@@ -113,7 +112,7 @@ impl Holds {
         Some(Place { shard: number, id, lock: hold.lock, token: hold.token })
     }
 
-    /// The core has granted a lock; its user is the caller. `is_single`: it is not kept when it is let go.
+    /// Adds a newly granted lock, in use by the caller. `is_single`: do not cache it on release.
     pub fn granted(&self, key: Key, lock: LockId, mode: Mode, token: u64, is_single: bool) -> Place {
         let hash = self.hasher.hash_one(key);
         let (number, shard) = self.shard(hash);
@@ -146,7 +145,7 @@ impl Holds {
         self.places.lock().remove(&lock);
     }
 
-    /// The user has done with it. Kept, unless somebody wants it.
+    /// Releases an entry. It stays cached unless it blocks another request or is marked uncached.
     pub fn put_back(&self, place: Place) -> Option<Follows> {
         let mut shard = self.shards[place.shard as usize].lock();
         let index = shard.holds.find(place.id)?;
@@ -166,9 +165,9 @@ impl Holds {
         None
     }
 
-    /// One that has been idle for a round of the clock goes.
+    /// Evicts one entry that has been idle for a full sweep of the clock.
     fn evict(&self, shard: &mut Shard) -> Option<Follows> {
-        // Twice round: the first time all may have been used.
+        // Two sweeps: the first may only clear reference bits.
         for _ in 0..2 * shard.clock.len() {
             let id = shard.clock.pop_front()?;
             let Some(index) = shard.holds.find(id) else { continue };
@@ -188,7 +187,7 @@ impl Holds {
         None
     }
 
-    /// Takes a hold out: its user says himself what becomes of the core's lock.
+    /// Removes an entry. The caller is then responsible for unlocking in the core.
     pub fn take_out(&self, place: Place) {
         let mut shard = self.shards[place.shard as usize].lock();
         if let Some(index) = shard.holds.find(place.id) {
@@ -196,7 +195,7 @@ impl Holds {
         }
     }
 
-    /// The core has granted a conversion.
+    /// Records a granted conversion.
     pub fn converted(&self, place: Place, mode: Mode, token: u64) {
         let mut shard = self.shards[place.shard as usize].lock();
         if let Some(index) = shard.holds.find(place.id) {
@@ -205,7 +204,7 @@ impl Holds {
         }
     }
 
-    /// Somebody wants `mode`, and this lock is in the way.
+    /// Handles a blocking callback for `mode`. Returns the operation for the core and the task to wake.
     pub fn wanted(&self, lock: LockId, mode: Mode) -> (Option<Follows>, Option<Waker>) {
         let Some((shard, id)) = self.places.lock().get(&lock).copied() else { return (None, None) };
         let mut shard = self.shards[shard as usize].lock();
@@ -226,7 +225,7 @@ impl Holds {
         (lower, hold.waker.take())
     }
 
-    /// What somebody wants of it; otherwise `waker` is woken when somebody does.
+    /// The mode of a blocked request, if any. Otherwise registers `waker` for the next blocking callback.
     pub fn poll_wanted(&self, place: Place, waker: &Waker) -> Option<Mode> {
         let mut shard = self.shards[place.shard as usize].lock();
         let index = shard.holds.find(place.id)?;
@@ -237,7 +236,7 @@ impl Holds {
         hold.wanted
     }
 
-    /// It does not outlive its user.
+    /// Marks an entry to be unlocked on release instead of cached.
     pub fn set_single(&self, place: Place) {
         let mut shard = self.shards[place.shard as usize].lock();
         if let Some(index) = shard.holds.find(place.id) {
@@ -265,7 +264,7 @@ mod tests {
         let again = holds.take(&key(1), Mode::PR).unwrap();
         assert_eq!((again.lock, again.token), (LockId(10), 5));
         assert_eq!(holds.take(&key(1), Mode::PR), None);
-        // It is used in PR: readers are let in by lowering it, a writer has to wait for the user.
+        // The EX lock is used in PR: a down-conversion admits readers, but a writer must wait for the release.
         assert_eq!(holds.wanted(LockId(10), Mode::PR).0, Some(Follows::Lower(LockId(10), Mode::PR)));
         assert_eq!(holds.poll_wanted(again, Waker::noop()), None);
         assert_eq!(holds.wanted(LockId(10), Mode::EX).0, None);
@@ -282,7 +281,7 @@ mod tests {
         for k in 0..all {
             let place = holds.granted(key(k), LockId(u64::from(k)), Mode::EX, 1, false);
             gone += usize::from(holds.put_back(place).is_some());
-            // One is used again and again.
+            // Keep one entry hot.
             let again = holds.take(&key(0), Mode::EX);
             gone += usize::from(again.and_then(|place| holds.put_back(place)).is_some());
         }

@@ -1,4 +1,4 @@
-//! A lock that is held, for as long as this value lives.
+//! The RAII guard of a granted lock.
 
 use super::holds::Place;
 use super::threads::Granted;
@@ -11,8 +11,8 @@ use crate::policy::Scope;
 use std::future::poll_fn;
 use std::task::Waker;
 
-/// A lock. While it lives nobody in the cluster has an incompatible mode on the resource; dropped, it is let go: kept by this process as long as nobody
-/// else wants it, so that having it again costs no message and no hop.
+/// A granted lock. While it lives, no owner in the cluster has an incompatible mode on the resource. When dropped, the lock stays
+/// cached in this process until another owner needs it, so reacquiring it costs no message and no thread switch.
 #[must_use = "the lock goes with this"]
 pub struct Lock {
     handle: Handle,
@@ -45,32 +45,32 @@ impl Lock {
         self.place.lock
     }
 
-    /// The mode in which it is held.
+    /// The granted mode.
     pub fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// What of the resource it is about. A range may have grown towards the one that was desired.
+    /// The granted scope. An extent may have grown towards the desired range.
     pub fn scope(&self) -> Scope {
         self.scope
     }
 
-    /// The token of the grant, for storage to refuse older ones. A lock that this process let go and has again, with nobody in between, has the same.
+    /// The fencing token, with which storage can reject older holders. A lock reacquired from the cache keeps its token.
     pub fn token(&self) -> u64 {
         self.place.token
     }
 
-    /// Remarks on the last grant.
+    /// The flags of the last grant.
     pub fn status(&self) -> Status {
         self.status
     }
 
-    /// The value block, if it was to be read (VALBLK).
+    /// The value block, if the request read it (VALBLK).
     pub fn value(&self) -> Option<&[u8; VALUE_BYTES]> {
         self.value.as_ref()
     }
 
-    /// What somebody else wants, as soon as somebody does: the blocking callback. Whoever lets go then lets him in.
+    /// Waits for a blocking callback and returns the blocked request's mode. Releasing the lock then unblocks that request.
     pub async fn wanted(&self) -> Mode {
         let holds = &self.handle.threads.holds;
         poll_fn(|context| match holds.poll_wanted(self.place, context.waker()) {
@@ -80,16 +80,16 @@ impl Lock {
         .await
     }
 
-    /// What somebody else wants at this moment.
+    /// The mode of a request that this lock blocks now, if any.
     pub fn is_wanted(&self) -> Option<Mode> {
         self.handle.threads.holds.poll_wanted(self.place, Waker::noop())
     }
 
-    /// Has it in another mode. With VALBLK, and from PW or EX downwards, the value block becomes `value`; upwards it is read. Refused, the lock is
-    /// as before.
+    /// Converts the lock to `mode`. With VALBLK, a down-conversion from PW or EX writes `value` and an up-conversion reads the
+    /// value block. A refusal leaves the lock unchanged.
     ///
     /// # Errors
-    /// Why not. A conversion that is dropped is cancelled; it may have been carried out.
+    /// The refusal. Dropping the future cancels the conversion, but it may already have been granted.
     pub async fn convert(
         &mut self,
         mode: Mode,
@@ -99,10 +99,10 @@ impl Lock {
         self.change(mode, None, flags, value).await
     }
 
-    /// Has it for less of the resource: some of its aspects, a part of its range. The rest is had by whoever waits for it.
+    /// Narrows the lock to a subset of its bits or range. Waiters may then be granted the rest.
     ///
     /// # Errors
-    /// Why not: `scope` is more than it has.
+    /// Refused if `scope` is not within the granted scope.
     pub async fn narrow(&mut self, scope: Scope) -> Result<(), Refusal> {
         self.change(self.mode, Some(scope), Flags::NONE, None).await
     }
@@ -115,7 +115,7 @@ impl Lock {
         value: Option<[u8; VALUE_BYTES]>,
     ) -> Result<(), Refusal> {
         let threads = &self.handle.threads;
-        // What was asked for with flags of its own is not what the next one asks for.
+        // A converted lock may carry flags that the next requester did not ask for, so do not cache it.
         threads.holds.set_single(self.place);
         let tag = threads.convert(self.place);
         let (owner, lock, deadline) = (threads.owner(), self.place.lock, None);
@@ -129,10 +129,10 @@ impl Lock {
         Ok(())
     }
 
-    /// As [`Lock::convert`], for a thread.
+    /// The blocking form of [`Lock::convert`].
     ///
     /// # Errors
-    /// As there.
+    /// As `convert`.
     pub fn convert_wait(
         &mut self,
         mode: Mode,
@@ -142,10 +142,10 @@ impl Lock {
         parking::block_on(self.convert(mode, flags, value))
     }
 
-    /// Lets it go; from PW or EX the value block becomes `value`.
+    /// Releases the lock. From PW or EX, writes `value` to the value block.
     ///
     /// # Errors
-    /// [`Refusal::NoLock`]: it was gone already.
+    /// [`Refusal::NoLock`] if the lock was already lost.
     pub async fn unlock(mut self, value: Option<[u8; VALUE_BYTES]>) -> Result<(), Refusal> {
         let threads = &self.handle.threads;
         let tag = threads.unlock();
@@ -160,10 +160,10 @@ impl Lock {
         ended.map(drop)
     }
 
-    /// As [`Lock::unlock`], for a thread.
+    /// The blocking form of [`Lock::unlock`].
     ///
     /// # Errors
-    /// As there.
+    /// As `unlock`.
     pub fn unlock_wait(self, value: Option<[u8; VALUE_BYTES]>) -> Result<(), Refusal> {
         parking::block_on(self.unlock(value))
     }
@@ -179,7 +179,7 @@ impl Drop for Lock {
     }
 }
 
-/// An answer that is waited for; dropped, it is given up.
+/// Awaits an operation's completion, and abandons the operation on drop.
 struct Waiting<'a> {
     handle: &'a Handle,
     tag: u64,

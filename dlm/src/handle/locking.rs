@@ -1,4 +1,4 @@
-//! Asking for a lock: a future, which a thread can also wait for.
+//! The lock request builder: a future that a thread can also block on.
 
 use super::lock::Lock;
 use super::threads::Granted;
@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// A lock that is wanted. Nothing is asked before it is polled or waited for; dropped, it is not wanted any more.
+/// A lock request. It is submitted when first polled or waited on, and cancelled when dropped.
 #[must_use = "nothing is asked before it is awaited"]
 pub struct Locking<'a> {
     handle: &'a Handle,
@@ -22,14 +22,14 @@ pub struct Locking<'a> {
     mode: Mode,
     flags: Flags,
     transaction: Transaction,
-    /// The parent's lock, and what the resource is called below it.
+    /// The parent lock, and the child resource's name.
     below: Option<(LockId, Name)>,
     scope: Scope,
     within: Option<Duration>,
     tag: Option<u64>,
 }
 
-/// Flags with which a lock that this process has already is as good as a new one.
+/// Flags with which a cached lock can satisfy a request.
 const REUSABLE: Flags = Flags(Flags::NOQUEUE.0 | Flags::NODLCKWT.0);
 
 impl<'a> Locking<'a> {
@@ -39,42 +39,43 @@ impl<'a> Locking<'a> {
         Locking { handle, key, mode, flags, transaction, below: None, scope, within: None, tag: None }
     }
 
-    /// Gives up after so long, as `Refusal::TimedOut`.
+    /// Fails with `Refusal::TimedOut` after `limit`.
     pub fn within(mut self, limit: Duration) -> Self {
         self.within = Some(limit);
         self
     }
 
-    /// About what of the resource: a set of aspects ([`Scope::Bits`]) or a range ([`Scope::Extent`]). Locks that have nothing in common are not in each
-    /// other's way. All locks of one resource have one policy. What is had in the end, [`Lock::scope`] says.
+    /// Locks part of the resource: a set of bits ([`Scope::Bits`]) or a range ([`Scope::Extent`]). Disjoint scopes do not
+    /// conflict. All locks of a resource must use one policy. [`Lock::scope`] returns the granted scope.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scope = scope;
         self
     }
 
-    /// The resource is below that of `parent`, in its lockspace: of one name below others it is another one, on all nodes. It has the master of its tree.
-    /// `parent` is to be held meanwhile; if it is let go before, what is below it stays.
+    /// Makes the resource a child of `parent`'s resource, in the same lockspace and with the same master. The same name under
+    /// another parent is a different resource, on all nodes. `parent` should stay held; if it is released first, its child locks
+    /// remain.
     pub fn below(mut self, parent: &Lock) -> Self {
         self.below = Some((parent.id(), self.key.name));
         self.key = parent.key().child(self.key.name);
         self
     }
 
-    /// On whose behalf, so that circles of waits are seen.
+    /// Sets the transaction, so that deadlock detection can see cycles.
     pub fn on_behalf_of(mut self, transaction: Transaction) -> Self {
         self.transaction = transaction;
         self
     }
 
-    /// Waits for it on this thread. Whoever drives the endpoint himself uses `Endpoint::block_on` instead.
+    /// Blocks this thread until the request completes. A thread that drives the endpoint must use `Endpoint::block_on` instead.
     ///
     /// # Errors
-    /// Why it is not had.
+    /// The refusal.
     pub fn wait(self) -> Result<Lock, Refusal> {
         parking::block_on(self)
     }
 
-    /// True if a lock that was let go does as well as a new one.
+    /// True if a cached lock can satisfy this request.
     fn is_reusable(&self) -> bool {
         let is_plain = self.scope == Scope::Plain && self.below.is_none();
         is_plain && self.flags.0 & !REUSABLE.0 == 0 && self.transaction == Transaction(0)
@@ -83,7 +84,7 @@ impl<'a> Locking<'a> {
     fn ask(&mut self) -> Option<Lock> {
         let threads = &self.handle.threads;
         let is_reusable = self.is_reusable();
-        // Without a lease another node may have been given what is idle here: the shell lets the request wait.
+        // Without the lease, another node may have been granted a lock that is cached here. The runtime then defers the request.
         if is_reusable
             && threads.right.is_held()
             && let Some(place) = threads.holds.take(&self.key, self.mode)

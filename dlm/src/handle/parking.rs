@@ -1,4 +1,4 @@
-//! Waiting for a future on a thread that drives nothing.
+//! A minimal executor that blocks a plain thread on a future.
 
 use std::future::Future;
 use std::pin::pin;
@@ -14,10 +14,10 @@ impl Wake for Sleeper {
     }
 }
 
-/// Runs a future to its end; the thread sleeps while nothing happens.
+/// Runs a future to completion, parking the thread between polls.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
-    // Most are through at once.
+    // Fast path: most futures are ready on the first poll.
     if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(std::task::Waker::noop())) {
         return output;
     }

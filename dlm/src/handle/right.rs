@@ -1,7 +1,8 @@
-//! Whether what this process keeps may be given to its threads. They ask each time, so it is cheap: 6 ns.
+//! A cheap lease check (6 ns), made before every use of the per-process lock cache.
 //!
-//! Invariant: it may not once the lease is over, whoever has been told so: a clock is read each time. That is the coarse one, which stands still for a
-//! tick; the lease is looked at once a tick, and counts for the rest of it only if it outlasts the tick.
+//! Invariant: the cache is not used after the lease expires, even if no notification has arrived, because each check reads a
+//! clock. That is the coarse clock, which advances in ticks. The lease is read once per tick, and the result is reused only if
+//! the lease outlasts the tick.
 
 use membership::Lease;
 use rustix::time::{ClockId, clock_gettime};
@@ -9,45 +10,45 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The coarse clock never stands still for so long: its ticks are 1 to 10 ms.
+/// An upper bound on the coarse clock's tick, which is 1 to 10 ms.
 const TICK_MAX: Duration = Duration::from_millis(20);
 
-/// The right of this process to use what it keeps.
+/// Decides whether this process may use its cached locks.
 #[derive(Debug, Default)]
 pub struct Right {
-    /// The node has been told that its lease is over.
+    /// Membership has reported that the lease expired.
     is_over: AtomicBool,
     lease: OnceLock<Lease>,
-    /// Time is not the machine's: the lease knows it, and nobody else.
+    /// Time is simulated, so only the lease's own clock is valid.
     is_simulated: AtomicBool,
-    /// The tick in which the lease is known to last; 0: none.
+    /// The tick throughout which the lease is known to hold; 0 for none.
     sure_in: AtomicU64,
 }
 
-/// What the coarse clock shows, in nanoseconds; never 0.
+/// The coarse monotonic clock in nanoseconds; never 0.
 fn tick() -> u64 {
     let time = clock_gettime(ClockId::MonotonicCoarse);
     (time.tv_sec as u64).wrapping_mul(1_000_000_000).wrapping_add(time.tv_nsec as u64).max(1)
 }
 
 impl Right {
-    /// The lease has ended, or is there again.
+    /// Records that the lease expired or was renewed.
     pub fn tell(&self, has_lease: bool) {
         self.is_over.store(!has_lease, Relaxed);
     }
 
-    /// From now on this lease counts, too.
+    /// Also checks this lease's expiry time from now on.
     pub fn serve_under(&self, lease: Lease) {
-        // A node has one for its life.
+        // A node has one lease object per incarnation.
         let _ = self.lease.set(lease);
     }
 
-    /// Time is simulated.
+    /// Stops using the system's coarse clock.
     pub fn simulate(&self) {
         self.is_simulated.store(true, Relaxed);
     }
 
-    /// True while what is kept may be used.
+    /// True while cached locks may be used.
     pub fn is_held(&self) -> bool {
         if self.is_over.load(Relaxed) {
             return false;

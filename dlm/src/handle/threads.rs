@@ -1,6 +1,6 @@
-//! The threads and tasks of this process as one owner of locks: what they wait for, and what they hold.
+//! The single lock owner that stands for all threads and tasks of this process, with their pending operations and lock cache.
 //!
-//! Invariant: each request, conversion and unlock that somebody waits for is answered once; what was given up is undone when its answer comes.
+//! Invariant: each awaited request, conversion and unlock completes once. An abandoned request is undone when its grant arrives.
 
 use super::holds::{Follows, Holds, Place};
 use super::right::Right;
@@ -16,21 +16,17 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 
-/// The tag of what nobody waits for.
+/// The tag of operations that no caller awaits.
 const NOBODY: u64 = 0;
 
-/// What a lock was granted with.
+/// A grant as delivered to a thread or task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Granted {
-    /// The lock.
     pub place: Place,
-    /// Its mode.
     pub mode: Mode,
-    /// What of the resource it is about.
     pub scope: Scope,
-    /// Remarks.
     pub status: Status,
-    /// The value block, if it was to be read.
+    /// The value block, if the request read it.
     pub value: Option<[u8; VALUE_BYTES]>,
 }
 
@@ -44,7 +40,7 @@ enum About {
 #[derive(Debug)]
 enum Stage {
     Waits(Option<Waker>),
-    /// Nobody wants it any more.
+    /// The caller dropped its future.
     GivenUp,
     Over(Result<Option<Granted>, Refusal>),
 }
@@ -56,18 +52,17 @@ struct Wait {
     stage: Stage,
 }
 
-/// All of them.
+/// The pending operations and cached locks of this process.
 pub struct Threads {
     owner: OnceLock<Owner>,
     waits: Mutex<HashMap<u64, Wait, foldhash::fast::FixedState>>,
     last_tag: AtomicU64,
     pub holds: Holds,
-    /// Whether idle ones may be used.
+    /// Whether cached locks may be used.
     pub right: Right,
 }
 
 impl Threads {
-    /// Nobody waits for anything yet.
     pub fn new(seed: u64) -> Threads {
         Threads {
             owner: OnceLock::new(),
@@ -78,13 +73,12 @@ impl Threads {
         }
     }
 
-    /// Who they are, for the core. Said once.
+    /// Sets the owner id that the core assigned. Called once.
     pub fn be(&self, owner: Owner) {
-        // It is said where it is made.
+        // Only `Handle::new` calls this, so the cell is empty.
         let _ = self.owner.set(owner);
     }
 
-    /// Who they are.
     pub fn owner(&self) -> Owner {
         *self.owner.get().expect("it is said before anybody can ask")
     }
@@ -95,22 +89,22 @@ impl Threads {
         tag
     }
 
-    /// A tag for a request. `is_single`: the lock goes when its user lets it go.
+    /// Registers a request and returns its tag. `is_single`: do not cache the lock on release.
     pub fn request(&self, key: Key, is_single: bool) -> u64 {
         self.begin(About::Request { key, is_single })
     }
 
-    /// A tag for a conversion.
+    /// Registers a conversion and returns its tag.
     pub fn convert(&self, place: Place) -> u64 {
         self.begin(About::Convert(place))
     }
 
-    /// A tag for an unlock that somebody waits for.
+    /// Registers an awaited unlock and returns its tag.
     pub fn unlock(&self) -> u64 {
         self.begin(About::Unlock)
     }
 
-    /// The answer, once it is there.
+    /// Polls for an operation's completion.
     pub fn poll(&self, tag: u64, context: &mut Context<'_>) -> Poll<Result<Option<Granted>, Refusal>> {
         let mut waits = self.waits.lock();
         let Some(wait) = waits.get_mut(&tag) else { return Poll::Ready(Err(Refusal::NoLock)) };
@@ -126,7 +120,7 @@ impl Threads {
         }
     }
 
-    /// Nobody waits for this any more. What the core must be told now.
+    /// Abandons an operation. Returns the cancel or unlock to submit to the core.
     pub fn give_up(&self, tag: u64) -> Option<Event> {
         let mut waits = self.waits.lock();
         let wait = waits.get_mut(&tag)?;
@@ -138,12 +132,12 @@ impl Threads {
             return undone.and_then(|granted| self.let_go(granted.place));
         }
         wait.stage = Stage::GivenUp;
-        // What is not named yet is cancelled as soon as it is.
+        // A request without a lock id yet is cancelled when `Queued` brings one.
         let is_request = matches!(wait.about, About::Request { .. } | About::Convert(_));
         lock.filter(|_| is_request).map(|lock| Event::Cancel { tag: NOBODY, owner, lock })
     }
 
-    /// A user has done with a lock.
+    /// Returns a lock to the cache. Returns the unlock to submit, if any.
     pub fn let_go(&self, place: Place) -> Option<Event> {
         self.holds.put_back(place).map(|follows| self.event(follows))
     }

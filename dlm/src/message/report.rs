@@ -1,6 +1,6 @@
-//! What is known of a tree, as it is told to a new master, and what becomes of it there.
+//! Lock state that is sent to a new master in recovery, remastering or a reclaim, and the results that it returns.
 //!
-//! Invariant: what a node says that it has is never more than its master has given it.
+//! Invariant: a node never reports a stronger mode than its master granted.
 
 use crate::event::{LockId, Transaction};
 use crate::key::Key;
@@ -9,87 +9,87 @@ use crate::policy::Scope;
 use crate::resource::Value;
 use base::{Epoch, NodeId};
 
-/// A token as its holder knows it: what a new master learns of it.
+/// A node's cached lock, as reported to a new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// Of what.
+    /// The resource.
     pub key: Key,
-    /// Its mode.
+    /// The granted mode.
     pub mode: Mode,
     /// The value block as the holder knows it.
     pub value: Value,
 }
 
-/// A user's lock on a resource with scopes, as its node knows it.
+/// A scoped lock, as reported to a new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScopedCopy {
-    /// Of what.
+    /// The resource.
     pub key: Key,
-    /// The lock in its node's own table.
+    /// The lock's id in its node's local table.
     pub lock: LockId,
-    /// Its owner, on that node.
+    /// The owner's id on that node.
     pub holder: u64,
-    /// On whose behalf.
+    /// The transaction, for deadlock detection.
     pub transaction: Transaction,
-    /// The mode; while a conversion is under way the holder relies only on what this and `wanted` have in common.
+    /// The granted mode. During a conversion the holder relies only on the meet of this and `wanted`.
     pub mode: Mode,
-    /// About what.
+    /// The granted scope.
     pub scope: Scope,
-    /// The mode of a conversion under way.
+    /// The mode of a pending conversion.
     pub wanted: Option<Mode>,
-    /// The value block as this node has seen it last.
+    /// The last value block that the reporting node saw.
     pub value: Value,
 }
 
-/// Where a lock with a scope is in the table of its new master.
+/// Tells a node the id of one of its scoped locks at the new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// Of what.
+    /// The resource.
     pub key: Key,
-    /// The lock in its node's own table.
+    /// The lock's id in its node's local table.
     pub lock: LockId,
-    /// The lock at the master.
+    /// The lock's id at the master.
     pub at_master: LockId,
-    /// Its mode: that of a conversion under way, if the dead master must have granted it.
+    /// The granted mode. It is the pending conversion's if the dead master must have granted that.
     pub mode: Mode,
 }
 
-/// A tree that was given away, as its former master says.
+/// A tree in transfer, as its old master reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handed {
-    /// Its root.
+    /// The tree's root.
     pub key: Key,
-    /// To whom.
+    /// The new master.
     pub to: NodeId,
-    /// The era in which that life of the new master ended, if it has.
+    /// The era in which the new master's incarnation ended, if it has.
     pub ended: Option<Epoch>,
 }
 
-/// What a node tells the owner of partitions in a new era.
+/// A node's report to one partition owner at the start of an era.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Report {
-    /// Trees that it is the master of.
+    /// Trees that the sender masters.
     pub masters: Vec<Key>,
-    /// Trees that it has given away: nobody has confirmed that yet.
+    /// Trees that the sender transferred, without a confirmation yet.
     pub handed: Vec<Handed>,
-    /// Its tokens whose master is gone.
+    /// The sender's cached locks whose master died.
     pub orphans: Vec<Copy>,
-    /// Tokens of the node's former run, as far as its programs have declared what they hold: their master may live.
+    /// Cached locks that the sender reclaims after a daemon restart. Their master may be alive.
     pub declared: Vec<Copy>,
-    /// Its users' locks on resources with scopes whose master is gone.
+    /// The sender's scoped locks whose master died.
     pub scoped: Vec<ScopedCopy>,
-    /// The largest fencing token that it has given or seen.
+    /// The largest fencing token that the sender has issued or seen.
     pub floor: u64,
-    /// More reports of this era follow.
+    /// More parts of this report follow.
     pub more: bool,
 }
 
-/// What has become of a token that was declared.
+/// The master's result for one reclaimed lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// Of what.
+    /// The resource.
     pub key: Key,
-    /// The token's lock at the master; `None`: it is lost.
+    /// The lock's id at the master; `None` if the lock is lost.
     pub lock: Option<LockId>,
     /// The value block as the master knows it now.
     pub value: Value,

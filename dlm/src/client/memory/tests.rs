@@ -1,4 +1,4 @@
-//! What is declared after each thing that can have been under way.
+//! Tests of the reclaim plan for each kind of unfinished call.
 
 use super::super::wire::Unlock;
 use super::*;
@@ -28,7 +28,7 @@ fn end(tag: u64, lkid: u32, mode: Mode, value: &[u8]) -> Notice {
     }
 }
 
-/// A connection with one lock, number 5, in this mode, which has read `value`.
+/// A tracker with one lock, id 5, granted in `mode` with the value block `value`.
 fn with_lock(mode: Mode, value: &[u8]) -> Memory {
     let mut memory = Memory::default();
     memory.called(1, &lock(mode));
@@ -37,7 +37,7 @@ fn with_lock(mode: Mode, value: &[u8]) -> Memory {
     memory
 }
 
-/// The one lock that is declared: its mode, what is known of the value, and whether it is granted.
+/// The plan's only reclaim: its mode, its value block, and whether it is granted.
 fn declared(plan: &Plan) -> Option<(u32, Vec<u8>, bool)> {
     assert!(plan.declares.len() < 2, "{plan:?}");
     let Some(Call { what: Some(What::Declare(declare)), .. }) = plan.declares.first() else { return None };
@@ -61,7 +61,7 @@ fn a_conversion_under_way_leaves_what_both_modes_allow_and_is_asked_for_again() 
     let cases = [
         (Mode::PR, Mode::EX, Mode::PR, vec![1; 32]),
         (Mode::PR, Mode::CW, Mode::CR, vec![]),
-        // What it writes is the value, whether it was written or not: nobody else can write beside it.
+        // The conversion's value is current even if the daemon never applied it: no other writer is compatible.
         (Mode::EX, Mode::PR, Mode::PR, BLOCK.to_vec()),
         (Mode::EX, Mode::NL, Mode::NL, vec![]),
     ];
