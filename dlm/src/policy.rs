@@ -1,77 +1,77 @@
-//! Policies: what of a resource a lock is about, and when two locks are in each other's way at all.
+//! Lock policies: the part of a resource that a lock covers, and when two locks overlap.
 //!
 //! ```text
-//!  PLAIN   the whole                              IBITS   |1|0|1|1|  bits: aspects of one thing
+//!  PLAIN   the whole resource                     IBITS   |1|0|1|1|  each bit is one aspect of the resource
 //!  EXTENT  [first, last], required and desired    0 ----[=====required=====]------------> 2^64 - 1
 //!                                                   [---------- desired ----------]
 //! ```
 //!
-//! Invariant: a scope that has passed [`Scope::is_sound`] is not empty. All locks of one resource have one policy.
+//! Invariant: a scope that passed [`Scope::is_sound`] is not empty. All locks of a resource have the same policy.
 
-/// Which kind of scopes a resource's locks have.
+/// The kind of scope that a resource's locks have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Policy {
-    /// Each lock is about the whole resource (VMS).
+    /// Each lock covers the whole resource, as in VMS.
     Plain,
-    /// Sets of aspects.
+    /// Each lock covers a set of bits, like Lustre's inodebits locks.
     Bits,
-    /// Ranges.
+    /// Each lock covers a range.
     Extent,
 }
 
-/// Numbers from `first` to `last`, both included.
+/// An inclusive range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Span {
-    /// The first.
+    /// The start of the range.
     pub first: u64,
-    /// The last.
+    /// The inclusive end of the range.
     pub last: u64,
 }
 
 impl Span {
-    /// All numbers.
+    /// The whole `u64` range.
     pub const ALL: Span = Span { first: 0, last: u64::MAX };
 
-    /// True if they have a number in common.
+    /// True if the ranges overlap.
     pub const fn meets(self, other: Span) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 
-    /// The smallest range that holds both.
+    /// The smallest range that contains both.
     pub fn hull(self, other: Span) -> Span {
         Span { first: self.first.min(other.first), last: self.last.max(other.last) }
     }
 
-    /// True if all of `other` is in this one.
+    /// True if this range contains `other`.
     pub const fn holds(self, other: Span) -> bool {
         self.first <= other.first && other.last <= self.last
     }
 }
 
-/// What of a resource a lock is about.
+/// The part of a resource that a lock covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Scope {
-    /// The whole.
+    /// The whole resource.
     Plain,
-    /// These aspects.
+    /// A set of bits.
     Bits(u64),
-    /// This range; in a request: required, see [`Scope::Extent::desired`].
+    /// A range.
     Extent {
-        /// What is needed, or, in a grant, what is had.
+        /// The required range in a request, and the granted one in a grant.
         span: Span,
-        /// What is liked: holds `span`. In a grant the same as `span`.
+        /// The range to grow towards, which contains `span`. Equal to `span` in a grant.
         desired: Span,
     },
 }
 
 impl Scope {
-    /// A range without a wish for more.
+    /// An extent that does not grow.
     pub const fn extent(first: u64, last: u64) -> Scope {
         let span = Span { first, last };
         Scope::Extent { span, desired: span }
     }
 
-    /// Its policy.
+    /// The policy that this scope belongs to.
     pub const fn policy(self) -> Policy {
         match self {
             Scope::Plain => Policy::Plain,
@@ -80,7 +80,7 @@ impl Scope {
         }
     }
 
-    /// True if it is about something, and desires no less than it requires.
+    /// True if the scope is not empty and its desired range contains the required one.
     pub const fn is_sound(self) -> bool {
         match self {
             Scope::Plain => true,
@@ -89,7 +89,7 @@ impl Scope {
         }
     }
 
-    /// True if the two are about something in common. Only for scopes of one policy.
+    /// True if the scopes overlap. Both must have the same policy.
     pub const fn meets(self, other: Scope) -> bool {
         match (self, other) {
             (Scope::Bits(one), Scope::Bits(other)) => one & other != 0,
@@ -98,7 +98,7 @@ impl Scope {
         }
     }
 
-    /// True if `other` is about nothing that this one is not about.
+    /// True if this scope contains `other`.
     pub const fn holds(self, other: Scope) -> bool {
         match (self, other) {
             (Scope::Plain, Scope::Plain) => true,
@@ -108,7 +108,7 @@ impl Scope {
         }
     }
 
-    /// The range, everything for scopes that have none.
+    /// The extent's range, or the whole range for other policies.
     pub const fn span(self) -> Span {
         match self {
             Scope::Extent { span, .. } => span,

@@ -1,16 +1,16 @@
-//! Chains of locks, linked through the locks themselves, so that a lock enters and leaves any of them without allocating.
+//! Intrusive doubly linked lists of locks, so that insertion and removal never allocate.
 //!
-//! Invariant: a lock is in one queue of its resource ([`QUEUE`]) and in the chain of its owner ([`OWNED`]), in each once.
+//! Invariant: a lock is exactly once in one queue of its resource ([`QUEUE`]) and in its owner's list ([`OWNED`]).
 
 use crate::lock::Lock;
 use crate::slab::{NONE, Slab};
 
-/// The link of a resource's queues.
+/// The index of the link used by a resource's queues.
 pub const QUEUE: usize = 0;
-/// The link of an owner's locks.
+/// The index of the link used by an owner's list.
 pub const OWNED: usize = 1;
 
-/// A lock's neighbours in one chain.
+/// A lock's neighbours in one list.
 #[derive(Clone, Copy, Debug)]
 pub struct Link {
     before: u32,
@@ -18,11 +18,10 @@ pub struct Link {
 }
 
 impl Link {
-    /// In no chain.
     pub const NOWHERE: Link = Link { before: NONE, after: NONE };
 }
 
-/// A chain by its ends.
+/// A list of locks that uses link `WHICH`.
 #[derive(Clone, Copy, Debug)]
 pub struct Chain<const WHICH: usize> {
     head: u32,
@@ -31,36 +30,31 @@ pub struct Chain<const WHICH: usize> {
 }
 
 impl<const WHICH: usize> Chain<WHICH> {
-    /// An empty one.
     pub const EMPTY: Self = Chain { head: NONE, tail: NONE, length: 0 };
 
-    /// How many locks are in it.
     pub fn len(&self) -> u32 {
         self.length
     }
 
-    /// True if none is.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// The first.
     pub fn head(&self) -> Option<u32> {
         (self.head != NONE).then_some(self.head)
     }
 
-    /// The one after `index`.
+    /// The lock after `index`.
     pub fn after(locks: &Slab<Lock>, index: u32) -> Option<u32> {
         let after = locks[index].links[WHICH].after;
         (after != NONE).then_some(after)
     }
 
-    /// All from the head on.
+    /// Iterates from head to tail.
     pub fn iter<'a>(&self, locks: &'a Slab<Lock>) -> impl Iterator<Item = u32> + use<'a, WHICH> {
         std::iter::successors(self.head(), move |index| Self::after(locks, *index))
     }
 
-    /// Adds `index` behind all others.
     pub fn push_back(&mut self, locks: &mut Slab<Lock>, index: u32) {
         locks[index].links[WHICH] = Link { before: self.tail, after: NONE };
         match self.tail {
@@ -71,7 +65,6 @@ impl<const WHICH: usize> Chain<WHICH> {
         self.length += 1;
     }
 
-    /// Adds `index` before all others.
     pub fn push_front(&mut self, locks: &mut Slab<Lock>, index: u32) {
         locks[index].links[WHICH] = Link { before: NONE, after: self.head };
         match self.head {
@@ -82,7 +75,7 @@ impl<const WHICH: usize> Chain<WHICH> {
         self.length += 1;
     }
 
-    /// Takes `index`, which is in this chain, out of it.
+    /// Unlinks `index`, which must be in this list.
     pub fn remove(&mut self, locks: &mut Slab<Lock>, index: u32) {
         let Link { before, after } = std::mem::replace(&mut locks[index].links[WHICH], Link::NOWHERE);
         match before {

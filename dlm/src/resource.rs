@@ -16,20 +16,20 @@ use base::Time;
 /// The value block of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Value {
-    /// Its bytes.
+    /// The contents.
     pub bytes: [u8; VALUE_BYTES],
-    /// How often it was written: the larger the newer.
+    /// Counts the writes, so a larger serial is newer.
     pub serial: u64,
     /// False after a writer died, until the next write.
     pub is_valid: bool,
 }
 
 impl Value {
-    /// That of a resource nobody has written.
+    /// The value block of a resource that was never written.
     pub const NEW: Value = Value { bytes: [0; VALUE_BYTES], serial: 0, is_valid: true };
 }
 
-/// How many locks have, or want, each mode.
+/// The number of locks in each mode.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     counts: [u32; 6],
@@ -37,13 +37,12 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// One more.
     pub fn add(&mut self, mode: Mode) {
         self.counts[mode as usize] += 1;
         self.modes.insert(mode);
     }
 
-    /// One less.
+    /// Decrements the count of `mode`.
     pub fn take(&mut self, mode: Mode) {
         self.counts[mode as usize] -= 1;
         if self.counts[mode as usize] == 0 {
@@ -51,12 +50,12 @@ impl Counts {
         }
     }
 
-    /// The modes that occur.
+    /// The modes with a nonzero count.
     pub fn modes(&self) -> ModeSet {
         self.modes
     }
 
-    /// The modes that occur besides one occurrence of `mode`.
+    /// The modes that remain after excluding one lock in `mode`.
     pub fn modes_besides(&self, mode: Option<Mode>) -> ModeSet {
         let mut modes = self.modes;
         if let Some(mode) = mode.filter(|mode| self.counts[*mode as usize] == 1) {
@@ -66,17 +65,17 @@ impl Counts {
     }
 }
 
-/// A resource.
+/// A lockable resource in a table.
 #[derive(Clone, Debug)]
 pub struct Resource {
     pub lockspace: Lockspace,
     pub name: Name,
     pub hash: u64,
-    /// The resource above it, and how many are below it.
+    /// The parent resource, or `NONE`.
     pub parent: u32,
     pub children: u32,
     pub depth: u8,
-    /// Where it is below its root.
+    /// The digest of the path below the root.
     pub branch: Branch,
     pub policy: Policy,
     pub granted: Chain<QUEUE>,
@@ -84,12 +83,12 @@ pub struct Resource {
     pub waiting: Chain<QUEUE>,
     pub granted_count: Counts,
     pub wanted_count: Counts,
-    /// Pending locks that pass the queue (NOORDER).
+    /// The number of pending locks that ignore queue order (NOORDER).
     pub passing: u32,
-    /// Pending locks for which another mode will do (ALTPR, ALTCW).
+    /// The number of pending locks that accept an alternate mode (ALTPR, ALTCW).
     pub flexible: u32,
     pub value: Value,
-    /// Until when it stays though it is empty, so that the next one learns of the loss.
+    /// Keeps an empty resource until this time, so that the next requester learns that the value block is invalid.
     pub loss_until: Option<Time>,
     pub extents: Option<Box<Extents>>,
 }
@@ -104,12 +103,12 @@ impl Resource {
         }
     }
 
-    /// True if somebody waits or converts.
+    /// True if any lock is waiting or converting.
     pub fn has_pending(&self) -> bool {
         !(self.waiting.is_empty() && self.converting.is_empty())
     }
 
-    /// True if no lock is on it.
+    /// True if all three queues are empty.
     pub fn has_no_lock(&self) -> bool {
         self.granted.is_empty() && !self.has_pending()
     }

@@ -1,13 +1,13 @@
-//! The lock manager's end of the local socket: programs in, [`Event`](crate::Event)s out, and back.
+//! The server side of the local socket. It turns client calls into [`Event`](crate::Event)s, and effects into notices.
 //!
 //! ```text
-//!  program --- first socket ---> connection.rs --Call--> register.rs, session.rs --Event--> Handle: the locks of the cluster
-//!          <-- Reply ----------/             <--Notice--                        <--Effect--
-//!          <-- second socket -/
+//!  client --- call socket ---> connection.rs --Call--> registry.rs, session.rs --Event--> Handle: the cluster's locks
+//!         <-- Reply ---------/             <--Notice--                         <--Effect--
+//!         <-- notice socket /
 //! ```
 //!
-//! Invariant: what a program has said is checked before [`Handle`](crate::Handle) hears of it; a connection's end is the end of its holder,
-//! whatever it was doing. The register is pure; sockets and tasks are in `connection.rs` alone.
+//! Invariant: every call is validated before it reaches the [`Handle`](crate::Handle). Closing a connection removes its owner,
+//! whatever was in progress. The registry is pure; only `connection.rs` has sockets and tasks.
 
 mod book;
 mod circles;

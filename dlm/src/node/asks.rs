@@ -1,21 +1,21 @@
-//! Who asks for a tree how often: so that it goes to the node that uses it, and not to and fro.
+//! Per-node request counts of a tree, which decide when to remaster it without ping-pong.
 //!
-//! Invariant: a tree is due only after one node has had most of the asks for all of `watched`, and the tree has rested.
+//! Invariant: a move is due only after one node has made most of the requests for all of `watched`, and the cooldown has passed.
 
 use super::row::Row;
 use base::{NodeId, Time};
 use std::time::Duration;
 
-/// When a tree goes to another node.
+/// Thresholds for moving a tree to the node that uses it most.
 #[derive(Clone, Copy, Debug)]
 pub struct Remaster {
-    /// Asks that must have been counted.
+    /// Minimum number of counted requests.
     pub asks_min: u32,
-    /// After so long counts are halved.
+    /// The counts' half-life.
     pub halved: Duration,
-    /// So long a node must have had more than three quarters of them.
+    /// How long one node must have made more than three quarters of the requests.
     pub watched: Duration,
-    /// So long a tree stays that has moved.
+    /// The cooldown after a move, during which the tree stays.
     pub rests: Duration,
 }
 
@@ -26,23 +26,23 @@ impl Default for Remaster {
     }
 }
 
-/// Who asks for a tree, how often.
+/// Decaying request counts of one tree, by node.
 #[derive(Clone, Debug, Default)]
 pub struct Asks {
     counts: Row<NodeId, u32>,
     counted: Time,
-    /// Who has most of them, and since when.
+    /// The node with most of the requests, and since when.
     most: Option<(NodeId, Time)>,
     rests_until: Time,
 }
 
 impl Asks {
-    /// None yet, and so much rest.
+    /// Empty counts, with no move before the given time.
     pub fn resting_until(rests_until: Time) -> Asks {
         Asks { rests_until, ..Asks::default() }
     }
 
-    /// One more; the node that should have the tree.
+    /// Counts a request. Returns the node that should master the tree, if a move is due.
     pub fn count(&mut self, now: Time, from: NodeId, rule: &Remaster) -> Option<NodeId> {
         while !self.counts.is_empty() && now.since(self.counted) >= rule.halved {
             self.counts.values_mut().for_each(|count| *count /= 2);
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(at(0, 1, 1_000), None);
         assert_eq!(at(1, 1, 1_000), None);
         assert_eq!(at(2, 1, 1), Some(NodeId(1)));
-        // Another one asks as often: nobody has most.
+        // A second node requests as often, so neither dominates.
         assert_eq!(at(2, 2, 1_500), None);
         assert_eq!(at(3, 1, 1), None);
     }

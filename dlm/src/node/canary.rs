@@ -1,54 +1,54 @@
-//! Bugs on request, so that the oracles of the simulation can be seen to catch them. They are compiled into the crate's own tests only.
+//! Injected bugs (canaries), which prove that the simulator's oracles catch them. They are compiled only into this crate's tests.
 //!
-//! Invariant: outside these tests there is one canary, and it does not sing.
+//! Invariant: outside those tests the only variant is `None`.
 
-/// Which bug.
+/// A bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Canary {
-    /// None.
+    /// No bug.
     #[default]
     None,
-    /// A new master forgets what one survivor holds, and grants beside it.
+    /// A new master forgets one survivor's lock and grants a conflicting one.
     #[cfg(test)]
     ForgetsACopy,
-    /// A `Drop` that was sent before the present era is lost.
+    /// A `Drop` sent before the current era is lost.
     #[cfg(test)]
     LosesADrop,
-    /// A rebuilt value of which nobody knows whether it is the newest is not marked.
+    /// A rebuilt value block that may be stale is not marked invalid.
     #[cfg(test)]
     TrustsAnyValue,
-    /// A new master and a new holder begin their fencing tokens where they like, not above those given before.
+    /// New masters and holders ignore the fencing token floor.
     #[cfg(test)]
     TokensGoBack,
     /// The reports of an aborted recovery count in the next one.
     #[cfg(test)]
     CountsOldReports,
-    /// What a dead node held over storage is given on at once, if nobody alive knows of it.
+    /// A dead node's guarded locks are regranted at once if no survivor knows of them.
     #[cfg(test)]
     GivesOnGuards,
-    /// A directory's answer counts though its partition has moved since.
+    /// A directory's reply is accepted although its partition has since moved.
     #[cfg(test)]
     BelievesOldAnswers,
-    /// A call is not taken back when its asker goes.
+    /// A blocking callback is not withdrawn when its request ends.
     #[cfg(test)]
     KeepsItsCalls,
-    /// What an earlier life of a node had is given on before the present one has declared it.
+    /// A restarted daemon's frozen locks are regranted before it can reclaim them.
     #[cfg(test)]
     ThawsAtOnce,
-    /// A deadlock's victim is refused after the first gathering, unconfirmed.
+    /// A deadlock victim is refused after the first round, without confirmation.
     #[cfg(test)]
     ConfirmsNothing,
 }
 
 impl Canary {
-    /// True if this bug is in. `song` is looked at in tests only.
+    /// True if `song` is the injected bug.
     #[cfg(test)]
     pub(super) fn sings(self, song: Canary) -> bool {
         self == song
     }
 }
 
-/// Whether a bug is in: never, outside the crate's tests.
+/// True if the named bug is injected. Always false outside the crate's tests.
 macro_rules! sings {
     ($node:expr, $song:ident) => {{
         #[cfg(test)]
@@ -62,7 +62,7 @@ pub(super) use sings;
 
 #[cfg(test)]
 impl super::Node {
-    /// Lets a canary into this node.
+    /// Injects a bug into this node.
     pub(crate) fn infect(&mut self, canary: Canary) {
         self.canary = canary;
     }

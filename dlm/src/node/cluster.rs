@@ -1,29 +1,29 @@
-//! The cluster as one node knows it: who lives, and who owns which partition of the directory.
+//! One node's view of the cluster: the live nodes, and the owner of each directory partition.
 //!
-//! Invariant: an owner is a function of the partition and the set of live nodes alone; so nodes that know the same view agree.
+//! Invariant: a partition's owner depends only on the partition and the set of live nodes, so nodes with the same view agree.
 
 use crate::message::Key;
 use base::{Epoch, Incarnation, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Partitions of the directory.
+/// The number of directory partitions.
 pub const PARTITIONS: u32 = 1_024;
 
-/// What a view says of a node.
+/// A node's state in a membership view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// UP: its locks are its own.
+    /// UP: the node keeps its locks.
     Alive,
-    /// STALLED: its locks are its own, and it answers nothing.
+    /// STALLED: the node keeps its locks but does not respond.
     Stalled,
-    /// Its users are gone for everybody; what it may still do to storage is another question.
+    /// DOWN: the node has lost its locks, but may still access storage.
     Down,
-    /// It can do nothing any more.
+    /// FENCED: the node can no longer access storage.
     Fenced,
 }
 
 impl MemberState {
-    /// True if its locks are its own: UP or STALLED.
+    /// True for UP and STALLED, in which a node keeps its locks.
     pub fn lives(self) -> bool {
         matches!(self, MemberState::Alive | MemberState::Stalled)
     }
@@ -32,13 +32,13 @@ impl MemberState {
 /// A node in a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// The life that the view speaks of.
+    /// The node's incarnation in this view.
     pub life: Incarnation,
-    /// What it says.
+    /// The node's state in this view.
     pub state: MemberState,
-    /// The newest version of messages that this life speaks ([`crate::wire::versions`]); 0: the oldest.
+    /// The newest protocol version that this incarnation supports ([`crate::wire::versions`]); 0 means the oldest.
     pub speaks: u8,
 }
 
@@ -56,18 +56,18 @@ fn mix(number: u64) -> u64 {
     base::Prng::new(number).next_u64()
 }
 
-/// Who lives, and who owns what.
+/// The live nodes and the partition owners.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
     era: Epoch,
     live: BTreeMap<NodeId, Incarnation>,
     stalled: BTreeSet<NodeId>,
-    /// Of each partition; none before the first view.
+    /// Indexed by partition; empty before the first view.
     owners: Vec<Drawn>,
     moved: Vec<Epoch>,
 }
 
-/// What a node has drawn for a partition: the largest number owns it, so few partitions move when one comes or goes.
+/// A node's rendezvous hash for a partition. The highest score owns it, so few partitions move when a node joins or leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Drawn {
     number: u64,
@@ -81,64 +81,61 @@ impl Drawn {
 }
 
 impl Cluster {
-    /// The last era.
     pub fn era(&self) -> Epoch {
         self.era
     }
 
-    /// True if this life of the node is UP or STALLED.
+    /// True if this incarnation of the node is UP or STALLED.
     pub fn is_live_life(&self, node: NodeId, life: Incarnation) -> bool {
         self.live.get(&node) == Some(&life)
     }
 
-    /// True if some life of the node is UP or STALLED.
+    /// True if any incarnation of the node is UP or STALLED.
     pub fn is_live(&self, node: NodeId) -> bool {
         self.live.contains_key(&node)
     }
 
-    /// True if the node lives and answers nothing: STALLED.
     pub fn is_stalled(&self, node: NodeId) -> bool {
         self.stalled.contains(&node)
     }
 
-    /// True if anybody is STALLED.
+    /// True if any node is STALLED.
     pub fn has_stalled(&self) -> bool {
         !self.stalled.is_empty()
     }
 
-    /// Takes the set of those who are STALLED; true if one is that was not before.
+    /// Replaces the set of STALLED nodes. Returns true if a node was added.
     pub fn stall(&mut self, stalled: BTreeSet<NodeId>) -> bool {
         let is_more = !stalled.is_subset(&self.stalled);
         self.stalled = stalled;
         is_more
     }
 
-    /// The life of a node that is UP or STALLED.
+    /// The incarnation of a node that is UP or STALLED.
     pub fn life(&self, node: NodeId) -> Option<Incarnation> {
         self.live.get(&node).copied()
     }
 
-    /// All that live.
+    /// The nodes that are UP or STALLED.
     pub fn live(&self) -> Vec<NodeId> {
         self.live.keys().copied().collect()
     }
 
-    /// How many live.
     pub fn live_count(&self) -> usize {
         self.live.len()
     }
 
-    /// Who owns a partition; `None` before the first view.
+    /// The owner of a partition; `None` before the first view.
     pub fn owner(&self, partition: u32) -> Option<NodeId> {
         self.owners.get(partition as usize).map(|drawn| drawn.node)
     }
 
-    /// True if the partition has got another owner after `era`.
+    /// True if the partition changed owner after `era`.
     pub fn moved_since(&self, partition: u32, era: Epoch) -> bool {
         self.moved.get(partition as usize).is_none_or(|moved| *moved > era)
     }
 
-    /// Takes a new set of lives. The lives that ended, if the set has changed.
+    /// Replaces the set of live incarnations. If it changed, returns the nodes whose incarnation ended.
     pub fn change(&mut self, era: Epoch, live: BTreeMap<NodeId, Incarnation>) -> Option<Vec<NodeId>> {
         if live == self.live {
             return None;
@@ -156,7 +153,7 @@ impl Cluster {
         Some(ended)
     }
 
-    /// Who owns a partition now: it stays where it is unless its owner has gone, or somebody new has drawn more.
+    /// Updates a partition's owner. It changes only if the owner left or a new node scores higher.
     fn draw(&mut self, partition: u32, ended: &[NodeId], begun: &[NodeId]) {
         let at = partition as usize;
         let owner = self.owners.get(at).copied().filter(|owner| !ended.contains(&owner.node));
@@ -200,7 +197,7 @@ mod tests {
         assert_eq!(cluster.change(Epoch(3), lives(&[1, 2, 4])), None);
     }
 
-    /// What is left of the last view is only looked at again where it may have changed: all the same who comes late agrees.
+    /// Owners are updated incrementally, yet must match those that a newly joined node computes from scratch.
     #[test]
     fn whoever_knows_a_view_agrees_whatever_it_has_seen_before() {
         let mut old = Cluster::default();

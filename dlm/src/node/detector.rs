@@ -1,20 +1,21 @@
-//! Deadlocks over resources and nodes: who waits for whom is gathered at one node, and every circle confirmed before one of its waits is refused.
+//! Distributed deadlock detection. One node gathers the wait-for graph, and confirms each cycle before it refuses a victim.
 //!
 //! ```text
-//!  a node whose user waits for long     the detector: the live node with the smallest number            every node
-//!     --Wanted-->                          --Gather-->                                                  its edges
-//!                                          circles of <--Waits--
-//!                                          --Confirm--> the sites of these edges                        those still there
-//!                                          circles of <--StillWaits--  all of whose edges are
-//!     <--Victim--                          the youngest's wait of each   (with a scope: to its master, which has the wait)
+//!  a node with a long wait      the detector: the live node with the lowest id            every node
+//!     --Wanted-->                  --Gather-->                                            its edges
+//!                                  finds cycles <--Waits--
+//!                                  --Confirm--> the sites of their edges                  those that still exist
+//!                                  keeps the cycles that are whole <--StillWaits--
+//!     <--Victim--                  the youngest wait of each (for a scoped lock, sent to its master, which has the wait)
 //!
-//!  the edges of one deadlock over two nodes:     user u of node A --> Asker(A, r)      in A's table: the ward is in the way
-//!                                                Asker(A, r)  --> Holder(B, r)         in the master's table
-//!                                                Holder(B, r) --> user v of node B     B was called, v's grant is in the way
+//!  edges of a two-node deadlock:   owner u on node A --> Asker(A, r)    in A's local table: the proxy lock blocks u
+//!                                  Asker(A, r)  --> Holder(B, r)        in the master table
+//!                                  Holder(B, r) --> owner v on node B   B got a callback, and v's grant blocks the release
 //! ```
 //!
-//! Invariants: an edge is named by its wait and its grant, whose numbers are never used again; so what is seen in both rounds was there all the
-//! time between, and a circle of such edges was there as a whole at the end of the first. Who does not answer hides circles, and makes none.
+//! Invariants: an edge is identified by its wait and its grant, whose ids are never reused. An edge seen in both rounds thus
+//! existed in between, and a cycle of such edges existed as a whole at the end of the first. A node that does not reply can hide
+//! a cycle but never create one.
 
 use super::users::NOWHERE;
 use super::values::Parked;
@@ -26,83 +27,84 @@ use crate::table::{Edge, Held};
 use base::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Edges that one node tells in one search; of more, only the first. A circle may be missed then, until some of these waits have ended.
+/// Maximum number of edges that a node reports per search. With more, a cycle may be missed until some waits end.
 const EDGES_MAX: usize = 16_384;
-/// In the number of a lock that is not in the users' table, but in that of the trees that this node is master of: there locks with scopes wait.
+/// Marks a lock id as one of the master table, where scoped locks wait, rather than of the local table.
 pub(crate) const AT_MASTER: u64 = 1 << 63;
-/// In place of a lock, in a wait that the table does not know: the wait's number is its tag then, and what holds it up is the ask of that number.
+/// The lock id in the edge of a parked request, which is in no table. The wait number is then the request's tag, and the blocker
+/// is identified by the tag of the node's outstanding request.
 const PARKED: LockId = LockId(u64::MAX);
 
-/// A node's part in the search for deadlocks.
+/// A node's deadlock detection state.
 #[derive(Clone, Debug, Default)]
 pub struct Detector {
-    /// The locks that wait: of this node's users, and of nodes for tokens whose master it is.
+    /// Waiting locks of the local table; `master_waits` has those of the master table.
     users_waiting: BTreeSet<LockId>,
     tokens_waiting: BTreeSet<LockId>,
-    /// Where users wait whom the table does not know.
+    /// Resources with parked requests.
     parked: BTreeSet<Key>,
-    /// When it looks whether somebody waits for long.
+    /// When to check for long waits next.
     look_at: Option<Time>,
     last_round: u64,
     search: Option<Round>,
 }
 
-/// A search under way, at the detector.
+/// A search round in progress, on the detector node.
 #[derive(Clone, Debug)]
 struct Round {
     number: u64,
     begun: Time,
     missing: BTreeSet<NodeId>,
     seen: Vec<Sighting>,
-    /// What is to be confirmed; empty in the first round.
+    /// The cycles to confirm; empty in the first round.
     circles: Vec<Cycle>,
 }
 
 impl Detector {
-    /// When it has something to do.
+    /// When the next check is due.
     pub fn look_at(&self) -> Option<Time> {
         self.look_at
     }
 
-    /// A new era: whoever waits will ask the detector of that era.
+    /// Drops the search at a new era. Nodes that still wait will request another from that era's detector.
     pub fn forget_search(&mut self) {
         self.search = None;
     }
 }
 
 impl Node {
-    /// A user's lock waits.
+    /// Tracks a lock that was queued in the local table.
     pub(super) fn user_waits(&mut self, lock: LockId) {
         self.detector.users_waiting.insert(lock);
         self.detector.look_at.get_or_insert(self.now + self.config.table.patience);
     }
 
-    /// A user waits for an ask to be answered, unknown to the table.
+    /// Tracks a request that is parked until the master replies.
     pub(super) fn user_parks(&mut self, key: Key) {
         self.detector.parked.insert(key);
         self.detector.look_at.get_or_insert(self.now + self.config.table.patience);
     }
 
-    /// Something of it has ended; perhaps its wait.
+    /// Stops tracking a local lock if it no longer waits.
     pub(super) fn user_may_wait_no_more(&mut self, lock: LockId) {
         if self.users.waits_since(lock).is_none() {
             self.detector.users_waiting.remove(&lock);
         }
     }
 
-    /// A token's lock waits.
+    /// Tracks a lock that was queued in the master table.
     pub(super) fn token_waits(&mut self, lock: LockId) {
         self.detector.tokens_waiting.insert(lock);
     }
 
-    /// Something of it has ended; perhaps its wait.
+    /// Stops tracking a lock of the master table if it no longer waits.
     pub(super) fn token_may_wait_no_more(&mut self, lock: LockId) {
         if self.table.waits_since(lock).is_none() {
             self.detector.tokens_waiting.remove(&lock);
         }
     }
 
-    /// Asks for a search if a user has waited for long.
+    /// Requests a search if a local wait has outlasted the deadlock timeout.
     pub(super) fn look_for_long_waits(&mut self) {
         if self.detector.look_at.is_none_or(|look_at| look_at > self.now) {
             return;
@@ -125,7 +127,7 @@ impl Node {
         }
     }
 
-    /// A message about deadlocks, of this era.
+    /// Handles a deadlock message of the current era.
     pub(super) fn search(&mut self, from: NodeId, search: Search) {
         match search {
             Search::Wanted => self.search_wanted(),
@@ -155,7 +157,7 @@ impl Node {
         }
     }
 
-    /// Begins a search; ends the present one with what it has, if somebody lets it wait.
+    /// Starts a search. If the current round has timed out on a silent node, concludes it with the edges so far.
     fn search_wanted(&mut self) {
         match self.detector.search.take() {
             Some(round) if round.begun + self.config.table.patience > self.now => {
@@ -191,7 +193,7 @@ impl Node {
         }
     }
 
-    /// A round is over.
+    /// Ends a round: confirms the cycles after the first, refuses the victims after the second.
     fn conclude(&mut self, round: Round) {
         if round.circles.is_empty() {
             let found = cycles(&round.seen);
@@ -203,7 +205,7 @@ impl Node {
         self.refuse_victims(&round.circles, &round.seen);
     }
 
-    /// Asks whether the edges of these circles are still there.
+    /// Starts the second round, which checks that the edges of these cycles still exist.
     fn confirm(&mut self, found: Vec<Cycle>) {
         if found.is_empty() {
             return;
@@ -229,17 +231,18 @@ impl Node {
         }
     }
 
-    /// Who waits for whom here at this moment, at most `max` edges: also those that nobody is to end (NODLCKWT).
+    /// Up to `max` current wait-for edges of this node, including those of NODLCKWT waits.
     pub fn waits(&self, max: usize) -> Vec<Edge> {
         self.edges(|_| true, true, max)
     }
 
-    /// The edges of all waits here that have lasted for half of the patience: what began together with a long wait elsewhere is among them.
+    /// The edges of waits older than half the deadlock timeout. That includes waits that began together with a long wait
+    /// elsewhere.
     fn long_waits(&self) -> Vec<Edge> {
         self.edges(|since| since + self.config.table.patience / 2 <= self.now, false, EDGES_MAX)
     }
 
-    /// The edges of waits that began when `is_meant` says; `all`: even of those that asked to be left out.
+    /// The edges of waits whose start time passes `is_meant`. `all` includes NODLCKWT waits.
     fn edges(&self, is_meant: impl Fn(Time) -> bool, all: bool, max: usize) -> Vec<Edge> {
         let is_meant = |since: Option<Time>| since.is_some_and(&is_meant);
         let users =
@@ -269,8 +272,8 @@ impl Node {
         }
     }
 
-    /// Whom a user's lock waits for. The ward's grant stands for a token that the node has not; its wait, for one that it gives back: that
-    /// holds up new requests only.
+    /// The edges of a waiting local lock. The proxy's grant stands for a mode that the node has not cached. The proxy's wait
+    /// stands for a mode being released, and blocks new requests only.
     fn user_edges(&self, lock: LockId, all: bool) -> Vec<Edge> {
         let Some(key) = self.users.key_of(lock) else { return Vec::new() };
         let me = self.me();
@@ -287,7 +290,7 @@ impl Node {
         edges.map(seen).collect()
     }
 
-    /// Users who wait until this node's ask is answered.
+    /// The edges from parked requests to this node's outstanding request.
     fn parked_edges(&self, key: &Key) -> Vec<Edge> {
         let Some(token) = self.tokens.get(key) else { return Vec::new() };
         let Some(asked) = &token.asked else { return Vec::new() };
@@ -300,7 +303,7 @@ impl Node {
         token.parked.iter().filter_map(edge).collect()
     }
 
-    /// Whom a node's ask waits for; or, if it is a user's lock with a scope, whom the user waits for.
+    /// The edges of a lock that waits in the master table: a node's request, or an owner's scoped lock.
     fn token_edges(&self, lock: LockId) -> Vec<Edge> {
         if self.scoped_locks.contains_key(&lock) {
             let edges = self.table.edges_of_lock(lock, false).into_iter();
@@ -319,7 +322,7 @@ impl Node {
         self.table.edges_of_lock(lock, true).into_iter().map(seen).collect()
     }
 
-    /// Whom a token that was called back waits for: users whose grants are in the way.
+    /// The edges from a cached lock with a pending callback to the local grants that keep it from being released.
     fn called_edges(&self, key: &Key) -> Vec<Edge> {
         let Some(token) = self.tokens.get(key) else { return Vec::new() };
         let Some(called) = token.called else { return Vec::new() };

@@ -1,33 +1,33 @@
-//! The directory of this node's partitions: which node is master of which tree.
+//! The resource directory for this node's partitions: it maps each tree to its master.
 //!
-//! Invariant: a tree of a partition that serves has at most one entry, and whoever is named there is the only one who may be its master.
+//! Invariant: in an unfrozen partition a tree has at most one entry, and only the node in that entry may be its master.
 
 use super::hashed::Hashed;
 use super::{Node, partition};
 use crate::message::{Ask, Key, Message};
 use base::{Incarnation, NodeId};
 
-/// Entries, and what waits for a partition to serve.
+/// Directory entries, and lookups that wait for recovery or fencing.
 #[derive(Clone, Debug)]
 pub struct Directory {
     pub entries: Hashed<Key, NodeId>,
-    /// The largest fencing token of any tree that was given back here.
+    /// The largest fencing token of any tree released to this directory.
     pub floor: u64,
     pub waiting: Vec<(NodeId, Incarnation, Ask)>,
 }
 
 impl Directory {
-    /// Nothing yet; `seed`: of its hashes.
+    /// An empty directory with the given hash seed.
     pub fn new(seed: u64) -> Directory {
         Directory { entries: Hashed::new(seed), floor: 0, waiting: Vec::new() }
     }
 }
 
 impl Node {
-    /// Lookup and request in one: the master is asked, or the asker made master.
+    /// Forwards a request to the tree's master, or makes the requester the master.
     pub(super) fn lookup(&mut self, from: NodeId, life: Incarnation, ask: Ask) {
         if self.cluster.owner(partition(&ask.key)) != Some(self.me()) {
-            // The asker has an older view: its next one says whom to ask.
+            // The requester has an older view, and will resend after its next one.
             return;
         }
         let root = ask.key.root();
@@ -46,10 +46,10 @@ impl Node {
         }
     }
 
-    /// A master has let go of a tree.
+    /// Removes the entry of a tree that its master released.
     pub(super) fn release(&mut self, from: NodeId, key: Key, floor: u64) {
         if self.cluster.owner(partition(&key)) != Some(self.me()) {
-            // The new owner hears of the tree from its master.
+            // The master reports the tree to the partition's new owner.
             return;
         }
         if self.is_frozen(partition(&key)) {

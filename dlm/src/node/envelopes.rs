@@ -1,6 +1,6 @@
-//! Envelopes: what this node says, and who in it hears what others say.
+//! Sends this node's messages, and dispatches incoming ones to their handlers.
 //!
-//! Invariant: nothing of an era to come is heard before that era has begun here, and nothing of a life that is over.
+//! Invariant: a message from a future era is held until that era begins here. A message from an ended incarnation is dropped.
 
 use super::canary::sings;
 use super::remaster::Cargo;
@@ -11,7 +11,7 @@ use crate::policy::Scope;
 use base::{Epoch, NodeId};
 
 impl Node {
-    /// Sends; to itself through the inbox, so that there is one way only.
+    /// Sends a message. One to this node goes through the inbox, so local and remote share one code path.
     pub(super) fn post(&mut self, to: NodeId, message: Message) {
         let envelope = Envelope { from: self.me(), life: self.config.life, era: self.cluster.era(), message };
         if to == self.me() {
@@ -32,12 +32,12 @@ impl Node {
         self.hear(envelope);
     }
 
-    /// A message of somebody who lives, of this era or an earlier one.
+    /// Handles a message from a live incarnation, sent in this era or an earlier one.
     fn hear(&mut self, envelope: Envelope) {
         let Envelope { from, life, era, message } = envelope;
         match message {
             Message::Lookup(ask) => self.lookup(from, life, ask),
-            // (Whoever asked this node itself would not ask again if the new master died.)
+            // Do not forward: a node that sent its request here directly would not resend it if the new master died.
             Message::Ask(ask) if self.is_handed(&ask.key) => {
                 self.post(from, Message::NotMaster { tag: ask.tag, key: ask.key });
             }
@@ -101,7 +101,7 @@ impl Node {
         }
     }
 
-    /// True if a directory's word of that era still counts: the partition has not moved since.
+    /// True if a directory message from `era` is still valid, because the partition has not moved since.
     pub(super) fn is_current(&self, key: &Key, era: Epoch) -> bool {
         !self.cluster.moved_since(partition(key), era) || sings!(self, BelievesOldAnswers)
     }

@@ -1,13 +1,13 @@
-//! A node's state as one number, for the explorer of all interleavings. In the crate's own tests only.
+//! A hash of a node's state, for the exhaustive interleaving explorer. Test builds only.
 //!
-//! Invariant: all that can change what a node does later is in it. Left out are settings, time (the explorer's stands still) and who owns which
-//! partition (it follows from the era, since the explorer shows each node the same views), and the order of what is idle (the tokens and trees themselves say
-//! since when).
+//! Invariant: it covers everything that can affect the node's later behaviour. It omits the settings, the time (frozen in the
+//! explorer), the partition owners (they follow from the era, as all nodes see the same views), and the idle lists (cached locks
+//! and trees store their own idle stamps).
 
 use super::Node;
 use std::fmt::{self, Write as _};
 
-/// FNV-1a over what is written, twice as wide as a word.
+/// 128-bit FNV-1a over formatted text.
 struct Digest(u128);
 
 impl fmt::Write for Digest {
@@ -19,7 +19,7 @@ impl fmt::Write for Digest {
     }
 }
 
-/// The number of anything that shows all of itself.
+/// Hashes formatted text, normally the `Debug` output of a whole state.
 pub fn fingerprint_of(what: fmt::Arguments<'_>) -> u128 {
     let mut digest = Digest(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d);
     digest.write_fmt(what).expect("a digest takes everything");
@@ -27,7 +27,6 @@ pub fn fingerprint_of(what: fmt::Arguments<'_>) -> u128 {
 }
 
 impl Node {
-    /// The number of this node's state.
     pub(crate) fn fingerprint(&self) -> u128 {
         fingerprint_of(format_args!(
             "{:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?}",

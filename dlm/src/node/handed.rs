@@ -1,13 +1,13 @@
-//! Trees that were given away, until the directory knows: and what becomes of one whose new master has died.
+//! Trees transferred to a new master that the directory has not confirmed, and their recovery if that master dies.
 //!
 //! ```text
-//!  serves --Tree--> handed: asks are passed on --Taken--> (none)
-//!                     | the new master's life ends
-//!                     v
-//!                   handed, ended: asks wait; told in each report --Recovered--> (none): they are bounced
+//!  serving --Tree--> transferred: requests are forwarded --Taken--> (none)
+//!                      | the new master's incarnation ends
+//!                      v
+//!                    transferred, ended: requests wait; listed in each report --Recovered--> (none): they get NotMaster
 //! ```
 //!
-//! Invariant: while a tree is in no table its former master says so to each owner of its partition, until one has rebuilt it.
+//! Invariant: while a tree is in no table, its old master reports that to each owner of its partition, until one has rebuilt it.
 
 use super::master::{Hand, Tree};
 use super::{Node, partition};
@@ -16,7 +16,7 @@ use base::NodeId;
 use std::collections::BTreeMap;
 
 impl Node {
-    /// Lives have ended: perhaps of those to whom trees were given.
+    /// Marks transfers to ended incarnations as lost, and drops partial transfers from them.
     pub(super) fn end_hands(&mut self, ended: &[NodeId]) {
         let era = self.cluster.era();
         self.arriving.retain(|(from, _), _| !ended.contains(from));
@@ -27,7 +27,8 @@ impl Node {
         });
     }
 
-    /// In a new era: trees that were given away. (Until the directory has heard of it in an era that was recovered.)
+    /// At a new era, resends `Took` for unconfirmed incoming trees and returns the outgoing transfers to report. This repeats
+    /// until the directory has learnt of them in an era whose recovery completed.
     pub(super) fn report_handed(&mut self) -> Vec<Handed> {
         for key in self.trees.keys_that(|_, tree| tree.taken_from.is_some()) {
             self.say_took(key);
@@ -38,7 +39,7 @@ impl Node {
         told.collect()
     }
 
-    /// The directory has rebuilt what was lost with those to whom it was given.
+    /// Forgets lost transfers in `owner`'s partitions, which it has now rebuilt.
     pub(super) fn forget_lost_hands(&mut self, owner: NodeId) {
         let is_lost = |tree: &Tree| tree.handed.is_some_and(|hand| hand.ended.is_some());
         for key in self.trees.keys_that(|_, tree| is_lost(tree)) {
@@ -49,7 +50,8 @@ impl Node {
         }
     }
 
-    /// A tree that was given away is given by the directory, or comes back: what has waited for that asks again.
+    /// Clears the transfer record of a tree that is mastered anew or returns here. Requests that waited get `NotMaster` and are
+    /// resent.
     pub(super) fn forget_hand(&mut self, root: Key) {
         let Some(tree) = self.trees.get_mut(&root) else { return };
         if tree.handed.take().is_some() {
@@ -59,13 +61,14 @@ impl Node {
         }
     }
 
-    /// Trees that were on their way: their former master passes on what comes, until the new one says that it has them. If that one is dead, nobody has them.
+    /// Sets the directory entries of trees in transfer. The old master forwards requests until the new one sends `Took`. If the
+    /// new one is dead, the tree has no master.
     pub(super) fn find_receivers(&mut self, reports: &BTreeMap<NodeId, Report>) {
         let (frozen, last) = (&self.recovery.frozen, self.recovery.last_done);
         let mut handed: BTreeMap<Key, BTreeMap<NodeId, Option<NodeId>>> = BTreeMap::new();
         for (from, report) in reports {
             for Handed { key, to, ended } in &report.handed {
-                // What this owner has rebuilt since is newer.
+                // A tree that this owner has rebuilt since is newer than the report.
                 let is_settled =
                     ended.is_some_and(|ended| ended <= last) && !frozen.contains(&partition(key));
                 if !is_settled {
@@ -82,7 +85,7 @@ impl Node {
                 continue;
             }
             if to.is_some() {
-                // (Where the partition serves, the entry is newer.)
+                // In an unfrozen partition the existing entry is newer.
                 if frozen.contains(&partition(&key)) {
                     self.directory.entries.insert(key, *from);
                 }

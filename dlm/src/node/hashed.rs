@@ -1,11 +1,12 @@
-//! Maps that are looked up by hash and gone through in the order of their keys.
+//! Hash maps that iterate in key order.
 //!
-//! A key of a resource is 100 bytes: a search tree of 100,000 compares and moves them at each step. So an entry stays where it is, and the table holds its
-//! hash and where it is: what grows by moving is small. What is seen one after another (in a new era, when a tree moves) is sorted then.
+//! A resource key is 100 bytes, which a search tree of 100,000 entries would compare and move at every step. Here entries are
+//! boxed and the table holds only a hash and a pointer, so growth moves little. Iteration, needed at a new era or when a tree
+//! moves, sorts on demand.
 //!
-//! One event is about one resource and looks for it in a dozen places, so each map remembers where it found the last one.
+//! One event looks up the same resource a dozen times, so each map caches the bucket of its last hit.
 //!
-//! Invariant: everything that is seen one after another is seen in the order of keys, so no hash shows outside.
+//! Invariant: iteration is in key order, so hash order is never observable.
 
 use crate::key::{Branch, Key};
 use foldhash::fast::FixedState;
@@ -20,22 +21,22 @@ use std::ops::Index;
 /// An entry, and the hash of its key.
 type Slot<K, V> = (u64, Box<(K, V)>);
 
-/// A map by hash.
+/// A hash map with boxed entries and sorted iteration.
 #[derive(Clone)]
 pub struct Hashed<K, V> {
     table: HashTable<Slot<K, V>>,
     hasher: FixedState,
-    /// Where the last key was found that was looked for; whatever is there now.
+    /// The bucket of the last hit. It may hold another entry by now.
     last: Cell<usize>,
 }
 
 impl<K: Copy + Ord + Hash, V> Hashed<K, V> {
-    /// Nothing in it. `seed`: whoever may choose keys should not know it; nothing else depends on it.
+    /// An empty map. Keep `seed` secret from clients that choose keys; no behaviour depends on it.
     pub fn new(seed: u64) -> Self {
         Hashed { table: HashTable::new(), hasher: FixedState::with_seed(seed), last: Cell::new(0) }
     }
 
-    /// Where it is in the table.
+    /// The bucket index of `key`.
     fn find(&self, key: &K) -> Option<usize> {
         if self.table.get_bucket(self.last.get()).is_some_and(|(_, entry)| entry.0 == *key) {
             return Some(self.last.get());
@@ -90,7 +91,7 @@ impl<K: Copy + Ord + Hash, V> Hashed<K, V> {
         }
     }
 
-    /// The value of a key, made if there is none.
+    /// The value of `key`, inserting the default if it is missing.
     pub fn or_default(&mut self, key: K) -> &mut V
     where
         V: Default,
@@ -103,12 +104,12 @@ impl<K: Copy + Ord + Hash, V> Hashed<K, V> {
         }
     }
 
-    /// All, in the order of their keys.
+    /// All entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.that(|_, _| true).into_iter()
     }
 
-    /// Those of which `is_one` is true, in the order of their keys.
+    /// The entries that satisfy `is_one`, in key order.
     pub fn that(&self, is_one: impl Fn(&K, &V) -> bool) -> Vec<(&K, &V)> {
         let all = self.table.iter().map(|(_, entry)| (&entry.0, &entry.1));
         let mut all: Vec<(&K, &V)> = all.filter(|(key, value)| is_one(key, value)).collect();
@@ -116,17 +117,17 @@ impl<K: Copy + Ord + Hash, V> Hashed<K, V> {
         all
     }
 
-    /// The keys of those.
+    /// The keys of the entries that satisfy `is_one`, in order.
     pub fn keys_that(&self, is_one: impl Fn(&K, &V) -> bool) -> Vec<K> {
         self.that(is_one).into_iter().map(|(key, _)| *key).collect()
     }
 
-    /// Changes all. (In no order: `change` sees one at a time, and tells nobody.)
+    /// Mutates every value in hash order, so `change` must have no order-dependent effect.
     pub fn for_each(&mut self, mut change: impl FnMut(&mut V)) {
         self.table.iter_mut().for_each(|(_, entry)| change(&mut entry.1));
     }
 
-    /// Keeps only those. (In no order, as [`Hashed::for_each`].)
+    /// Keeps the entries that satisfy `stays`, which is called in hash order.
     pub fn retain(&mut self, mut stays: impl FnMut(&K, &mut V) -> bool) {
         self.table.retain(|(_, entry)| stays(&entry.0, &mut entry.1));
     }
@@ -145,9 +146,9 @@ impl<K: Copy + Ord + Hash, V> Index<&K> for Hashed<K, V> {
     }
 }
 
-/// A map of resources, in which those of one tree are found together.
+/// A map by resource key that can also list the resources of one tree.
 ///
-/// Invariant: `below` has the keys of `all` that are no roots.
+/// Invariant: `children` holds exactly the non-root keys of `all`.
 #[derive(Clone, Debug)]
 pub struct Forest<V> {
     all: Hashed<Key, V>,
@@ -155,17 +156,17 @@ pub struct Forest<V> {
 }
 
 impl<V> Forest<V> {
-    /// Nothing in it; `seed` as for [`Hashed::new`].
+    /// An empty map with the given hash seed.
     pub fn new(seed: u64) -> Forest<V> {
         Forest { all: Hashed::new(seed), below: BTreeSet::new() }
     }
 
-    /// Those of which `is_one` is true, in the order of their keys.
+    /// The entries that satisfy `is_one`, in key order.
     pub fn that(&self, is_one: impl Fn(&Key, &V) -> bool) -> impl Iterator<Item = (&Key, &V)> {
         self.all.that(|key, value| is_one(key, value)).into_iter()
     }
 
-    /// The keys of those.
+    /// The keys of the entries that satisfy `is_one`, in order.
     pub fn keys_that(&self, is_one: impl Fn(&Key, &V) -> bool) -> Vec<Key> {
         self.all.keys_that(|key, value| is_one(key, value))
     }
@@ -196,14 +197,14 @@ impl<V> Forest<V> {
         self.all.remove(key)
     }
 
-    /// The keys of a tree that are here, in their order.
+    /// The keys in the tree of `root`, in order.
     pub fn of_tree(&self, root: Key) -> Vec<Key> {
         let top = self.contains_key(&root).then_some(root);
         let below = self.below.range(root..).copied().take_while(|key| key.root() == root);
         top.into_iter().chain(below).collect()
     }
 
-    /// Changes all, as [`Hashed::for_each`].
+    /// Mutates every value in hash order.
     pub fn for_each(&mut self, mut change: impl FnMut(&mut V)) {
         self.all.for_each(|value| change(value));
     }

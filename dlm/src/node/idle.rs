@@ -1,14 +1,14 @@
-//! What has been idle for how long: the oldest goes first when there are too many.
+//! An LRU list of idle keys, with lazy deletion.
 //!
-//! Whatever is used again leaves a note behind that counts no more, so that entering and leaving move nothing; the notes are thrown away when there
-//! are more of them than of what is idle.
+//! Reusing a key leaves its entry stale in place, so that entering and leaving move nothing. Stale entries are compacted once
+//! they outnumber the idle keys.
 //!
-//! Invariant: each thing that is idle has one note, with the number that it was given when it entered; they stand in the order of these numbers.
+//! Invariant: each idle key has one valid entry, with the stamp that it got on entering. Entries are in stamp order.
 
 use crate::key::Key;
 use std::collections::VecDeque;
 
-/// Notes that are left behind before they are looked through.
+/// Extra stale entries tolerated before compaction.
 const SPARE: usize = 64;
 
 /// Keys in the order in which they became idle.
@@ -19,12 +19,12 @@ pub struct Idle {
 }
 
 impl Idle {
-    /// How many are idle.
+    /// The number of idle keys.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// It is idle from now on, under this number, the largest so far. `is_idle`: is a note true?
+    /// Adds an idle key with the stamp `number`, the largest so far. `is_idle` tells whether an entry is still valid.
     pub fn enter(&mut self, number: u64, key: Key, is_idle: impl Fn(u64, &Key) -> bool) {
         if self.notes.len() > 2 * self.count + SPARE {
             self.notes.retain(|(number, key)| is_idle(*number, key));
@@ -33,12 +33,12 @@ impl Idle {
         self.count += 1;
     }
 
-    /// It is not idle any more: its note has become untrue, or does so now.
+    /// Counts one key as no longer idle. The caller makes its entry stale.
     pub fn leave(&mut self) {
         self.count -= 1;
     }
 
-    /// The one that has been idle for longest, of those that may go. It stays.
+    /// The longest-idle key that satisfies `may_go`. It stays in the list.
     pub fn oldest(
         &mut self,
         is_idle: impl Fn(u64, &Key) -> bool,

@@ -1,11 +1,11 @@
-//! The trees that this node is master of: tokens, whose owners are nodes, in one table.
+//! The master role: one table of locks, owned by nodes, for all trees that this node masters.
 //!
 //! ```text
-//!   (none) --Yours, recovery--> serves --empty for long--> leaving --Released--> (none)
-//!                                                              |  asks wait, and are bounced at the end (also when the partition moves)
+//!   (none) --Yours, recovery--> serving --empty and evicted--> releasing --Released--> (none)
+//!                                                                 |  requests wait, then get NotMaster (also if the partition moves)
 //! ```
 //!
-//! Invariant: `holders` of a spot are the nodes that have a lock on it in the table, one each.
+//! Invariant: a resource's `holders` are the nodes that have a lock on it in the master table, one lock each.
 
 mod calls;
 mod spots;
@@ -24,58 +24,58 @@ use crate::policy::Scope;
 use base::{Epoch, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The tag of what nobody waits for an answer to. Asks have larger ones.
+/// The tag of operations that need no reply. Request tags are larger.
 pub const NO_ANSWER: u64 = 0;
 
-/// One node's token.
+/// The master's record of one node's lock on a resource.
 #[derive(Clone, Copy, Debug)]
 pub struct Holder {
     pub lock: LockId,
-    /// The last ask of it.
+    /// The tag of the node's last request.
     pub tag: u64,
     pub mode: Option<Mode>,
-    /// What it waits for, and whether it only tries.
+    /// The mode that the node waits for, and whether the request is a trylock.
     pub wants: Option<(Mode, bool)>,
-    /// It was an earlier life's, and the present one has not declared it.
+    /// The lock belongs to the node's previous incarnation and has not been reclaimed.
     pub is_frozen: bool,
 }
 
-/// A tree.
+/// The master's state for one resource tree.
 #[derive(Clone, Debug, Default)]
 pub struct Tree {
-    /// Its resources that somebody has something of.
+    /// The number of the tree's resources that have locks or requests.
     pub spots: u32,
     pub is_leaving: bool,
-    /// The era in which the directory was asked to forget it.
+    /// The era in which `Release` was sent to the directory.
     pub left_in: Epoch,
-    /// Asks that wait for the tree to be left.
+    /// Requests that wait for a release or a move of the tree to finish.
     pub waiting: Vec<(NodeId, Ask)>,
     pub empty_since: Option<u64>,
     pub asks: Asks,
     pub moving: Option<Move>,
-    /// It is on its way to this node, or there: here is nothing of it.
+    /// Set once the tree was sent to a new master. None of its locks remain here.
     pub handed: Option<Hand>,
-    /// It came from this node, and the directory does not know yet.
+    /// The old master, until the directory has confirmed the move.
     pub taken_from: Option<NodeId>,
 }
 
-/// To whom a tree was given.
+/// The new master of a transferred tree.
 #[derive(Clone, Copy, Debug)]
 pub struct Hand {
     pub to: NodeId,
-    /// The era in which that life of it ended: what it had granted is known to the holders only, and the directory must hear so.
+    /// The era in which that incarnation ended. Only the holders know its grants then, and the directory must be told.
     pub ended: Option<Epoch>,
 }
 
-/// A resource of a tree: there while anything is in it.
+/// The master's state for one resource. It exists while it has locks or requests.
 #[derive(Clone, Debug, Default)]
 pub struct Spot {
     pub holders: Row<NodeId, Holder>,
-    /// Asks that have overtaken their node's `Drop`.
+    /// Requests that overtook their node's `Drop`.
     pub ahead: Row<NodeId, Ask>,
-    /// Asks that wait for the value as it is at the one who may change it.
+    /// Requests that wait for the value block to be fetched from its writer.
     pub readers: Vec<Reader>,
-    /// Users' locks with scopes: by node, and by their name in its table.
+    /// Scoped locks, by node and by id in that node's local table.
     pub scoped: BTreeMap<(NodeId, LockId), ScopedHolder>,
 }
 
@@ -84,7 +84,7 @@ fn owner(node: NodeId) -> Owner {
 }
 
 impl Node {
-    /// A node asks for a token.
+    /// Handles a node's lock request.
     pub(super) fn asked(&mut self, from: NodeId, ask: Ask) {
         let is_held = self.is_held(&ask.key);
         let Some(tree) = self.trees.get_mut(&ask.key.root()) else {
@@ -106,14 +106,14 @@ impl Node {
         if self.is_old(from, &ask) {
             return;
         }
-        // A node has one ask at a time.
+        // A node has one outstanding request per resource, so this one replaces any other.
         if let Some(spot) = self.spots.get_mut(&ask.key) {
             spot.ahead.remove(&from);
             spot.readers.retain(|reader| reader.from != from);
         }
         let mut holder = self.holder(&ask.key, from);
         if let Some(Holder { lock, wants: Some(_), .. }) = holder {
-            // A node has one ask at a time: this wait is an earlier one, which came twice around a change of view.
+            // The queued request is an earlier one, delivered twice around a view change.
             self.master(Event::Cancel { tag: NO_ANSWER, owner: owner(from), lock });
             holder = self.holder(&ask.key, from);
         }
@@ -142,7 +142,8 @@ impl Node {
         self.count_ask(from, ask.key);
     }
 
-    /// True if this or a later ask of the node has been seen: it came twice around a change of view. (A reader may ask again: the value is fetched anew.)
+    /// True if this request or a later one of the node was already seen, as after a resend around a view change. A reader may
+    /// repeat its request: the value is fetched again.
     fn is_old(&self, from: NodeId, ask: &Ask) -> bool {
         let Some(spot) = self.spots.get(&ask.key) else { return false };
         let mut later = spot.readers.iter().filter(|reader| reader.from == from).map(|reader| reader.ask.tag);
@@ -161,14 +162,15 @@ impl Node {
             lock: holder.lock,
             mode: ask.mode,
             scope: None,
-            // Two nodes that want more may both be able to give way: only their users can be in each other's way, and the detector sees them.
+            // Two converting nodes may both be able to release. Only their local owners can deadlock, and the detector sees
+            // those.
             flags: Flags::NODLCKWT,
             value: None,
             deadline: None,
         }));
     }
 
-    /// The request that stands for a node's token.
+    /// Builds the master table's request for a node's lock.
     pub(super) fn token_request(&self, node: NodeId, tag: u64, key: Key, mode: Mode) -> Request {
         let is_guarded = self.guards(key.lockspace);
         let (lockspace, name) = key.flat();
@@ -186,7 +188,8 @@ impl Node {
         }
     }
 
-    /// An ask that only tries waits for those who may not use what they hold, and for nobody else.
+    /// Sends callbacks for a queued trylock. It waits only for holders that may be merely caching their lock, never behind
+    /// another waiter.
     fn try_to_clear(&mut self, from: NodeId, ask: &Ask, is_contended: bool) {
         let Some(spot) = self.spots.get_mut(&ask.key) else { return };
         let Some(holder) = spot.holders.get_mut(&from).filter(|holder| holder.wants.is_some()) else {
@@ -215,10 +218,10 @@ impl Node {
         self.master(Event::Cancel { tag: NO_ANSWER, owner: owner(node), lock });
     }
 
-    /// A holder cannot give way now: who only tries need not wait.
+    /// A holder cannot release now, so fails the trylocks that it blocks.
     pub(super) fn in_use(&mut self, from: NodeId, key: Key, mode: Mode) {
         if self.trees.get(&key.root()).is_some_and(|tree| tree.moving.is_some()) {
-            // It is asked again.
+            // The trylock is resent after the move.
             return;
         }
         let Some(spot) = self.spots.get(&key) else { return };
@@ -232,7 +235,7 @@ impl Node {
         }
     }
 
-    /// A node gives its token back, or part of it.
+    /// Handles a node's release or down-conversion.
     pub(super) fn dropped(&mut self, from: NodeId, drop: &Drop) {
         if self.put_aside(from, &drop.key, Message::Drop(*drop)) {
             return;
@@ -242,7 +245,7 @@ impl Node {
             return self.scoped_dropped(from, drop);
         }
         let holder = self.holder(&drop.key, from);
-        // (Of what is frozen its node does not know yet.)
+        // A restarted node does not know the id of a frozen lock yet.
         if holder.is_none_or(|holder| holder.lock != drop.lock || holder.is_frozen) {
             return;
         }
@@ -278,9 +281,9 @@ impl Node {
         self.note_empty(drop.key);
     }
 
-    /// Shows an event to the table of tokens and says what it says.
+    /// Applies an event to the master table and handles its effects.
     pub(super) fn master(&mut self, event: Event) {
-        // Which resource it is about: a lock that goes with it is not known afterwards.
+        // Look up the resource first: the event may remove the lock.
         let about = match &event {
             Event::Convert(Convert { lock, .. })
             | Event::Unlock(Unlock { lock, .. })
@@ -297,7 +300,7 @@ impl Node {
     fn master_about(&mut self, about: Option<Key>, event: Event) {
         let moves = |key: &Key| self.trees.get(&key.root()).is_some_and(|tree| tree.moving.is_some());
         if matches!(event, Event::Victim { .. }) && about.as_ref().is_some_and(moves) {
-            // Whoever searches for deadlocks will find it again.
+            // The deadlock detector will find the cycle again after the move.
             return;
         }
         let mut effects = std::mem::take(&mut self.said);
@@ -345,12 +348,12 @@ impl Node {
                     self.forget_holder(key, owner.node, lock);
                 }
                 let why = if tried && why == Refusal::Cancelled { Refusal::Again } else { why };
-                // (Whoever asked for what is frozen is not there any more.)
+                // The incarnation that requested a frozen lock has ended.
                 if tag != NO_ANSWER && !is_frozen {
                     self.post(owner.node, Message::Denied { tag, key, why });
                 }
             }
-            // A cancel is done; what it cancelled is refused next.
+            // A cancel is done; the refusal of the cancelled request follows.
             Effect::Done { .. } if matches!(event, Event::Cancel { .. }) => {}
             Effect::Done { lock, owner, .. } | Effect::Purged { lock, owner, .. } => {
                 let Some(key) = self.token_locks.get(&lock).copied() else { return };

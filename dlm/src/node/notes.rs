@@ -1,12 +1,12 @@
-//! Values that this run of the daemon alone knows: what the next run must be told of them.
+//! The journal of value blocks that only this run of the daemon knows, kept for its next run.
 //!
 //! ```text
-//!  a user lets go of PW or EX --> noted --a user is granted PW or EX, or the token goes below PW--> not any more
-//!                                   \--the daemon ends--> left --> declared to the master by the next run, with PW
+//!  an owner releases PW or EX --> journaled --an owner is granted PW or EX, or the cached lock drops below PW--> removed
+//!                                   \--the daemon exits--> recovered --> reclaimed at the master by the next run, in PW
 //! ```
 //!
-//! Invariant: a value is noted only while this node has its token in PW or EX and no user has the lock so: nobody can have written another one. Whoever
-//! keeps notes writes them down before anything else comes of the event.
+//! Invariant: a value is journaled only while this node caches the lock in PW or EX and no local owner holds such a mode, so no
+//! newer value can exist. The runtime writes the journal before it carries out the event's other effects.
 
 use super::Node;
 use super::tokens::ward_for;
@@ -18,25 +18,25 @@ use crate::policy::Scope;
 use crate::resource::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Values noted at most; those of others are lost with the daemon.
+/// Maximum number of journaled values. Any others are lost when the daemon exits.
 pub const NOTES_MAX: usize = 65_536;
 
-/// What is to be kept for the next run.
+/// A change to the value journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Note {
     /// The resource.
     pub key: Key,
-    /// Its value block; `None`: what was noted does not count any more.
+    /// The value block; `None` removes the resource's entry.
     pub value: Option<[u8; VALUE_BYTES]>,
 }
 
-/// What is noted.
+/// The in-memory state of the value journal.
 #[derive(Clone, Debug, Default)]
 pub struct Notes {
     noted: BTreeSet<Key>,
-    /// Nobody has written it down yet.
+    /// Changes that the runtime has not written yet.
     fresh: Vec<Note>,
-    /// An earlier run's.
+    /// Values read from the previous run's journal.
     left: BTreeMap<Key, [u8; VALUE_BYTES]>,
 }
 
@@ -49,21 +49,21 @@ impl Notes {
 }
 
 impl Node {
-    /// What has changed since the last time: it is to be written down before the effects that came with it.
+    /// Drains the journal changes since the last call. Write them before carrying out the effects of the same event.
     pub fn notes(&mut self) -> std::vec::Drain<'_, Note> {
         self.notes.fresh.drain(..)
     }
 
-    /// What an earlier run in this life of the node has noted. To be said with [`Node::resume`].
+    /// Loads the values that a previous run in this node incarnation journaled. Call together with [`Node::resume`].
     pub fn remember(&mut self, left: impl IntoIterator<Item = (Key, [u8; VALUE_BYTES])>) {
         self.notes.left = left.into_iter().collect();
         self.notes.noted = self.notes.left.keys().copied().collect();
     }
 
-    /// A user has let go of PW or EX.
+    /// Journals a resource's value after a local owner released PW or EX.
     pub(super) fn note_value(&mut self, key: Key) {
         let Some(token) = self.tokens.get(&key).filter(|token| token.covers(Mode::PW)) else { return };
-        // (Most resources have a value that nobody ever wrote.)
+        // Most value blocks are never written.
         let Some(value) = self.users.value_of(token.ward).filter(|value| *value != Value::NEW) else {
             return;
         };
@@ -76,12 +76,12 @@ impl Node {
         }
     }
 
-    /// The value may become another one.
+    /// Removes a resource's entry, because its value may now change.
     pub(super) fn forget_note(&mut self, key: &Key) {
         self.notes.forget(key);
     }
 
-    /// A user may write from now on.
+    /// Removes the entry of a resource on which a local owner was granted PW or EX.
     pub(super) fn user_writes(&mut self, lock: LockId) {
         if !self.notes.noted.is_empty()
             && let Some(key) = self.users.key_of(lock)
@@ -90,17 +90,18 @@ impl Node {
         }
     }
 
-    /// True if an earlier run has noted the value, and nobody has declared it yet: its token was PW at least.
+    /// True if the previous run journaled this value and it is not reclaimed yet. That run cached the lock in at least PW.
     pub(super) fn is_left(&self, key: &Key) -> bool {
         self.notes.left.contains_key(key)
     }
 
-    /// That value.
+    /// Removes and returns the value that the previous run journaled.
     pub(super) fn take_left(&mut self, key: &Key) -> Option<[u8; VALUE_BYTES]> {
         self.notes.left.remove(key)
     }
 
-    /// Values of which no user has anything: they are declared all the same. (One below another resource has nothing to stand on.)
+    /// Reclaims the journaled values on which no client holds a lock. Those of child resources are dropped, as they have no
+    /// parent lock.
     pub(super) fn declare_left(&mut self) {
         for (key, bytes) in std::mem::take(&mut self.notes.left) {
             let is_had = key.branch == Branch::ROOT && self.declare_value(key, bytes);

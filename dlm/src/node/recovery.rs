@@ -1,13 +1,14 @@
-//! A new era: lives have begun or ended. Everybody reports to everybody; the owners of partitions rebuild what has lost its master.
+//! Recovery at a new era, when incarnations have begun or ended. Every node reports to every other, and partition owners rebuild
+//! the trees that lost their master.
 //!
 //! ```text
 //!  view of era e:  purge the dead -> Report(e) to each live node ----> owner O, still in era e, has all reports:
-//!                                                                       entries from the masters, orphans into O's own trees
-//!  asks again what was under way  <---------- Recovered(e) -----------  serves
+//!                                                                       rebuilds its directory, takes over masterless trees
+//!  resends outstanding requests   <---------- Recovered(e) -----------  serves
 //! ```
 //!
-//! Invariants: O finishes era e only while its era is e. A living master's claim wins over orphans. Only partitions that moved, and trees
-//! whose master is dead, do not serve meanwhile.
+//! Invariants: O finishes era e only while its era is e. A live master's claim beats reports of masterless locks. Only partitions
+//! that moved, and trees whose master died, are frozen meanwhile.
 
 mod held;
 mod rebuilding;
@@ -21,37 +22,37 @@ use base::{Epoch, Incarnation, NodeId, Time};
 use rebuilding::Survivor;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Entries of each kind in one report message: together less than the fabric takes.
+/// Maximum entries of each kind per report message, which keeps it within the fabric's size limit.
 pub(super) const REPORT_MAX: usize = 8_000;
 
-/// What one node knows of the recovery of its era.
+/// A node's recovery state for the current era.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
-    /// Partitions of this node that do not serve yet.
+    /// This node's partitions that are not recovered yet.
     pub frozen: BTreeSet<u32>,
-    /// Trees whose master is dead, in partitions that serve.
+    /// Trees whose master died, in unfrozen partitions.
     pub lost: BTreeSet<Key>,
     reports: BTreeMap<NodeId, Report>,
     finished: BTreeSet<NodeId>,
     is_done: bool,
-    /// The last era whose recovery ended here.
+    /// The last era whose recovery finished on this node.
     pub last_done: Epoch,
-    /// The last era in which each owner finished, as far as this node was told.
+    /// The last era for which each partition owner sent `Recovered`.
     recovered: BTreeMap<NodeId, Epoch>,
-    /// Masters that asked to be forgotten while the partition did not serve.
+    /// `Release` messages that arrived while their partition was frozen.
     pub releases: Vec<(NodeId, Key, u64)>,
-    /// DOWN, not FENCED, and until when they may still touch storage.
+    /// Nodes that are DOWN but not FENCED, and until when they may access storage.
     unfenced: BTreeMap<NodeId, Time>,
-    /// The lives that were last seen DOWN.
+    /// Each node's last incarnation that was seen DOWN.
     downs: BTreeMap<NodeId, Incarnation>,
-    /// What they may hold without anybody alive knowing.
+    /// Trees on which an unfenced node may hold locks that no survivor knows of.
     pub held_keys: BTreeSet<Key>,
     held_partitions: BTreeSet<u32>,
     held_asks: Vec<(NodeId, Ask)>,
 }
 
 impl Recovery {
-    /// When the last lease of the dead is over.
+    /// When the next lease of an unfenced node expires.
     pub fn held_until(&self) -> Option<Time> {
         self.unfenced.values().min().copied()
     }
@@ -62,7 +63,7 @@ impl Node {
         self.recovery.frozen.contains(&partition)
     }
 
-    /// True if somebody dead, unknown to all who live, may still have it and touch the storage that it guards.
+    /// True if an unfenced dead node may hold this guarded resource, unknown to all survivors, and still access its storage.
     pub(super) fn is_held(&self, key: &Key) -> bool {
         !sings!(self, GivesOnGuards)
             && self.guards(key.lockspace)
@@ -71,7 +72,7 @@ impl Node {
                 || self.recovery.held_partitions.contains(&partition(key)))
     }
 
-    /// A view.
+    /// Applies a membership view.
     pub(super) fn view(&mut self, epoch: Epoch, members: Vec<Member>) {
         let live = members.iter().filter(|member| member.state.lives());
         let live: BTreeMap<NodeId, Incarnation> = live.map(|member| (member.node, member.life)).collect();
@@ -102,7 +103,7 @@ impl Node {
         self.inbox.extend(early);
     }
 
-    /// Lives that are DOWN and not FENCED: also those that ended before this node came.
+    /// Records incarnations that are DOWN and not FENCED, including those that ended before this node joined.
     fn note_downs(&mut self, members: &[Member]) {
         let until = self.now + self.config.lease;
         for member in members.iter().filter(|member| member.state == MemberState::Down) {
@@ -112,7 +113,7 @@ impl Node {
         }
     }
 
-    /// DOWN, or followed by a later life of the node.
+    /// Purges or freezes the locks of an incarnation that is DOWN or was replaced by a restart.
     fn node_ended(&mut self, node: NodeId, state: Option<MemberState>) {
         let until = self.now + self.config.lease;
         let gone = match state {
@@ -137,7 +138,7 @@ impl Node {
         }
     }
 
-    /// Tokens and asks whose master is dead have none.
+    /// Clears the master of cached locks and requests whose master died.
     fn forget_masters(&mut self, ended: &[NodeId]) {
         let is_dead = |node: Option<NodeId>| node.is_some_and(|node| ended.contains(&node));
         self.recovery.lost.extend(self.directory.entries.keys_that(|_, master| ended.contains(master)));
@@ -183,17 +184,17 @@ impl Node {
         self.recovery.is_done = false;
     }
 
-    /// Trees that were to be left: the owner of the partition is asked again; if it is a new one, they are left.
+    /// Resends `Release` for trees being released. If the partition has moved, drops the tree instead.
     fn renew_leaving(&mut self) {
         let era = self.cluster.era();
-        // One that the dead have just left empty has been asked about in this era.
+        // A tree that the purge of dead nodes just emptied already sent its `Release` in this era.
         let is_old = |tree: &super::Tree| tree.is_leaving && tree.left_in != era;
         for key in self.trees.keys_that(|_, tree| is_old(tree)) {
             if !self.cluster.moved_since(partition(&key), Epoch(era.0 - 1)) {
                 self.leave(key);
                 continue;
             }
-            // Its old owner may have made somebody else master: it is empty, so nothing is lost with it.
+            // The old partition owner may have appointed another master. The tree is empty, so dropping it loses nothing.
             let waiting = self.remove_tree(&key).map(|tree| tree.waiting).unwrap_or_default();
             for (from, ask) in waiting {
                 self.post(from, Message::NotMaster { tag: ask.tag, key: ask.key });
@@ -277,7 +278,7 @@ impl Node {
     pub(super) fn report(&mut self, from: NodeId, report: Report) {
         self.directory.floor = self.directory.floor.max(report.floor);
         let all = self.recovery.reports.entry(from).or_default();
-        // In a partition that serves, the entries are newer than what was reported when the era began.
+        // In an unfrozen partition the directory entries are newer than a report from the start of the era.
         let frozen = &self.recovery.frozen;
         all.masters.extend(report.masters.into_iter().filter(|key| frozen.contains(&partition(key))));
         all.orphans.extend(report.orphans);
@@ -287,13 +288,13 @@ impl Node {
         if !report.more {
             self.recovery.finished.insert(from);
         }
-        // Reports of this era are of those who live in it.
+        // Only nodes live in this era send its reports, so counting them suffices.
         if !self.recovery.is_done && self.recovery.finished.len() == self.cluster.live_count() {
             self.finish(&self.cluster.live());
         }
     }
 
-    /// All have reported: rebuilds, and serves.
+    /// Once all nodes have reported, rebuilds the lost trees and unfreezes the partitions.
     fn finish(&mut self, live: &[NodeId]) {
         self.recovery.is_done = true;
         let floor = self.directory.floor;
@@ -305,7 +306,7 @@ impl Node {
         self.recovery.last_done = self.cluster.era();
         for (node, report) in reports {
             for key in report.masters {
-                // (Who has taken it over since the report has said so.)
+                // An existing entry comes from a master that took over the tree after this report.
                 if !self.directory.entries.contains_key(&key) {
                     self.directory.entries.insert(key, node);
                 }
@@ -332,7 +333,7 @@ impl Node {
         self.serve_waiting();
     }
 
-    /// What is left of a node that is not there any more.
+    /// Purges the locks of a node that is no longer live.
     pub(super) fn purge_dead(&mut self, node: NodeId) {
         let gone = match self.recovery.unfenced.get(&node) {
             Some(until) => Gone::Down { node, until: *until },
@@ -341,7 +342,7 @@ impl Node {
         self.master(Event::Gone(gone));
     }
 
-    /// An owner serves; some tokens have a new master.
+    /// Handles a partition owner's `Recovered`: rebinds cached locks to their new master and resends requests.
     pub(super) fn recovered(&mut self, from: NodeId, era: Epoch, trees: &[(Key, LockId)], done: bool) {
         for (key, lock) in trees {
             self.token_placed(from, *key, *lock);
@@ -351,7 +352,7 @@ impl Node {
             self.forget_lost_hands(from);
             let again = |key: &Key, token: &super::Token| {
                 let lost = token.asked.as_ref().is_some_and(|asked| asked.to.is_none());
-                // (While its tree moves the token has no name: it is asked for when that is over.)
+                // While its tree moves, a cached lock has no id at a master. The request is resent after the move.
                 lost && token.moving.is_none() && self.cluster.owner(partition(key)) == Some(from)
             };
             for key in self.tokens.keys_that(again) {
@@ -363,7 +364,7 @@ impl Node {
         }
     }
 
-    /// Looks again at what waited for the dead to be harmless.
+    /// Resumes the requests deferred for fencing, once every dead node is fenced or past its lease.
     pub(super) fn release_held(&mut self) {
         let now = self.now;
         self.recovery.unfenced.retain(|_, until| *until > now);

@@ -1,19 +1,19 @@
-//! A tree goes to the node that asks for it most.
+//! Remastering: a tree moves to the node that requests it most.
 //!
 //! ```text
-//!  master M                                        holders H                  new master T           directory D
-//!  counts asks; one node has most, for long
-//!  freezes: asks wait, drops are put aside --Moving--> no master known
-//!                                          <--Noted--- (nothing more comes)
-//!  all have noted: what it has -------------------------------------Tree----> places it
-//!  forwards what still comes to T                  <--Moved------------------ serves      --Took--> T is the master
-//!                             <---------------------------------Taken-------- <--Confirmed--------
-//!  forgets it                 ----------------------------------Noted------->
+//!  master M                                          holders H                  new master T           directory D
+//!  counts requests; one node dominates for long
+//!  freezes: defers requests and releases   --Moving--> no master known
+//!                                          <--Noted--- (nothing more is sent)
+//!  all acknowledged: sends its locks ----------------------------------Tree----> restores them
+//!  forwards late requests to T                       <--Moved------------------- serves     --Took--> T is the master
+//!                             <----------------------------------Taken---------- <--Confirmed--------
+//!  forgets the tree           -----------------------------------Noted--------->
 //! ```
 //!
-//! Invariants: the state of a tree is at M, on its way, or at T; M says in each report that T has it, until D has noted T. A holder is told by M before anything is
-//! on its way, and reports what it has if either of the two dies. M grants nothing after `Moving`, so what it sends is exactly what the holders have. A new era ends
-//! each move that has not come to `Tree`.
+//! Invariants: a tree's state is at M, in transit, or at T. M lists the transfer in each recovery report until D has recorded T.
+//! M notifies every holder before it sends the tree, and a holder reports its locks if M or T dies. M grants nothing after
+//! `Moving`, so it sends exactly what the holders have. A new era aborts every move that has not reached `Tree`.
 
 mod receiving;
 
@@ -28,12 +28,12 @@ use crate::resource::Value;
 use base::{Epoch, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In place of a move's number: the former master has forgotten the tree.
+/// The move id in a `Noted` by which the old master reports that it has forgotten the tree.
 const FORGOTTEN: u64 = 0;
-/// Entries of one message.
+/// Maximum entries per message.
 const TREE_MAX: usize = 16_000;
 
-/// A move that has begun.
+/// A move that waits for the holders to acknowledge `Moving`.
 #[derive(Clone, Debug)]
 pub struct Move {
     to: NodeId,
@@ -43,14 +43,14 @@ pub struct Move {
     aside: Vec<(NodeId, Message)>,
 }
 
-/// A tree on its way.
+/// The locks of a tree in transit.
 #[derive(Clone, Debug, Default)]
 pub struct Cargo {
     pub tokens: Vec<(NodeId, Copy)>,
     pub scoped: Vec<(NodeId, ScopedCopy)>,
 }
 
-/// What M sends, before it is in messages.
+/// A tree's state taken out of the old master's table, before it is split into messages.
 #[derive(Default)]
 struct Load {
     tokens: BTreeMap<LockId, (NodeId, Copy)>,
@@ -66,7 +66,7 @@ impl Load {
         *held = Value { bytes, is_valid, serial: held.serial + 1 };
     }
 
-    /// A holder had given something up before it knew of the move.
+    /// Applies a release that a holder sent before it learnt of the move.
     fn drop(&mut self, drop: &Drop) {
         self.floor = self.floor.max(drop.floor);
         if !self.tokens.contains_key(&drop.lock) && !self.scoped.contains_key(&drop.lock) {
@@ -88,12 +88,12 @@ impl Load {
 }
 
 impl Node {
-    /// Trees that this node has got from other masters.
+    /// The number of trees remastered to this node.
     pub fn trees_taken(&self) -> u64 {
         self.trees_taken
     }
 
-    /// An ask has come; perhaps the tree goes to those who ask so often.
+    /// Counts a request, and starts a move if one node dominates the tree.
     pub(super) fn count_ask(&mut self, from: NodeId, key: Key) {
         let (now, rule, me) = (self.now, self.config.remaster, self.me());
         let root = key.root();
@@ -101,7 +101,7 @@ impl Node {
         let Some(to) = tree.asks.count(now, from, &rule).filter(|to| *to != me) else { return };
         let is_free =
             self.restart.is_over() && !tree.is_leaving && tree.moving.is_none() && tree.taken_from.is_none();
-        // Nobody may be given anything by the clock meanwhile.
+        // No move while a dead node's lease is pending: its expiry could grant locks during the move.
         if is_free && self.recovery.held_until().is_none() && self.cluster.is_live(to) {
             self.begin_move(root, to);
         }
@@ -127,7 +127,7 @@ impl Node {
         self.hand_over_if_noted(root);
     }
 
-    /// True if what a holder says is put aside: nothing is granted while a tree moves.
+    /// Defers a holder's message if its tree is moving, since nothing may be granted then. Returns true if deferred.
     pub(super) fn put_aside(&mut self, from: NodeId, key: &Key, message: Message) -> bool {
         let Some(tree) = self.trees.get_mut(&key.root()) else { return false };
         let Some(moving) = &mut tree.moving else { return false };
@@ -135,12 +135,12 @@ impl Node {
         true
     }
 
-    /// The master wants to give a tree away: until somebody else says so, it has none.
+    /// Handles `Moving`: this node's locks on the tree have no master until `Moved` arrives.
     pub(super) fn note_move(&mut self, from: NodeId, root: Key, to: NodeId, number: u64) {
         for key in self.tokens.of_tree(root) {
             let Some(token) = self.tokens.get_mut(&key) else { continue };
             if token.master == Some(from) {
-                // (What it has called for it calls for again, if the tree stays with it.)
+                // If the move is aborted, the master resends its callbacks.
                 (token.master, token.lock) = (None, None);
                 token.moving = Some((from, to));
             }
@@ -179,7 +179,7 @@ impl Node {
             }
         }
         self.send_tree(root, to, moving.nodes.iter().copied().collect(), load);
-        // Those who have something of it ask again anyway, when they know the new master.
+        // Holders resend their requests anyway once they know the new master.
         for (from, ask) in waiting.into_iter().filter(|(from, _)| !moving.nodes.contains(from)) {
             self.post(from, Message::NotMaster { tag: ask.tag, key: ask.key });
         }
@@ -189,14 +189,14 @@ impl Node {
         self.trees.get(&key.root()).is_some_and(|tree| tree.handed.is_some())
     }
 
-    /// An ask that the directory has sent here, and is for the new master.
+    /// Forwards to the new master a request that the directory sent here.
     pub(super) fn pass_on(&mut self, to: NodeId, from: NodeId, ask: crate::message::Ask) {
         if let Some(life) = self.cluster.life(from) {
             self.post(to, Message::Forward { from, life, ask });
         }
     }
 
-    /// Takes all that is known of a tree out of this node's tables.
+    /// Removes a tree's locks and values from the master table and returns them.
     fn unload(&mut self, root: Key) -> Load {
         let mut load = Load { floor: self.table.last_token(), ..Load::default() };
         for key in self.spots.of_tree(root) {
@@ -212,7 +212,7 @@ impl Node {
                 let copy = self.scoped_copy(key, *name, holder.lock, value);
                 load.scoped.extend(copy.map(|copy| (holder.lock, (*node, copy))));
             }
-            // Only now: what goes lets others have what they wait for.
+            // Erase only after copying, because removing a lock can grant its waiters.
             let tokens = spot.holders.values().map(|holder| holder.lock);
             for lock in tokens.chain(spot.scoped.values().map(|holder| holder.lock)) {
                 self.token_locks.remove(&lock);
@@ -226,7 +226,7 @@ impl Node {
         load
     }
 
-    /// Whoever gets anything by this is erased too: nobody hears of it.
+    /// Removes a lock and discards the effects. Any waiter that this grants is erased too.
     fn erase(&mut self, lock: LockId) {
         let Some(owner) = self.table.owner_of(lock) else { return };
         let (tag, flags, value) = (0, Flags::FORCEUNLOCK, None);
@@ -263,7 +263,7 @@ impl Node {
         self.post(to, Message::Tree { key, tokens, scoped, nodes, floor, more: false });
     }
 
-    /// A tree comes, or part of it.
+    /// Buffers one part of an incoming tree.
     pub(super) fn tree_comes(&mut self, from: NodeId, root: Key, part: Cargo, floor: u64) {
         self.lift(floor);
         let cargo = self.arriving.entry((from, root)).or_default();
@@ -271,7 +271,7 @@ impl Node {
         cargo.scoped.extend(part.scoped);
     }
 
-    /// All of it is here: this node is its master.
+    /// Installs a fully received tree and becomes its master.
     pub(super) fn take_over(&mut self, from: NodeId, root: Key, era: Epoch, nodes: &[NodeId]) {
         let cargo = self.arriving.remove(&(from, root)).unwrap_or_default();
         self.trees_taken += 1;
@@ -299,7 +299,7 @@ impl Node {
             self.say_moved(*node, root, tokens.unwrap_or_default(), scoped.unwrap_or_default());
         }
         self.say_took(root);
-        // Somebody may have died since it was packed.
+        // A holder may have died since the tree was sent.
         self.purge_strangers(root);
     }
 
@@ -333,7 +333,8 @@ impl Node {
         self.post(node, Message::Moved { key, tokens, scoped, more: false });
     }
 
-    /// A new era: what has not been sent stays. (Before anybody is purged: what comes of that is said after this.)
+    /// At a new era, aborts the moves whose tree was not sent. Runs before dead nodes are purged, so that `Moved` precedes the
+    /// resulting grants.
     pub(super) fn end_moves(&mut self) {
         let (mut aside, mut asks) = (Vec::new(), Vec::new());
         for root in self.trees.keys_that(|_, tree| tree.moving.is_some()) {
@@ -351,7 +352,7 @@ impl Node {
             aside.extend(moving.aside);
             asks.extend(waiting);
         }
-        // What a node gave back it gave before it asked: with that goes the value.
+        // Releases first: a node sent its release before its request, and the release carries the value block.
         for (from, message) in aside {
             match message {
                 Message::Drop(drop) => self.dropped(from, &drop),
@@ -365,12 +366,12 @@ impl Node {
         }
     }
 
-    /// What this master knows of a tree's resources, in the order of their keys.
+    /// The master's records of a tree's resources, in key order.
     fn spots_of(&self, root: Key) -> impl Iterator<Item = (Key, &Spot)> {
         self.spots.of_tree(root).into_iter().filter_map(|key| Some((key, self.spots.get(&key)?)))
     }
 
-    /// What a node has of a tree, by its locks here.
+    /// One node's granted locks on a tree, with their ids in the master table.
     fn locks_of(&self, node: NodeId, root: Key) -> (Vec<(Key, LockId)>, Vec<Placed>) {
         let (mut tokens, mut scoped) = (Vec::new(), Vec::new());
         for (key, spot) in self.spots_of(root) {

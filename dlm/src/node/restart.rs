@@ -1,13 +1,14 @@
-//! One life of a node follows another: what the earlier one had is frozen until the later one has said what its programs still hold.
+//! Daemon restart: the previous incarnation's locks stay frozen until the new one has reclaimed those that its clients still
+//! hold.
 //!
 //! ```text
-//!  at N, the new life                                              at each other node
-//!   declaring --Declared--> reported --all restored--> settled      view: frozen --Declared--> thawed
-//!       users declare           nothing else is let in                       \---Settled--> purged
+//!  on the restarted node                                           on every other node
+//!   reclaiming --Declared--> reported --all restored--> settled     view: frozen --Declared--> thawed
+//!       clients reclaim          no new request is admitted                  \---Settled--> purged
 //! ```
 //!
-//! Invariants: a token that was declared is known to no master, and given to nobody, until it is restored. `Settled` is said once a life, after the last of
-//! them. Nothing that is frozen is given back, read or moved.
+//! Invariants: a reclaimed lock has no master, and serves no new request, until it is restored. `Settled` is sent once per
+//! incarnation, after the last one is restored. A frozen lock is not released, read or moved.
 
 use super::canary::sings;
 use super::master::NO_ANSWER;
@@ -24,38 +25,38 @@ use crate::resource::Value;
 use base::{Epoch, Incarnation, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a declared token's value is, if no user knows it.
+/// The value block of a reclaimed lock if no client knows it.
 const UNKNOWN: Value = Value { bytes: [0; VALUE_BYTES], serial: 0, is_valid: false };
 
-/// Where this life, and those that follow others, are on their way.
+/// The reclaim progress of this node and of restarted peers.
 #[derive(Clone, Debug, Default)]
 pub struct Restart {
-    /// This node's users are declaring what they hold.
+    /// This node's clients are reclaiming their locks.
     is_declaring: bool,
     is_settled: bool,
-    /// Tokens that are declared and not restored.
+    /// Reclaimed cached locks that no master has restored yet.
     declared: BTreeSet<Key>,
-    /// Nodes whose life has followed another one, and since which era.
+    /// Nodes whose daemon restarted, and the era of the restart.
     followed: BTreeMap<NodeId, Epoch>,
-    /// Those that have not settled.
+    /// Restarted nodes that have not sent `Settled`.
     unsettled: BTreeSet<NodeId>,
 }
 
 impl Restart {
-    /// True if no earlier life of any node has anything that is frozen.
+    /// True if no node has frozen locks from a previous incarnation.
     pub fn is_over(&self) -> bool {
         self.unsettled.is_empty()
     }
 }
 
 impl Node {
-    /// There are users who held locks under an earlier run in this life of the node: nothing is reported before [`Event::Declared`]. To be said before
-    /// the first view.
+    /// Starts the reclaim phase, for clients that held locks under a previous run in this node incarnation. No report is sent
+    /// before `Event::Declared`. Call before the first view.
     pub fn resume(&mut self) {
         self.restart.is_declaring = true;
     }
 
-    /// True if this life has settled: users may ask for what they like.
+    /// True once reclaiming is over and new requests are admitted.
     pub fn is_settled(&self) -> bool {
         self.restart.is_settled
     }
@@ -64,7 +65,7 @@ impl Node {
         self.restart.is_declaring
     }
 
-    /// A user has this lock, whoever knows it.
+    /// Reclaims a client's lock: grants it locally, to be confirmed by its master later.
     pub(super) fn declare(&mut self, declare: &Declare) {
         let request = declare.request;
         let admitted = match () {
@@ -102,7 +103,7 @@ impl Node {
         self.declare_token(key, mode, known.or(declared).unwrap_or(UNKNOWN));
     }
 
-    /// The node has a token that no master has confirmed.
+    /// Records a cached lock that no master has confirmed yet.
     pub(super) fn declare_token(&mut self, key: Key, mode: Mode, value: Value) {
         let local = self.token_value(&key);
         let Some(token) = self.tokens.get_mut(&key) else { return };
@@ -110,7 +111,7 @@ impl Node {
         self.restart.declared.insert(key);
     }
 
-    /// All have declared who will.
+    /// Ends the reclaim phase and sends the recovery reports.
     pub(super) fn declared(&mut self) {
         if !std::mem::take(&mut self.restart.is_declaring) {
             return;
@@ -122,7 +123,7 @@ impl Node {
         }
     }
 
-    /// The tokens that no master has restored.
+    /// Reports of the reclaimed locks that no master has restored.
     pub(super) fn declared_copies(&self) -> impl Iterator<Item = Copy> {
         let copy = |key: &Key| {
             let token = self.tokens.get(key)?;
@@ -131,7 +132,7 @@ impl Node {
         self.restart.declared.iter().filter_map(copy)
     }
 
-    /// Says that this life has settled, if it has.
+    /// Sends `Settled` once every reclaimed lock is restored or lost.
     pub(super) fn settle_life(&mut self) {
         let is_ready = !self.restart.is_declaring && self.restart.declared.is_empty();
         if !is_ready || self.restart.is_settled || self.cluster.era() == Epoch(0) {
@@ -143,12 +144,12 @@ impl Node {
         }
     }
 
-    /// A life has ended, and another one of its node has begun: what it has stays as it is, what it waits for ends.
+    /// Freezes the granted locks of a restarted node's previous incarnation, and cancels its waits.
     pub(super) fn freeze(&mut self, node: NodeId) {
         let era = self.cluster.era();
         self.restart.followed.insert(node, era);
         self.restart.unsettled.insert(node);
-        // Users' own locks with scopes are those of the daemon itself.
+        // Scoped locks belong to the daemon itself, so they end with it.
         let scoped = self.spots.that(|_, spot| spot.scoped.keys().any(|(at, _)| *at == node));
         let scoped = scoped.flat_map(|(_, spot)| spot.scoped.iter());
         let locks = scoped.filter(|((at, _), _)| *at == node).map(|(_, holder)| holder.lock);
@@ -176,7 +177,7 @@ impl Node {
         }
     }
 
-    /// What came with a tree that was packed in `era`: some of it may be an earlier life's.
+    /// Freezes the locks in a tree sent in `era` whose holders have restarted since.
     pub(super) fn freeze_cargo(&mut self, key: Key, era: Epoch) {
         let Some(spot) = self.spots.get(&key) else { return };
         let followed = spot.holders.keys().filter(|node| self.restart.followed.get(node) > Some(&era));
@@ -188,12 +189,12 @@ impl Node {
         }
     }
 
-    /// A node has ended, with whatever life: nobody will declare anything.
+    /// Stops waiting for a restarted node that has died and will reclaim nothing.
     pub(super) fn forget_followed(&mut self, node: NodeId) {
         self.restart.unsettled.remove(&node);
     }
 
-    /// A new life has declared all: what is frozen still is nobody's.
+    /// Handles `Settled`: purges the node's locks that are still frozen.
     pub(super) fn settled(&mut self, node: NodeId) {
         if !self.restart.unsettled.remove(&node) {
             return;
@@ -214,7 +215,7 @@ impl Node {
         self.note_empty(key);
     }
 
-    /// To a master: what a new life's programs still hold.
+    /// At the master: handles the reclaims of a restarted daemon.
     pub(super) fn declared_here(&mut self, node: NodeId, life: Incarnation, tokens: Vec<Copy>) {
         if !self.cluster.is_live_life(node, life) {
             return;
@@ -222,7 +223,7 @@ impl Node {
         let mut onward: BTreeMap<NodeId, Vec<Copy>> = BTreeMap::new();
         for copy in tokens {
             match self.trees.get(&copy.key.root()).and_then(|tree| tree.handed) {
-                // One that has died is reported to the directory, which rebuilds it and is told of the token again.
+                // If the new master has died, the directory rebuilds the tree and receives this reclaim again.
                 Some(hand) if hand.ended.is_none() => onward.entry(hand.to).or_default().push(copy),
                 Some(_) => {}
                 None => self.thaw(node, &copy),
@@ -233,7 +234,7 @@ impl Node {
         }
     }
 
-    /// A frozen token is its node's again, as far as its users still have it.
+    /// Returns a frozen lock to its node, lowered to the reclaimed mode.
     fn thaw(&mut self, node: NodeId, copy: &Copy) {
         let Some(holder) = self.holder(&copy.key, node) else {
             let mut restored = Vec::new();
@@ -241,7 +242,7 @@ impl Node {
             return self.say_restored(node, &restored);
         };
         if !holder.is_frozen {
-            // It has been told already.
+            // `Restored` was already sent.
             return;
         }
         let (key, mode, lock) = (copy.key, copy.mode, holder.lock);
@@ -251,14 +252,14 @@ impl Node {
         if let Some(holder) = self.spots.get_mut(&key).and_then(|spot| spot.holders.get_mut(&node)) {
             holder.is_frozen = false;
         }
-        // Whoever could not write knows no better than this master.
+        // Only a PW or EX holder can know a newer value than the master.
         let (flags, value) = match (had.writes_value(), copy.value.is_valid) {
             (false, _) => (Flags::NONE, None),
             (true, true) => (Flags::VALBLK, Some(copy.value.bytes)),
             (true, false) => (Flags::IVVALBLK, None),
         };
         let (tag, owner, scope, deadline) = (NO_ANSWER, Owner { node, holder: 0 }, None, None);
-        // The value first, then the word to the node, then what follows for others: it is called by the lock that it knows.
+        // Write the value, send `Restored`, then serve the queues, so that callbacks name a lock id that the node knows.
         let same = Convert { tag, owner, lock, mode: had, scope, flags, value, deadline };
         self.table.handle(self.now, Event::Convert(same), &mut Vec::new());
         self.say_restored(node, &[(key, Some(lock))]);
@@ -268,7 +269,7 @@ impl Node {
         self.ask_readers_again(key, node);
     }
 
-    /// Those who only try have called while nobody could answer.
+    /// Resends the trylock callbacks that were sent while the lock was frozen.
     fn call_for_tries(&mut self, key: Key, node: NodeId) {
         let Some(spot) = self.spots.get(&key) else { return };
         let Some((lock, mode)) = spot.holders.get(&node).and_then(|held| Some((held.lock, held.mode?)))
@@ -290,7 +291,7 @@ impl Node {
         }
     }
 
-    /// A declared token of which no master knows, beside what survivors have: they come first.
+    /// Grants a reclaimed lock that no master knows, unless it conflicts with the survivors' locks, which take precedence.
     pub(super) fn place_declared(
         &mut self,
         node: NodeId,
@@ -309,7 +310,7 @@ impl Node {
         restored.push((key, Some(grant.lock)));
     }
 
-    /// To a new life: what has become of its tokens.
+    /// Sends a restarted daemon the results of its reclaims.
     pub(super) fn say_restored(&mut self, node: NodeId, tokens: &[(Key, Option<LockId>)]) {
         let restored = |(key, lock): &(Key, Option<LockId>)| {
             let (lockspace, name) = key.flat();
@@ -323,7 +324,7 @@ impl Node {
         }
     }
 
-    /// A master knows tokens that were declared here.
+    /// Handles a master's results for this node's reclaims.
     pub(super) fn restored(&mut self, from: NodeId, tokens: &[Restored]) {
         for Restored { key, lock, value } in tokens {
             if !self.restart.declared.remove(key) {
@@ -348,14 +349,14 @@ impl Node {
         let Some(token) = self.tokens.get_mut(&key) else { return };
         (token.master, token.lock, token.moving, token.declared) = (Some(from), Some(lock), None, None);
         token.serial = value.serial;
-        // Nobody has been let in since: nobody has written.
+        // No request was admitted since the reclaim, so the value is unchanged.
         debug_assert_eq!(local.serial, token.synced);
         token.synced = value.serial;
         let ward = token.ward;
         self.show(Event::ValueOf { lock: ward, value });
     }
 
-    /// It was restored twice around a change of view.
+    /// Releases a lock that was restored twice around a view change, unless it is the one in use.
     fn give_back_unknown(&mut self, from: NodeId, key: Key, lock: LockId) {
         let token = self.tokens.get(&key);
         if token.is_none_or(|token| token.master != Some(from) || token.lock != Some(lock)) {
@@ -365,7 +366,7 @@ impl Node {
         }
     }
 
-    /// Nobody confirms what was declared: its users have nothing.
+    /// Drops a reclaimed lock that the master refused, with the local locks under it.
     fn lose_token(&mut self, key: Key) {
         let users = self.users.locks().filter(|lock| lock.owner.node != NOWHERE);
         let lost = users.filter(|lock| self.users.key_of(lock.lock) == Some(key));

@@ -1,8 +1,9 @@
-//! A map of a few: which nodes have something of one resource. Most have one or two, and a search tree's first leaf is as large as eleven.
+//! A sorted-vector map for the holders of one resource. Most resources have one or two, while a `BTreeMap`'s first leaf has room
+//! for eleven.
 //!
-//! Invariant: entries stand in the order of their keys, each key once.
+//! Invariant: entries are sorted by key, and keys are unique.
 
-/// A map whose entries lie in a row.
+/// A map stored as a sorted vector.
 #[derive(Clone, Debug)]
 pub struct Row<K, V>(Vec<(K, V)>);
 
@@ -29,7 +30,7 @@ impl<K: Ord, V> Row<K, V> {
         self.place(key).ok().map(|at| &mut self.0[at].1)
     }
 
-    /// The value of a key: this one, if there was none.
+    /// The value of `key`, inserting `value` if it is missing.
     pub fn or_insert(&mut self, key: K, value: V) -> &mut V {
         let at = self.place(&key).unwrap_or_else(|at| {
             if self.0.len() < 4 {
@@ -68,7 +69,6 @@ impl<K: Ord, V> Row<K, V> {
         self.0.iter_mut().map(|(_, value)| value)
     }
 
-    /// Keeps only those.
     pub fn retain(&mut self, mut stays: impl FnMut(&K, &V) -> bool) {
         self.0.retain(|(key, value)| stays(key, value));
     }

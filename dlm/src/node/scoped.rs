@@ -1,13 +1,14 @@
-//! Locks on resources with scopes (IBITS, EXTENT): each user's lock is a token of its own, with its scope.
+//! Scoped locks (IBITS, EXTENT). They are not cached: each owner's lock has its own lock at the master.
 //!
 //! ```text
-//!  user's request --> own table: waits (AWAIT) --Ask{scoped}--> master's table: by all its rules, against everybody's locks
-//!                     granted  <-----Allow-----   Granted{mode, scope}: a range has grown where nobody is interested, on any node
-//!  less, unlocked: own table first --Drop--> master            Callback{mode, scope} --> the user that is in the way
+//!  request --> local table: waits (AWAIT) --Ask{scoped}--> master table: all queue rules, against all nodes' locks
+//!              granted  <-----Allow-----   Granted{mode, scope}: an extent grows where no node holds or requests a lock
+//!  down-conversion, unlock: local table first --Drop--> master       Callback{mode, scope} --> the blocking owner
 //! ```
 //!
-//! Invariant: what the own table has granted is never more than what the master has: it is lowered here first and raised there first, except that while a
-//! conversion is under way the holder relies only on what both modes have in common. Only the master ends a conversion: else the two could end it differently.
+//! Invariant: the local table never grants more than the master has: a lock is lowered here first and raised there first. During
+//! a conversion the holder relies only on the meet of both modes. Only the master ends a conversion, or the two could disagree on
+//! its outcome.
 
 mod master;
 mod recovery;
@@ -24,54 +25,54 @@ use crate::policy::Scope;
 use crate::table::check_request;
 use base::{NodeId, Time};
 
-/// What the own table must know of a request's flags: the others are the master's.
+/// The flags that the local table needs. The others are for the master.
 const KEPT: Flags = Flags(Flags::VALBLK.0 | Flags::GUARD.0 | Flags::NODLCKBLK.0 | Flags::NODLCKWT.0);
-/// What locks with scopes do not do: nobody could tell what is left of them.
+/// Flags refused on scoped locks, because the state that they leave could not be tracked.
 const NOT_WITH_SCOPES: Flags =
     Flags(Flags::PERSISTENT.0 | Flags::ORPHAN.0 | Flags::CONVDEADLK.0 | Flags::AWAIT.0);
-/// What the master must not see: the value goes beside it, the time is watched here.
+/// Flags not sent to the master: the value block travels separately, and timeouts run locally.
 const NOT_FOR_MASTERS: Flags = Flags(Flags::VALBLK.0 | Flags::IVVALBLK.0 | Flags::TIMEOUT.0 | Flags::AWAIT.0);
-/// Trees whose master is remembered though this node has nothing of them.
+/// Maximum number of cached master locations, for trees on which this node may hold nothing.
 const HINTS_MAX: usize = 65_536;
 
-/// A user's lock.
+/// The requesting node's state for one scoped lock.
 #[derive(Clone, Copy, Debug)]
 pub struct ScopedLock {
     key: Key,
     owner: Owner,
     transaction: Transaction,
-    /// What the own table has granted.
+    /// The mode granted in the local table.
     mode: Option<Mode>,
     master: Option<NodeId>,
-    /// The lock at the master, once it has granted anything.
+    /// The lock's id at the master, after its first grant.
     at_master: Option<LockId>,
     wait: Option<ScopedWait>,
-    /// It may have the one or the other as its master: whoever it is will say so.
+    /// The old and new master during a move. `Moved` tells which of them has the tree.
     moving: Option<(NodeId, NodeId)>,
-    /// Something was given up while there was no master to be told; the value that was written with it.
+    /// A down-conversion made while the lock had no master, with the value that it wrote.
     behind: Option<Written>,
 }
 
-/// A lock that was given up while its tree moved from the one to the other: what it wrote.
+/// An unlock made while the tree was moving between two masters, with the value that it wrote.
 #[derive(Clone, Copy, Debug)]
 pub struct Ghost {
     between: (NodeId, NodeId),
     written: Written,
 }
 
-/// A value that was written, and whether it is valid; or none.
+/// A written value block and whether it is valid, or `None` for no write.
 type Written = Option<([u8; VALUE_BYTES], bool)>;
 
-/// A request or conversion under way.
+/// An outstanding request or conversion.
 #[derive(Clone, Copy, Debug)]
 struct ScopedWait {
     ask: Ask,
-    /// The master that has it; `None`: the directory was asked, or nobody can be.
+    /// The master that has the request; `None` if it went to the directory or is unsent.
     to: Option<NodeId>,
     deadline: Option<Time>,
-    /// It is to end, and why.
+    /// Set once the request is being aborted.
     ends: Option<Refusal>,
-    /// Who said so.
+    /// The tag of the owner's cancel.
     cancel: Option<u64>,
 }
 
@@ -80,7 +81,7 @@ impl Node {
         self.scoped.contains_key(&lock)
     }
 
-    /// The locks on a resource, for whoever looks into why somebody waits.
+    /// The scoped locks on a resource, for debugging.
     pub(super) fn scoped_of(&self, key: &Key) -> Vec<(LockId, ScopedLock)> {
         let locks = self.scoped.iter().filter(|(_, entry)| entry.key == *key);
         locks.map(|(lock, entry)| (*lock, *entry)).collect()
@@ -123,7 +124,7 @@ impl Node {
         self.key_for(request).map(|(key, _)| key)
     }
 
-    /// A user's word on a lock that has a scope.
+    /// Handles an owner's conversion, cancel or unlock of a scoped lock.
     pub(super) fn scoped_user(&mut self, lock: LockId, event: Event) {
         let Some(entry) = self.scoped.get(&lock).copied() else { return };
         match event {
@@ -148,7 +149,7 @@ impl Node {
         let covers = entry.mode.is_some_and(|mode| mode.covers(convert.mode));
         let reads = value_move(entry.mode, convert.mode) == ValueMove::Read && flags.has(Flags::VALBLK);
         if (covers && !reads) || entry.wait.is_some() || flags.has_any(NOT_WITH_SCOPES) {
-            // At once, or to be refused.
+            // The local table grants or refuses these immediately.
             let flags = flags.without(Flags::AWAIT);
             let effects = self.show_all(Event::Convert(Convert { flags, ..*convert }));
             if let Some(Effect::Granted(grant)) = effects.first() {
@@ -166,7 +167,7 @@ impl Node {
         }
     }
 
-    /// A lock has less than before, or has written the value: the master is told, if there is one.
+    /// Reports a down-conversion or a value write to the master, or saves it until there is one.
     fn scoped_lowered(
         &mut self,
         lock: LockId,
@@ -186,7 +187,7 @@ impl Node {
         self.post(master, Message::Drop(Drop { key, lock: at_master, mode, scope, value, floor }));
     }
 
-    /// A lock that is perhaps not in the own table any more: then nothing is wanted of the master.
+    /// If the lock has left the local table, cancels or releases it at the master.
     pub(super) fn scoped_left(&mut self, lock: LockId, value: Option<([u8; VALUE_BYTES], bool)>) {
         if self.users.key_of(lock).is_some() {
             return;
@@ -206,19 +207,19 @@ impl Node {
             let (mode, scope) = (None, None);
             self.post(master, Message::Drop(Drop { key, lock: at_master, mode, scope, value, floor }));
         } else if let Some(moving) = entry.moving {
-            // Its master to be will name it. (After a master's death the value is not valid anyway.)
+            // Release it once the next master sends its id. If a master dies instead, the value is invalid anyway.
             let written = value.or(entry.behind.flatten());
             self.scoped_ghosts.insert(lock, Ghost { between: moving, written });
         }
     }
 
-    /// Locks that went with their owner.
+    /// Releases a lock that was purged with its owner.
     pub(super) fn scoped_purged(&mut self, lock: LockId) {
         let mode = self.scoped.get(&lock).and_then(|entry| entry.mode);
         self.scoped_left(lock, written(mode, Flags::IVVALBLK, None));
     }
 
-    /// A conversion is to end; the master says how.
+    /// Cancels a conversion. The master decides the outcome.
     fn scoped_cancels(&mut self, lock: LockId, tag: u64) {
         let Some(entry) = self.scoped.get_mut(&lock) else { return };
         let owner = entry.owner;
@@ -282,7 +283,8 @@ impl Node {
         self.send_scoped(lock);
     }
 
-    /// Sends what is under way: to the master, if it is known, otherwise to the directory. (What has a lock and no master waits for its new one.)
+    /// Sends the outstanding request to the master if known, else to the directory. A conversion without a master waits for the
+    /// new one.
     fn send_scoped(&mut self, lock: LockId) {
         let Some(entry) = self.scoped.get_mut(&lock) else { return };
         let Some(wait) = &mut entry.wait else { return };
@@ -298,7 +300,7 @@ impl Node {
         }
     }
 
-    /// This node has become the master of what it has asked for.
+    /// Resends waiting requests to this node, which has just become their master.
     pub(super) fn ask_myself_scoped(&mut self, key: Key) {
         let me = self.me();
         let waits = |entry: &ScopedLock| {
@@ -318,7 +320,7 @@ impl Node {
         self.hints.insert(key.root(), master);
     }
 
-    /// A master has queued it. If nobody waits for that any more it is taken back.
+    /// Handles `Queued`. Cancels the request if its owner has abandoned it.
     pub(super) fn scoped_queued(&mut self, from: NodeId, tag: u64, key: Key) {
         self.note_hint(&key, from);
         let lock = self.scoped_asks.get(&tag);
@@ -366,7 +368,7 @@ impl Node {
         self.scoped_left(lock, None);
     }
 
-    /// Somebody wants what a user has.
+    /// Delivers a blocking callback to the lock's owner.
     pub(super) fn scoped_callback(&mut self, from: NodeId, at_master: LockId, mode: Mode, scope: Scope) {
         let Some(lock) = self.scoped_names.get(&(from, at_master)).copied() else { return };
         if let Some(ScopedLock { owner, .. }) = self.scoped.get(&lock).copied() {
@@ -374,7 +376,7 @@ impl Node {
         }
     }
 
-    /// Shows an event to the users' table, tells what it says, and says it to the caller too.
+    /// Applies an event to the local table, delivers its effects, and also returns them.
     fn show_all(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.users.handle(self.now, event, &mut effects);
@@ -383,7 +385,7 @@ impl Node {
     }
 }
 
-/// What an unlock or a conversion from `mode` writes.
+/// The value that an unlock or a conversion from `mode` writes.
 fn written(
     mode: Option<Mode>,
     flags: Flags,

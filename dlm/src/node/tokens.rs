@@ -1,15 +1,16 @@
-//! Tokens: this node's locks at the masters, asked for when users need them, kept when they do not, given back when called.
+//! Cached locks: this node's locks at the masters. They are requested when local owners need them, kept when idle, and released
+//! on a callback.
 //!
 //! ```text
-//!  (none) --Lookup / Ask--> asked --Granted--> held in mode m --somebody called--> giving --users have gone--> held in less, or none
-//!                                                 |   ^
-//!                                     users need more |
-//!                                                 v   |
-//!                                       down to what is really used, then Ask for more
+//!  (none) --Lookup / Ask--> requested --Granted--> held --Callback--> releasing --local owners done--> lower mode, or none
+//!                                                  |   ^
+//!                           local owners need more |   |
+//!                                                  v   |
+//!                              convert down to the mode in use, then request more
 //! ```
 //!
-//! Invariant: while an ask is under way nothing is given back; what is given back is given up here first. So no token is ever converted
-//! sideways, and no conversion at a master is held up by what nobody uses.
+//! Invariant: nothing is released while a request is outstanding, and a release takes effect locally first. So a cached lock is
+//! never converted sideways, and no conversion at a master is blocked by a mode that is not in use.
 
 mod giving;
 
@@ -24,7 +25,7 @@ use crate::policy::Scope;
 use crate::resource::Value;
 use base::NodeId;
 
-/// What a master has granted.
+/// The contents of a master's `Granted` message.
 #[derive(Clone, Copy, Debug)]
 pub struct Given {
     pub lock: LockId,
@@ -34,20 +35,20 @@ pub struct Given {
     pub value: Value,
 }
 
-/// An ask under way.
+/// A request that the master has not completed.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked {
     pub ask: Ask,
-    /// The master that has it; `None`: the directory was asked, nobody has answered.
+    /// The master that has the request; `None` if it went to the directory and no reply has come.
     pub to: Option<NodeId>,
-    /// The master has said that it waits.
+    /// The master has replied `Queued`.
     pub is_queued: bool,
     pub is_cancelled: bool,
-    /// The last wait in the users' table before it.
+    /// The local table's last wait number when the request was made.
     pub last_wait: u64,
 }
 
-/// This node's token of one tree, and the ward that stands for the rest of the cluster in the node's own table.
+/// This node's lock on one resource at its master, and the proxy lock that stands for the rest of the cluster in the local table.
 #[derive(Clone, Debug)]
 pub struct Token {
     pub ward: LockId,
@@ -56,31 +57,31 @@ pub struct Token {
     pub mode: Option<Mode>,
     pub master: Option<NodeId>,
     pub lock: Option<LockId>,
-    /// It may have the one or the other as its master: whoever it is will say so.
+    /// The old and new master during a move. `Moved` tells which of them has the tree.
     pub moving: Option<(NodeId, NodeId)>,
-    /// (Apart: most tokens are not asked for at this moment.)
+    /// Boxed, because most cached locks have no outstanding request.
     pub asked: Option<Box<Asked>>,
-    /// What others want of it.
+    /// The mode of the master's pending blocking callback.
     pub called: Option<Mode>,
-    /// To which mode it is being given up: the ward is converting, or has converted and the master is not known.
+    /// The target of a release in progress: the proxy is converting, or has converted and the master is unknown.
     pub giving: Option<Option<Mode>>,
-    /// Users hold it since an earlier run, and no master has restored it: what they know of the value.
+    /// Set while a reclaimed lock awaits its master's confirmation: the value block as its owners know it.
     pub declared: Option<Value>,
-    /// Users' requests that may not be shown to the table before a token is there.
+    /// Local requests kept out of the local table until the master replies.
     pub parked: Vec<Parked>,
-    /// The ward stays as it is though the token allows more: somebody would read a value that is older than its request.
+    /// The proxy stays stronger than the cached mode requires, or a waiter would read a value older than its request.
     pub is_stale: bool,
-    /// The value's serial number at the master, and here, when they were last the same.
+    /// The value block's serial number at the master when last synchronized; `synced` is the local one at that time.
     pub serial: u64,
     pub synced: u64,
     pub idle_since: Option<u64>,
 }
 
-/// What the rest of the cluster may have while this node has a token in `mode`: it forbids this node's users just what the token does not cover.
+/// The proxy lock's mode for a cached lock in `mode`. It blocks exactly the local requests that the cached mode does not cover.
 ///
 /// ```text
-///  token   none  NL  CR  CW  PR  PW  EX
-///  ward    EX    EX  PW  CW  PR  CR  NL
+///  cached  none  NL  CR  CW  PR  PW  EX
+///  proxy   EX    EX  PW  CW  PR  CR  NL
 /// ```
 pub fn ward_for(mode: Option<Mode>) -> Mode {
     match mode {
@@ -92,14 +93,14 @@ pub fn ward_for(mode: Option<Mode>) -> Mode {
     }
 }
 
-/// The strongest mode within `mode` that leaves room for `wanted`.
+/// The strongest mode that `mode` covers and that is compatible with `wanted`.
 fn room_for(mode: Mode, wanted: Mode) -> Mode {
     let within = Mode::ALL.into_iter().rev().filter(|kept| mode.covers(*kept));
     within.into_iter().find(|kept| kept.goes_with(wanted)).unwrap_or(Mode::NL)
 }
 
 impl Token {
-    /// True if nothing is to be done for it, as long as nobody waits.
+    /// True if the lock needs no work, provided that no local request waits.
     fn is_quiet(&self) -> bool {
         self.called.is_none() && self.giving.is_none() && self.parked.is_empty() && !self.is_stale
     }
@@ -110,7 +111,7 @@ impl Token {
 }
 
 impl Node {
-    /// Brings one token where it should be: gives way, asks, keeps or lets go.
+    /// Takes a cached lock's next step: honours a callback, requests a mode, or marks the lock idle.
     pub(super) fn settle(&mut self, key: Key) {
         let Some(token) = self.tokens.get(&key) else { return };
         if token.asked.is_some() {
@@ -138,7 +139,7 @@ impl Node {
     }
 
     pub(super) fn settle_all(&mut self) {
-        // Most are as they should be: `settle` would change nothing.
+        // Skip the majority, for which `reconcile` would change nothing.
         let is_unsettled = |_: &Key, token: &Token| {
             let is_alone = self.users.is_alone(token.ward);
             let is_noted = is_alone == token.idle_since.is_some() && (token.mode.is_some() || !is_alone);
@@ -149,7 +150,7 @@ impl Node {
         }
     }
 
-    /// What users need that the token does not allow: the mode, whether a conversion does, whether it is only a try.
+    /// What local owners need from the master, as (mode, is a conversion, is a trylock).
     pub(super) fn need(&self, key: Key) -> Option<(Mode, bool, bool)> {
         let token = self.tokens.get(&key)?;
         let held_up = self.users.held_up_by(token.ward).filter(|wait| !token.covers(wait.mode));
@@ -161,20 +162,20 @@ impl Node {
         }
         if let Some(parked) = token.parked.first() {
             let (mode, tries) = Self::parked_mode(&parked.event);
-            // Covered: the value is to be read anew.
+            // If the mode is already covered, the request only refreshes the value block.
             let mode = if token.covers(mode) { token.mode.unwrap_or(mode) } else { mode };
             return Some((mode, false, tries));
         }
         held_up.map(|wait| (wait.mode, false, false))
     }
 
-    /// Asks for a token that allows `mode` besides what users have.
+    /// Requests a cached lock that covers `mode` and the modes in local use.
     fn ask(&mut self, key: Key, mode: Mode, tries: bool) {
         let Some(token) = self.tokens.get(&key) else { return };
         if token.asked.is_some() || (token.mode.is_some() && token.master.is_none()) {
             return;
         }
-        // The ward cannot hold a null lock up: as long as one waits in the queue the token does not go.
+        // The proxy cannot block an NL lock, so keep the cached lock while one is queued.
         let waits_null = self.users.is_wanted(token.ward, Mode::NL).then_some(Mode::NL);
         let used = self.users.joined_besides(token.ward).or(waits_null);
         let has_more = token.mode.is_some() && token.mode != used && token.mode != Some(mode);
@@ -196,9 +197,9 @@ impl Node {
         self.send_ask(key);
     }
 
-    /// Sends the ask under way: to the master, if it is known, otherwise to the directory.
+    /// Sends the outstanding request to the master if known, else to the directory.
     pub(super) fn send_ask(&mut self, key: Key) {
-        // Whoever has something of a tree knows its master.
+        // A cached lock on the root gives the master of the whole tree.
         let known = self.tokens.get(&key.root()).filter(|root| root.mode.is_some());
         let known = known.and_then(|root| root.master);
         let Some(token) = self.tokens.get_mut(&key) else { return };
@@ -217,7 +218,7 @@ impl Node {
         }
     }
 
-    /// This node has become the master of what it may have asked for.
+    /// Resends any outstanding request to this node, which has just become the master.
     pub(super) fn ask_myself(&mut self, key: Key) {
         let me = self.me();
         let Some(token) = self.tokens.get_mut(&key) else { return };
@@ -282,13 +283,13 @@ impl Node {
         self.settle(key);
     }
 
-    /// A grant that this node did not wait for: it was asked twice around a change of view.
+    /// Releases an unexpected grant, caused by a request sent twice around a view change.
     fn give_back(&mut self, from: NodeId, key: Key, lock: LockId) {
         let floor = self.users.last_token();
         self.post(from, Message::Drop(Drop { key, lock, mode: None, scope: None, value: None, floor }));
     }
 
-    /// The master seems to think that this node has more than it has.
+    /// Resends the cached mode, because the master seems to assume a stronger one.
     fn say_again(&mut self, key: Key) {
         let floor = self.users.last_token();
         let Some(token) = self.tokens.get(&key).filter(|token| token.asked.is_none()) else { return };
@@ -304,9 +305,9 @@ impl Node {
         let Some(asked) = token.asked.take_if(|asked| asked.ask.tag == tag) else { return };
         match why {
             Refusal::Cancelled => {}
-            // The try that it was for has been refused already; others ask for themselves.
+            // Its trylock was already refused. Other parked requests will send their own.
             Refusal::Again if asked.is_cancelled => {}
-            // The ask was for the first that is parked, perhaps in a stronger mode than that one's.
+            // The request was for the first parked trylock, possibly in a stronger mode than that needed.
             Refusal::Again => {
                 let tried = self.tokens.get(&key).and_then(|token| token.parked.first());
                 let mode = tried.map(|parked| Self::parked_mode(&parked.event).0);
@@ -321,7 +322,7 @@ impl Node {
         tokens.get(key).is_some_and(|token| token.idle_since == Some(number))
     }
 
-    /// Keeps unused tokens, but not too many.
+    /// Updates the idle list, and evicts the oldest cached lock if there are too many.
     pub(super) fn note_idle(&mut self, key: Key) {
         let Some(token) = self.tokens.get_mut(&key) else { return };
         let is_idle = token.asked.is_none() && token.parked.is_empty() && self.users.is_alone(token.ward);

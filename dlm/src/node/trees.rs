@@ -1,6 +1,6 @@
-//! The life of a tree at its master: empty, kept for a while, let go; and asks that are taken back.
+//! The life cycle of a tree at its master (created, empty, released), and cancellation of requests.
 //!
-//! Invariant: `empty` holds the trees that serve and have nothing in them.
+//! Invariant: `empty_trees` holds the serving trees that have no resources.
 
 use super::canary::sings;
 use super::hashed::Hashed;
@@ -12,7 +12,7 @@ use crate::message::{Key, Message};
 use base::NodeId;
 
 impl Node {
-    /// An ask is not wanted any more.
+    /// Cancels a node's request, wherever it is queued.
     pub(super) fn cancel_ask(&mut self, from: NodeId, tag: u64, key: Key) {
         let Some(tree) = self.trees.get_mut(&key.root()) else { return };
         if let Some(at) = tree.waiting.iter().position(|(node, ask)| *node == from && ask.tag == tag) {
@@ -46,7 +46,7 @@ impl Node {
         }
     }
 
-    /// Remembers since when a tree is empty; lets the one go that has been longest, if there are too many.
+    /// Updates the list of empty trees, and releases the oldest if there are too many.
     pub(super) fn note_empty(&mut self, key: Key) {
         self.forget_spot(key);
         let key = key.root();
@@ -74,7 +74,7 @@ impl Node {
         }
     }
 
-    /// A tree is no more here.
+    /// Removes a tree's record from this master.
     pub(super) fn remove_tree(&mut self, key: &Key) -> Option<Tree> {
         let tree = self.trees.remove(key)?;
         if tree.empty_since.is_some() {
@@ -87,7 +87,7 @@ impl Node {
         trees.get(key).is_some_and(|tree| tree.empty_since == Some(number))
     }
 
-    /// Asks the directory to forget a tree.
+    /// Sends `Release`, so that the directory removes the tree's entry.
     pub(super) fn leave(&mut self, key: Key) {
         let Some(tree) = self.trees.get_mut(&key) else { return };
         tree.is_leaving = true;
@@ -101,7 +101,7 @@ impl Node {
         }
     }
 
-    /// The directory has forgotten a tree of this node.
+    /// Drops a tree whose entry the directory has removed.
     pub(super) fn released(&mut self, key: Key) {
         if self.trees.get(&key).is_none_or(|tree| !tree.is_leaving) {
             return;

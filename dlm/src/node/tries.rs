@@ -1,12 +1,12 @@
-//! Who must not wait for ever: tries (NOQUEUE), and what waits before the table has seen it.
+//! Deadlines of parked requests, including trylocks (NOQUEUE).
 //!
 //! ```text
-//!  try --> parked --granted, InUse--> answered        a holder, a master or a directory that is STALLED answers nothing:
-//!             |                                       the try is refused at once if the view says so, otherwise after `try_within`
-//!             +--deadline, try_within--> refused      also without a lease: a refusal is always safe
+//!  trylock --> parked --Granted, InUse--> completed    a STALLED holder, master or directory does not reply: the trylock is
+//!                 |                                    refused at once if the view shows that, else after `try_within`
+//!                 +--deadline, try_within--> refused   also without a lease, since a refusal is always safe
 //! ```
 //!
-//! Invariant: what is parked and has a deadline, or is a try, is in `until`, and ends by then at the latest.
+//! Invariant: every parked trylock, and every parked request with a deadline, is in `until` and completes by that time.
 
 use super::{Member, MemberState, Node, partition};
 use crate::event::{Convert, Event, Refusal, Request};
@@ -16,22 +16,22 @@ use crate::mode::Mode;
 use base::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Why what has waited long enough is refused; `tries`: it did not want to wait.
+/// The refusal for an expired wait: `Again` for a trylock, else `TimedOut`.
 pub fn lateness(tries: bool) -> Refusal {
     if tries { Refusal::Again } else { Refusal::TimedOut }
 }
 
-/// What is parked, by the time at which it is refused.
+/// Parked requests, ordered by deadline.
 #[derive(Clone, Debug, Default)]
 pub struct Tries {
     until: BTreeMap<(Time, u64), Key>,
     last: u64,
-    /// Waits have ended while nothing might be granted: what follows from that is still to be done.
+    /// When waits expired without a lease. The next tick must do the follow-up work.
     pub expired_at: Option<Time>,
 }
 
 impl Tries {
-    /// It is parked no longer.
+    /// Removes the deadline of a request that is no longer parked.
     pub fn forget(&mut self, until: Option<(Time, u64)>) {
         if let Some(until) = until {
             self.until.remove(&until);
@@ -40,14 +40,14 @@ impl Tries {
 }
 
 impl Node {
-    /// When one of this node's users has waited long enough, lease or not.
+    /// When the next local wait times out, with or without a lease.
     pub fn next_expiry(&self) -> Option<Time> {
         let parked = self.tries.until.keys().next().map(|(due, _)| *due);
         let scoped = self.scoped_deadlines.first().map(|(due, _)| *due);
         [self.users.next_expiry(), parked, scoped].into_iter().flatten().min()
     }
 
-    /// Refuses what this node's users have waited for long enough; nobody is granted anything.
+    /// Refuses the expired local waits without granting anything.
     pub(super) fn expire(&mut self) {
         let mut effects = Vec::new();
         self.users.handle(self.now, Event::Expire, &mut effects);
@@ -57,7 +57,7 @@ impl Node {
         self.tries.expired_at = Some(self.now);
     }
 
-    /// Until when something that is parked waits.
+    /// Registers the deadline of a request being parked, if it has one.
     pub(super) fn note_patience(&mut self, key: Key, event: &Event) -> Option<(Time, u64)> {
         let (flags, deadline) = match event {
             Event::Request(Request { flags, deadline, .. })
@@ -70,12 +70,12 @@ impl Node {
         Some((until, self.tries.last))
     }
 
-    /// Until when a try waits for an answer.
+    /// The time until which a trylock waits for other nodes' replies.
     pub(super) fn try_until(&self, flags: Flags) -> Option<Time> {
         flags.has(Flags::NOQUEUE).then(|| self.now + self.config.table.try_within)
     }
 
-    /// Refuses what is parked and late.
+    /// Refuses the parked requests that have expired.
     pub(super) fn refuse_late(&mut self) {
         for key in self.refuse_parked_late() {
             self.settle(key);
@@ -101,7 +101,7 @@ impl Node {
         keys
     }
 
-    /// Tries do not wait for the answer of somebody who is STALLED.
+    /// Refuses parked trylocks whose master or directory node is STALLED.
     pub(super) fn refuse_vain_tries(&mut self, key: Key) {
         if !self.cluster.has_stalled() {
             return;
@@ -113,7 +113,7 @@ impl Node {
         }
     }
 
-    /// Who is STALLED: no try waits for them from now on.
+    /// Updates the set of STALLED nodes and fails the trylocks that wait for them.
     pub(super) fn note_stalled(&mut self, members: &[Member]) {
         let stalled = members.iter().filter(|member| member.state == MemberState::Stalled);
         let stalled: BTreeSet<NodeId> = stalled.map(|member| member.node).collect();
@@ -130,7 +130,7 @@ impl Node {
         }
     }
 
-    /// A master denies tries that wait for a holder who is STALLED. (While the tree moves they are asked again.)
+    /// At the master: denies trylocks blocked by a STALLED holder. Those on a moving tree are resent after the move.
     pub(super) fn deny_vain_tries(&mut self, key: Key) {
         let moves = self.trees.get(&key.root()).is_some_and(|tree| tree.moving.is_some());
         let Some(spot) = self.spots.get(&key).filter(|_| !moves && self.cluster.has_stalled()) else {

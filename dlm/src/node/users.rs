@@ -1,10 +1,10 @@
-//! The node's own users, and the ward that stands among them for the rest of the cluster.
+//! The local table: locks of this node's owners, and a proxy lock per resource that stands for the rest of the cluster.
 //!
-//! The table is the same as a master's. On each resource the ward, a lock of node 0, has what everybody else in the cluster may have: at first
-//! EX. A token lowers it; a callback raises it again, through the converting queue, so the table's own rules let holders be called, newcomers
-//! wait, and conversions go first.
+//! It is the same `Table` as a master's. The proxy, owned by node 0, holds the mode that other nodes may hold, initially EX. A
+//! grant from the master lowers it. A callback raises it again through the converting queue, so the ordinary table rules notify
+//! holders, block new requests and serve conversions first.
 //!
-//! Invariant: no user is granted what the token does not cover: the ward forbids it.
+//! Invariant: the proxy blocks every local request that the cached lock does not cover.
 
 mod wards;
 
@@ -20,7 +20,7 @@ use crate::mode::{Mode, ValueMove, value_move};
 use crate::policy::{Policy, Scope, Span};
 use base::NodeId;
 
-/// The node that wards are on.
+/// The node id of the proxy locks' owners.
 pub const NOWHERE: NodeId = NodeId(0);
 
 fn whole(policy: Policy) -> Scope {
@@ -32,7 +32,7 @@ fn whole(policy: Policy) -> Scope {
 }
 
 impl Node {
-    /// A user's event.
+    /// Handles an operation of a local owner.
     pub(super) fn user(&mut self, event: Event) {
         match event {
             Event::Request(request) if request.scope.policy() != Policy::Plain => {
@@ -81,7 +81,7 @@ impl Node {
         }
     }
 
-    /// Orphans belong to the node on which their owner was: it takes them away. (Nobody waits for that: as libdlm's purge.)
+    /// Orphans stay on their owner's node, so that node purges them. As with libdlm's purge, there is no reply.
     fn ask_to_purge(&mut self, node: NodeId, holder: Option<u64>) {
         if self.cluster.is_live(node) {
             self.post(node, Message::Purge { holder });
@@ -111,14 +111,14 @@ impl Node {
         self.refuse_vain_tries(key);
     }
 
-    /// The key of what is asked for; it has a ward from now on.
+    /// Validates a request and returns its key, creating the proxy lock if needed.
     fn admit(&mut self, request: &Request) -> Result<Key, Refusal> {
         let (key, above) = self.key_for(request)?;
         self.ensure_token(key, above, request)?;
         Ok(key)
     }
 
-    /// The key of what is asked for, and that of its parent.
+    /// The keys of the requested resource and of its parent.
     pub(super) fn key_for(&self, request: &Request) -> Result<(Key, Option<Key>), Refusal> {
         if request.owner.node != self.me() {
             return Err(Refusal::Invalid("the owner is on another node"));
@@ -139,7 +139,8 @@ impl Node {
         Ok((above.map_or(root, |above| above.child(request.name)), above))
     }
 
-    /// True for what the table would answer wrongly without a token: a try, a null lock, a value to be read that may have changed elsewhere.
+    /// True if the local table would decide wrongly before the master replies: an uncovered trylock or NL lock, or a read of a
+    /// value that may have changed on another node.
     fn must_wait_for_token(&self, key: &Key, event: &Event) -> bool {
         let Some(token) = self.tokens.get(key) else { return false };
         let (had, mode, flags) = match event {
@@ -148,7 +149,7 @@ impl Node {
             _ => return false,
         };
         if flags.has(Flags::ORPHAN) {
-            // What is adopted is here, and covered.
+            // An orphan to adopt is local, and the cached lock already covers it.
             return false;
         }
         let is_covered = token.covers(mode);
@@ -176,7 +177,7 @@ impl Node {
         self.refuse_tries(key);
     }
 
-    /// What must not wait does not wait for an ask that does.
+    /// Refuses parked trylocks when the node's outstanding request is queued at the master and is no trylock itself.
     pub(super) fn refuse_tries(&mut self, key: Key) {
         let asked = self.tokens.get(&key).and_then(|token| token.asked.as_ref());
         if asked.is_some_and(|asked| asked.is_queued && !asked.ask.tries) {
@@ -184,7 +185,7 @@ impl Node {
         }
     }
 
-    /// Shows the table what was parked and is covered now, by the answer to `answered`; and the tries that failed for `denied`.
+    /// Submits the parked requests that the grant of `answered` covers, and fails the trylocks that need at least `denied`.
     pub(super) fn unpark(&mut self, key: Key, denied: Option<Mode>, answered: Option<Ask>) {
         let Some(token) = self.tokens.get_mut(&key) else { return };
         let ready = |token: &Token, parked: &Parked| {
@@ -194,7 +195,7 @@ impl Node {
         };
         let parked = std::mem::take(&mut token.parked);
         let (ready, rest): (Vec<_>, Vec<_>) = parked.into_iter().partition(|parked| ready(token, parked));
-        // What the ward does not forbid the table would grant: a null lock, and a value that is too old.
+        // Refuse here what the proxy cannot block and the table would grant: an NL lock, or a read of a stale value.
         let fails = |parked: &Parked| {
             let is_null = matches!(parked.event, Event::Request(Request { mode: Mode::NL, .. }));
             denied.is_some() && is_null || parked.would_read_old(token, answered)
@@ -210,7 +211,7 @@ impl Node {
         }
     }
 
-    /// Refuses one that is parked.
+    /// Refuses the parked request with this tag.
     pub(super) fn refuse_parked(&mut self, key: Key, tag: u64, why: Refusal) {
         let Some(token) = self.tokens.get_mut(&key) else { return };
         let is_meant = |parked: &mut Parked| Self::parked_tag(&parked.event) == Some(tag);
@@ -230,7 +231,7 @@ impl Node {
         }
     }
 
-    /// Who waits there.
+    /// The actor of a parked request or conversion.
     pub(super) fn parked_actor(&self, event: &Event) -> Option<Actor> {
         match event {
             Event::Request(request) => Some(request.transaction.actor(request.owner)),
@@ -239,7 +240,7 @@ impl Node {
         }
     }
 
-    /// Tells the user of a request or conversion that the table has not seen.
+    /// Refuses a request or conversion that never entered the local table.
     pub(super) fn refuse(&mut self, event: &Event, why: Refusal) {
         let (owner, lock, tag) = match event {
             Event::Request(Request { tag, owner, .. }) => (*owner, None, *tag),
@@ -262,7 +263,7 @@ impl Node {
         });
     }
 
-    /// Refuses what waits for a token that is not to be had.
+    /// Refuses the local requests that wait for a lock that the master denied.
     pub(super) fn refuse_users(&mut self, key: Key, why: Refusal) {
         let Some(token) = self.tokens.get_mut(&key) else { return };
         let ward = token.ward;
@@ -275,7 +276,7 @@ impl Node {
         }
     }
 
-    /// Shows an event to the users' table and tells what it says.
+    /// Applies an event to the local table and delivers its effects.
     pub(super) fn show(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.scratch);
         self.users.handle(self.now, event, &mut effects);
@@ -320,8 +321,8 @@ impl Node {
         self.finish_giving(key);
     }
 
-    /// A ward for a resource that has none yet.
-    /// (Below another resource it is below that one's ward, and of the same owner.)
+    /// Creates the cached lock and proxy of a resource that has none. A child's proxy is a child of its parent's proxy, with the
+    /// same owner.
     pub(super) fn ensure_token(
         &mut self,
         key: Key,
@@ -381,7 +382,7 @@ impl Node {
         Ok(())
     }
 
-    /// Takes a ward and its token away: nobody uses them.
+    /// Removes an unused cached lock and its proxy.
     pub(super) fn forget_token(&mut self, key: Key) {
         let Some(token) = self.tokens.remove(&key) else { return };
         if token.idle_since.is_some() {

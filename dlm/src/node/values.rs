@@ -1,4 +1,4 @@
-//! Value blocks that are read beside a writer: in NL and CR, while another node has PW or EX and may change the value without a message.
+//! Reading a value block in NL or CR while another node holds PW or EX and may change it without a message.
 //!
 //! ```text
 //!  reader's node --Ask{reads}--> master --Fetch--> the one node with PW or EX
@@ -6,8 +6,8 @@
 //!         +-------- Granted -------+                also after its Drop, or its death (then the value is not valid)
 //! ```
 //!
-//! Invariant: what is read was the value at some moment between the user's request and its grant. A fetch that began before a request proves nothing to it: each
-//! ask that reads is fetched for by itself, and a request that came after the ask asks again.
+//! Invariant: the value read was current at some time between the owner's request and its grant. A fetch that began before a
+//! request cannot serve it, so each reading request to the master has its own fetch, and a later local request sends another.
 
 use super::master::Holder;
 use super::{Node, tokens::Token};
@@ -18,28 +18,28 @@ use crate::mode::Mode;
 use crate::resource::Value;
 use base::{NodeId, Time};
 
-/// An ask that waits for the value.
+/// A request at the master that waits for a fetched value block.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader {
     pub from: NodeId,
     pub ask: Ask,
-    /// Who was asked for the value.
+    /// The node that the `Fetch` went to.
     pub writer: NodeId,
     pub number: u64,
 }
 
-/// A user's request that is not shown to the table yet.
+/// A local request that is kept out of the local table until the master replies.
 #[derive(Clone, Copy, Debug)]
 pub struct Parked {
     pub event: TableEvent,
-    /// The last ask before it: its answer says nothing of the value as this one may see it.
+    /// The tag of the node's last request before this one was parked. The value in that request's reply is too old for this one.
     pub after: u64,
-    /// When it is refused, and its number among those that are.
+    /// The deadline, and a sequence number that makes it unique.
     pub until: Option<(Time, u64)>,
 }
 
 impl Parked {
-    /// True if it reads the value.
+    /// True if the request reads the value block.
     pub fn reads(&self) -> bool {
         match &self.event {
             TableEvent::Request(request) => request.flags.has(Flags::VALBLK),
@@ -48,7 +48,7 @@ impl Parked {
         }
     }
 
-    /// True if the table would show it a value that is too old, after the answer to `answered`.
+    /// True if the local table's value is still too old for this request after the reply to `answered`.
     pub fn would_read_old(&self, token: &Token, answered: Option<Ask>) -> bool {
         let is_weak = token.mode.is_none_or(|mode| mode < Mode::CW);
         let is_fresh = answered.is_some_and(|ask| ask.reads && ask.tag > self.after);
@@ -57,7 +57,7 @@ impl Parked {
 }
 
 impl Node {
-    /// True if the ask waits: the one who may change the value is asked for it.
+    /// Fetches the value block from its writer, if another node is one. Returns true if the request must wait for that.
     pub(super) fn fetch_first(&mut self, from: NodeId, ask: Ask) -> bool {
         let Some((writer, holder)) = self.writer_of(&ask.key, from) else { return false };
         self.last_fetch += 1;
@@ -65,14 +65,14 @@ impl Node {
         if let Some(spot) = self.spots.get_mut(&ask.key) {
             spot.readers.push(Reader { from, ask, writer, number });
         }
-        // One that is frozen is asked when it is known what it has.
+        // A frozen lock is queried after it has been reclaimed.
         if !holder.is_frozen {
             self.post(writer, Message::Fetch { key: ask.key, lock: holder.lock, number });
         }
         true
     }
 
-    /// Who lives and may change the value, besides one.
+    /// The live PW or EX holder other than `besides`.
     fn writer_of(&self, key: &Key, besides: NodeId) -> Option<(NodeId, Holder)> {
         let holders = self.spots.get(key)?.holders.iter();
         let mut writers = holders.filter(|(node, holder)| {
@@ -81,18 +81,18 @@ impl Node {
         writers.next().map(|(node, holder)| (*node, *holder))
     }
 
-    /// The master wants to know the value.
+    /// Replies to the master's `Fetch`.
     pub(super) fn fetch(&mut self, from: NodeId, key: Key, lock: LockId, number: u64) {
         let is_mine = |token: &Token| token.lock == Some(lock) && token.master == Some(from);
         let value = match self.tokens.get(&key).is_some_and(is_mine) {
             true => self.changed_value(key),
-            // A Drop is on its way before this answer.
+            // A `Drop` with the value precedes this reply.
             false => None,
         };
         self.post(from, Message::Fetched { key, number, value });
     }
 
-    /// The value, if it was changed here since the master saw it: now it sees it.
+    /// Returns the value block if it changed since the master last saw it, and marks it as synchronized.
     pub(super) fn changed_value(&mut self, key: Key) -> Option<([u8; VALUE_BYTES], bool)> {
         let local = self.token_value(&key);
         let token = self.tokens.get_mut(&key)?;
@@ -102,7 +102,7 @@ impl Node {
         is_changed.then_some((local.bytes, local.is_valid))
     }
 
-    /// The value as it was a moment ago: whoever waits for it goes on.
+    /// Stores a fetched value block and resumes the request that waited for it.
     pub(super) fn fetched(
         &mut self,
         from: NodeId,
@@ -126,7 +126,7 @@ impl Node {
         }
     }
 
-    /// Readers whose writer has nothing any more, or is dead: the master knows the value, or its loss.
+    /// Resumes the readers whose writer has released or died. The master then has the value, or knows that it is invalid.
     pub(super) fn release_readers(&mut self, key: Key) {
         let Some(spot) = self.spots.get_mut(&key).filter(|spot| !spot.readers.is_empty()) else { return };
         let cluster = &self.cluster;

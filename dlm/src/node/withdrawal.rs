@@ -1,14 +1,16 @@
-//! Asks that are withdrawn: nobody on this node needs them any more, or others need what would be given back but for them.
+//! Withdrawal of outstanding requests that no local owner needs any more, or that keep the node from honouring a callback.
 //!
-//! Invariant: a withdrawn ask is answered all the same; until then nothing else is asked.
+//! Invariant: a withdrawn request still gets a reply, and no new request is sent for the resource until then.
 
 use super::Node;
 use crate::message::{Key, Message};
 
 impl Node {
-    /// An ask that waits while others want what no user has any more is withdrawn, so that the token can be given.
+    /// Withdraws the outstanding request if a callback wants a mode that no local owner uses, so that the cached lock can be
+    /// lowered.
     ///
-    /// So is one for more, or for something else, than the first user still waits for: in its master's queue it would stop others for nobody.
+    /// Also withdraws a request for a mode that the first local waiter no longer needs. It would needlessly block others in the
+    /// master's queue.
     pub(super) fn perhaps_cancel(&mut self, key: Key) {
         if self.asks_too_much(key) {
             return self.cancel_own_ask(key);

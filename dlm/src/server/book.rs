@@ -1,13 +1,15 @@
-//! What the next run of the daemon must know: who will come back, which lockspaces there are, which orphans. A file each, in a folder for each life of the node.
+//! State that survives a daemon restart: resumable clients, lockspaces and orphans. Each is a file, in one directory per node
+//! incarnation.
 //!
 //! ```text
-//!  FOLDER/LIFE/program-TICKET    Program      while the program is connected
-//!             /space-NAME        Space        from its making to its release; the name in hexadecimal
-//!             /orphan-LKID       Row          until it is adopted or purged
-//!             /values            value blocks that only this run knows (shell/values.rs)
+//!  FOLDER/INCARNATION/program-TICKET    ClientRecord     while the client is connected
+//!                    /space-NAME        LockspaceEntry   from creation to release; the name is in hexadecimal
+//!                    /orphan-LKID       LockRow          until it is adopted or purged
+//!                    /values            value blocks that only this run knows (runtime/value_file.rs)
 //! ```
 //!
-//! Invariant: a page is written before the program hears of what it says, and whole: it is renamed to its place. Other lives' pages are worth nothing, and removed.
+//! Invariant: a file is written atomically, by rename, before the client gets its reply. Directories of other incarnations are
+//! obsolete and are removed.
 
 use super::spaces::Space;
 use crate::client::wire::Row;
@@ -20,81 +22,80 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A page while it is written.
+/// The temporary file that is renamed into place.
 const UNFINISHED: &str = "unfinished";
 const VALUES: &str = "values";
 
-/// A program that will come back.
+/// A client that will resume after a restart.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Program {
-    /// It proves with this who it is: nobody can guess it.
+    /// An unguessable token that identifies the client when it resumes.
     #[prost(uint64, tag = "1")]
     pub ticket: u64,
-    /// The process, as it sees itself.
+    /// The client's pid in its own pid namespace.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
-    /// Its user.
     #[prost(uint32, tag = "3")]
     pub uid: u32,
-    /// Its lockspace.
+    /// The name of the client's lockspace.
     #[prost(bytes = "vec", tag = "4")]
     pub space: Vec<u8>,
-    /// It is no process of the view.
+    /// The client runs on the host, outside the cluster's process view.
     #[prost(bool, tag = "5")]
     pub on_host: bool,
 }
 
-/// A change to the book.
+/// A change to the recovery store.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Page {
-    /// A program is connected.
+    /// A resumable client opened a lockspace.
     Program(Program),
-    /// It has gone.
+    /// The client with this ticket disconnected.
     NoProgram(u64),
-    /// A lockspace is there, or has changed.
+    /// A lockspace was created or changed.
     Space(Space),
-    /// It has been released.
+    /// The lockspace with this name was released.
     NoSpace(Vec<u8>),
-    /// An orphan is left behind.
+    /// A lock became an orphan.
     Orphan(Row),
-    /// It is adopted, or purged.
+    /// The orphan with this lock id was adopted or purged.
     NoOrphan(u32),
 }
 
-/// What an earlier run in the same life of the node has left.
+/// The state that a previous run in this node incarnation saved.
 #[derive(Clone, Debug, Default)]
 pub struct Left {
-    /// Who was connected.
+    /// The resumable clients that were connected.
     pub programs: Vec<Program>,
-    /// Lockspaces.
+    /// The lockspaces that this node had joined.
     pub spaces: Vec<Space>,
-    /// Orphans, parents before those below them.
+    /// Orphans, parents before children.
     pub orphans: Vec<Row>,
     /// Value blocks that no other node knows.
     pub values: Vec<(Key, [u8; VALUE_BYTES])>,
 }
 
 impl Left {
-    /// True if nobody has anything that could be declared.
+    /// True if there are no locks or values to reclaim.
     pub fn is_empty(&self) -> bool {
         self.programs.is_empty() && self.orphans.is_empty() && self.values.is_empty()
     }
 }
 
-/// The book.
+/// The on-disk state for the daemon's next run.
 #[derive(Debug)]
 pub struct Book {
     folder: PathBuf,
-    /// Whoever writes a page has the file that is to become it to himself.
+    /// Serializes use of the one temporary file.
     writer: Mutex<()>,
     values: Option<Values>,
 }
 
 impl Book {
-    /// The book of this life of the node, and what is in it.
+    /// Opens the store of the given node incarnation and reads its contents.
     ///
     /// # Errors
-    /// The folder cannot be made or read.
+    /// The directory cannot be created or read.
     pub fn open(folder: &Path, life: u64) -> io::Result<(Book, Left)> {
         fs::create_dir_all(folder)?;
         let own = folder.join(life.to_string());
@@ -111,7 +112,7 @@ impl Book {
         Ok((book, left))
     }
 
-    /// Where value blocks are noted: once, for the lock manager itself.
+    /// Hands the value file to the runtime. Returns it only once.
     pub(crate) fn take_values(&mut self) -> Option<Values> {
         self.values.take()
     }
@@ -125,7 +126,7 @@ impl Book {
             }
             let (name, bytes) = (entry.file_name(), fs::read(entry.path())?);
             let name = name.to_string_lossy();
-            // What cannot be read was not written by us: it is as if it were not there.
+            // A file that does not decode is not ours, and is ignored.
             match name.split('-').next() {
                 Some("program") => left.programs.extend(Program::decode(&*bytes)),
                 Some("space") => left.spaces.extend(Space::decode(&*bytes)),
@@ -137,10 +138,10 @@ impl Book {
         Ok(left)
     }
 
-    /// Writes what has changed.
+    /// Writes one change.
     ///
     /// # Errors
-    /// As write(2): a restart of the daemon would lose what the page tells. The log says so, too.
+    /// As write(2). A daemon restart would then lose the change; a warning is logged.
     pub fn write(&self, page: &Page) -> io::Result<()> {
         let (name, bytes) = match page {
             Page::Program(program) => (program_name(program.ticket), Some(program.encode_to_vec())),

@@ -1,13 +1,14 @@
-//! Who waits for whom in a circle, program by program.
+//! Wait-for cycles between clients, for listings.
 //!
 //! ```text
-//!  in the tables:   user --> Asker(A, r) --> Holder(B, r) --> user      (users of one node: user --> user)
-//!  told:            row of the wait     -------------------->  row of the grant or of the wait ahead of it
+//!  in the tables:   owner --> Asker(A, r) --> Holder(B, r) --> owner      (on one node: owner --> owner)
+//!  reported:        row of the wait      -------------------->  row of the grant, or of the wait ahead of it
 //! ```
 //!
-//! Whoever looks for deadlocks between programs takes all that a transaction has for one; without a transaction, all that a process has: it may
-//! be that another thread of it would let go, which nobody here can know.
-//! Invariant: each blocker of a circle is the next one's waiter, and the last one's blocker the first one's waiter.
+//! All locks of a transaction count as one actor. Without a transaction, all locks of a process do, although another of its
+//! threads might still release one.
+//!
+//! Invariant: each blocker in a cycle is the next edge's waiter, and the last blocker is the first waiter.
 
 use crate::client::wire::{Row, Wait};
 use crate::deadlock::{Sighting, cycles};
@@ -17,10 +18,10 @@ use crate::table::{Edge, Held};
 use base::NodeId;
 use std::collections::BTreeMap;
 
-/// In the number of a holder that stands for a process.
+/// Marks an owner id that stands for a whole process.
 const PROCESS: u64 = 1 << 63;
 
-/// The circles among these edges; `rows` are the locks of programs in them.
+/// The cycles among these edges. `rows` are the client locks that the edges refer to.
 pub fn circles(sightings: &[Sighting], rows: &[Row]) -> Vec<Wait> {
     let rows = Rows::of(sightings, rows);
     let named: Vec<Sighting> = sightings.iter().map(|seen| rows.by_program(seen)).collect();
@@ -34,10 +35,10 @@ fn is_user(actor: Actor) -> bool {
     matches!(actor, Actor::Owner(_) | Actor::Transaction(_))
 }
 
-/// The rows by what edges say of them.
+/// Finds the rows that edges refer to.
 struct Rows<'a> {
     by_lock: BTreeMap<(NodeId, LockId), &'a Row>,
-    /// The lock of each wait.
+    /// Maps wait numbers to their locks.
     waiting: BTreeMap<(NodeId, u64), LockId>,
 }
 
@@ -50,13 +51,14 @@ impl<'a> Rows<'a> {
         Rows { by_lock, waiting }
     }
 
-    /// The wait's row, if a program waits.
+    /// The row of the waiting lock, if a client owns it.
     fn waiter(&self, seen: &Sighting) -> Option<&'a Row> {
         let Edge { waiter, lock, .. } = seen.edge;
         self.by_lock.get(&(seen.site, lock)).filter(|_| is_user(waiter)).copied()
     }
 
-    /// The row of what is in the way, if it is a program's. What waits at a master names locks of the master's table.
+    /// The row of the blocking lock, if a client owns it. A wait at a master refers to the master table's lock ids, which have no
+    /// rows.
     fn blocker(&self, seen: &Sighting) -> Option<&'a Row> {
         let Edge { lock, blocker, held, .. } = seen.edge;
         let in_the_way = match held {
@@ -67,14 +69,14 @@ impl<'a> Rows<'a> {
         self.by_lock.get(&(seen.site, in_the_way)).filter(|_| is_here).copied()
     }
 
-    /// The edge between programs.
+    /// The edge with its actors replaced by their processes.
     fn by_program(&self, seen: &Sighting) -> Sighting {
         let waiter = program(seen.edge.waiter, self.waiter(seen));
         let blocker = program(seen.edge.blocker, self.blocker(seen));
         Sighting { edge: Edge { waiter, blocker, ..seen.edge }, ..*seen }
     }
 
-    /// What a circle is to its programs: from each one's wait to what the next one has.
+    /// Collapses a cycle into edges from each client's wait to the next client's lock.
     fn waits(&self, mut edges: Vec<Sighting>, circle: u32) -> Vec<Wait> {
         let first = edges.iter().position(|seen| is_user(seen.edge.waiter)).unwrap_or_default();
         edges.rotate_left(first);
@@ -92,9 +94,9 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// Who acts, as a program's user sees it.
+/// The actor of an explicit transaction, or else the lock's process.
 fn program(actor: Actor, row: Option<&Row>) -> Actor {
-    // A lock without a transaction has one of its own, in which the highest bit is set (see `Session::lock`).
+    // A lock without a transaction gets an implicit one with the top bit set (see `Session::lock`).
     let is_named = matches!(actor, Actor::Transaction(Transaction(number)) if number >> 63 == 0);
     match row {
         Some(row) if !is_named => {
@@ -124,7 +126,7 @@ mod tests {
         Sighting { site: NodeId(site), edge }
     }
 
-    /// The lock without a transaction of a program.
+    /// The implicit transaction of a client's lock.
     fn alone(node: u32, lock: u64) -> Actor {
         Actor::Transaction(Transaction(1 << 63 | u64::from(node) << 32 | lock))
     }
@@ -138,7 +140,7 @@ mod tests {
         waits.iter().map(|wait| (pid(&wait.waiter), pid(&wait.blocker))).collect()
     }
 
-    /// Locks 1 and 2 of node 1 are held and wait, as are 3 and 4 of node 2; node 3 is master of both resources.
+    /// Node 1 holds lock 1 and waits with 2; node 2 holds 3 and waits with 4. Node 3 masters both resources.
     fn over_two_nodes() -> Vec<Sighting> {
         let (asker, holder) =
             (|n, r| Actor::Asker(NodeId(n), key(r)), |n, r| Actor::Holder(NodeId(n), key(r)));
@@ -154,12 +156,12 @@ mod tests {
 
     #[test]
     fn two_processes_of_two_nodes_are_told_without_what_is_between_them() {
-        // Node 3 has locks of the same numbers, which have nothing to do with it.
+        // Node 3 has unrelated locks with the same ids.
         let rows = [row(1, 10, 1), row(1, 10, 2), row(2, 20, 3), row(2, 20, 4), row(3, 30, 1), row(3, 30, 2)];
         let mut told = pids(&circles(&over_two_nodes(), &rows));
         told.sort_unstable();
         assert_eq!(told, [(10, 20), (20, 10)]);
-        // Other processes have the locks: nobody knows that they wait for each other.
+        // If four different processes own the locks, there is no known cycle.
         let rows = [row(1, 11, 1), row(1, 10, 2), row(2, 21, 3), row(2, 20, 4)];
         assert!(circles(&over_two_nodes(), &rows).is_empty());
     }

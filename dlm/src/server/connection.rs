@@ -1,7 +1,7 @@
-//! Sockets and tasks: one task a connection.
+//! The socket server, with one task per connection.
 //!
-//! Invariant: when the program's end is closed, its holder leaves, whatever else fails. A program that does not fetch what it is told is given
-//! no new locks, so what waits for it is bounded.
+//! Invariant: when a client's socket closes, its owner is removed, whatever else fails. A client that does not read its notices
+//! gets no new locks, which bounds its backlog.
 
 mod purging;
 mod resuming;
@@ -32,25 +32,25 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::watch;
 
-/// How long a program may take to say what it wants.
+/// How long a client may take to send its hello.
 const HELLO_WITHIN: Duration = Duration::from_secs(5);
-/// A program that has left so many bytes unread is late.
+/// A client with more unread notice bytes than this gets no new locks.
 const LATE_BYTES: usize = 4 << 20;
 
 struct Server {
     locks: Handle,
     register: Mutex<Register>,
-    /// Whoever opens lockspaces, or leaves some, does so one after another.
+    /// The mutex serializes joining and leaving lockspaces.
     records: tokio::sync::Mutex<Records>,
     book: Option<Book>,
-    /// True when nobody declares anything any more.
+    /// True once the reclaim phase is over.
     is_resumed: watch::Sender<bool>,
-    /// What is asked for again: it waits until all that is held is declared.
+    /// Replayed requests, deferred until all granted locks are reclaimed.
     again: Mutex<Vec<Request>>,
 }
 
 impl Server {
-    /// A program opens a lockspace: what the cluster knows of it is found first.
+    /// Handles `Open`: first looks up the lockspace's cluster-wide record.
     async fn open(&self, holder: u64, tag: u64, open: Open) -> Outcome {
         let mut records = self.records.lock().await;
         let looks_for = self.register.lock().looks_for(holder, &open);
@@ -77,7 +77,7 @@ impl Server {
         outcome
     }
 
-    /// Lets go of lockspaces that this node is not in any more.
+    /// Releases the records of lockspaces that this node no longer uses.
     fn forget_spaces(&self, records: &mut Records) {
         let mut register = self.register.lock();
         self.write(register.forget_spaces());
@@ -85,23 +85,23 @@ impl Server {
     }
 }
 
-/// What outlives this run of the daemon, and what an earlier one has left.
+/// The server's state across daemon restarts.
 pub struct Keeping {
-    /// Where it is written.
+    /// The store that this run writes.
     pub book: Book,
-    /// What was in it.
+    /// The state that the previous run saved.
     pub left: Left,
-    /// Nobody knows it.
+    /// A secret seed for resume tickets.
     pub seed: u64,
 }
 
-/// Serves `locks` to the programs that connect, for ever. Root, and the user whose process this is, may make lockspaces.
+/// Serves `locks` to connecting clients, forever. Root and the daemon's user may create lockspaces.
 pub async fn run(listener: UnixListener, locks: Handle) {
     serve_all(listener, Server::new(locks, None, 0)).await;
 }
 
-/// As [`run`]; programs that held locks under an earlier run of the daemon come back, and have them still. If there are any, `locks` awaits
-/// declarations, and no view was shown to it before.
+/// As [`run`], but clients can reclaim the locks that they held under the daemon's previous run. If there are any, `locks` must
+/// have entered the reclaim phase before its first view.
 pub async fn run_keeping(listener: UnixListener, locks: Handle, keeping: Keeping) {
     let Keeping { book, left, seed } = keeping;
     let server = Server::new(locks, Some(book), seed);
@@ -128,14 +128,14 @@ impl Server {
         })
     }
 
-    /// Writes into the book. What cannot be written is lost with this run, as the log says.
+    /// Saves changes. A failed write is logged, and that change is lost on a restart.
     fn write(&self, pages: Vec<Page>) {
         for page in pages {
             let _ = self.book.as_ref().map(|book| book.write(&page));
         }
     }
 
-    /// True if all of this is written into the book; after the first page that cannot be none is.
+    /// Saves changes, stopping at the first failure. Returns true if all were written.
     fn keeps(&self, pages: &[Page]) -> bool {
         let book = self.book.iter();
         book.flat_map(|book| pages.iter().map(|page| book.write(page))).all(|written| written.is_ok())
@@ -157,7 +157,7 @@ async fn serve_all(listener: UnixListener, server: Arc<Server>) {
         let Ok(credentials) = stream.peer_cred() else { continue };
         let Some(place) = places.take(credentials.uid()) else {
             let full = encode_frame(&Reply { status: status::NO_ROOM, ..Reply::default() });
-            // There is room in a new socket; who has gone already needs no answer.
+            // A new socket has buffer space, and a client that has left needs no reply.
             let _ = rustix::net::send(&stream, &full, SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
             continue;
         };
@@ -198,7 +198,7 @@ async fn serve(server: &Arc<Server>, mut stream: UnixStream, peer: Peer) -> io::
         SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
         None,
     )?;
-    // Each end has its own flag; a program waits for its notices.
+    // Each end has its own O_NONBLOCK flag. The client's end blocks.
     rustix::io::ioctl_fionbio(&theirs, false)?;
     welcome(&stream, theirs).await?;
     let (sender, effects) = unbounded_channel();
@@ -211,7 +211,7 @@ async fn serve(server: &Arc<Server>, mut stream: UnixStream, peer: Peer) -> io::
     ended
 }
 
-/// The first reply, and with it the program's end of the second socket.
+/// Sends the first reply, carrying the client's end of the notice socket.
 async fn welcome(stream: &UnixStream, theirs: OwnedFd) -> io::Result<()> {
     let frame = encode_frame(&Reply::default());
     let send = || {
@@ -228,7 +228,7 @@ async fn welcome(stream: &UnixStream, theirs: OwnedFd) -> io::Result<()> {
     }
 }
 
-/// A holder, for as long as its connection is served.
+/// Removes a connection's lock owner on drop.
 struct Holder {
     server: Arc<Server>,
     owner: Owner,
@@ -239,7 +239,7 @@ impl Drop for Holder {
         let now = self.server.locks.now();
         self.server.again.lock().retain(|request| request.owner != self.owner);
         let pages = {
-            // Whoever finds its orphans in the register can drop them.
+            // Hold the registry across both steps, so that any orphan found in it can already be purged.
             let mut register = self.server.register.lock();
             self.server.locks.leave(self.owner);
             register.leave(self.owner.holder, now)
@@ -254,7 +254,7 @@ struct Conversation {
     stream: UnixStream,
     reader: FrameReader,
     ours: UnixStream,
-    /// What the second socket has not taken yet.
+    /// Bytes not yet written to the notice socket.
     waiting: Vec<u8>,
 }
 
@@ -264,7 +264,7 @@ impl Conversation {
         loop {
             while let Some(call) = self.reader.next::<Call>().map_err(io::Error::other)? {
                 self.answer(call).await?;
-                // A lock that is declared is known before the one below it is.
+                // Apply effects now, so that a reclaimed parent has its lock id before its child is reclaimed.
                 while let Ok(effect) = effects.try_recv() {
                     self.tell(effect);
                 }
@@ -288,7 +288,7 @@ impl Conversation {
     async fn answer(&mut self, call: Call) -> io::Result<()> {
         let server = &*self.holder.server;
         if !*server.is_resumed.borrow() && !resuming::is_of_resuming(&call) {
-            // It is only closed when the daemon ends.
+            // The channel closes only when the daemon exits.
             let _ = server.is_resumed.subscribe().wait_for(|is_resumed| *is_resumed).await;
         }
         let is_resumed = matches!(call.what, Some(What::Resumed(())));
@@ -300,7 +300,7 @@ impl Conversation {
         }
         server.look_whether_resumed();
         if is_resumed {
-            // Whoever waits for something to be told looks at what came before, too.
+            // An empty notice wakes a polling client, so that it also sees the notices queued during the reconnect.
             self.waiting.extend(encode_frame(&Notice::default()));
         }
         if is_release {

@@ -1,46 +1,46 @@
-//! What nodes know of the locks of one another's programs, and ask of each other.
+//! Queries between nodes about each other's clients, and their results.
 
 use crate::client::wire::Row;
 use crate::deadlock::Sighting;
 use base::NodeId;
 
-/// What is known of the locks of other nodes' programs.
+/// The locks of the clients on other nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Listing {
-    /// Their locks.
+    /// One row per lock.
     pub rows: Vec<Row>,
-    /// Nodes that did not answer.
+    /// Nodes that did not reply.
     pub silent: Vec<NodeId>,
 }
 
-/// Who waits for whom.
+/// A consistent snapshot of the cluster's wait-for graph.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    /// Edges that were all there at one moment.
+    /// Edges that all existed at one instant.
     pub sightings: Vec<Sighting>,
-    /// The locks of other nodes' programs among them.
+    /// The locks of remote clients that the edges refer to.
     pub elsewhere: Listing,
 }
 
-/// Orphans are to go: those of a lockspace that a user may take away.
+/// A request to purge those orphans of a lockspace that a user may purge.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Order {
-    /// The lockspace.
+    /// The lockspace name.
     #[prost(bytes = "vec", tag = "1")]
     pub space: Vec<u8>,
-    /// The process that has left them; 0: whichever.
+    /// The process that left the orphans; 0 for any.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
-    /// Who wants it.
+    /// The requesting user.
     #[prost(uint32, tag = "3")]
     pub uid: u32,
 }
 
-/// Who knows the programs of this node, for the others.
+/// Handles other nodes' queries about this node's clients.
 pub trait Programs: Send + Sync {
-    /// Their locks.
+    /// Lists the local clients' locks.
     fn rows(&self) -> Vec<Row>;
 
-    /// Takes orphans away; says how that ended (see [`crate::client::status`]).
+    /// Purges orphans and returns a code from [`crate::client::status`].
     fn purge(&self, order: &Order) -> u32;
 }

@@ -1,6 +1,6 @@
-//! Locks whose programs are gone and which stay (PERSISTENT), for lists and purges.
+//! Orphans, the PERSISTENT locks of exited clients, indexed for listings and purges.
 //!
-//! Invariant: an orphan is here until it is adopted or purged.
+//! Invariant: an orphan stays here until it is adopted or purged.
 
 use crate::client::wire::Row;
 use crate::event::{LockId, Owner};
@@ -14,18 +14,18 @@ struct Orphan {
     since: Time,
 }
 
-/// All of them.
+/// This node's orphans.
 #[derive(Debug, Default)]
 pub struct Orphans {
     by_name: BTreeMap<LockId, Orphan>,
-    /// Their numbers for programs.
+    /// The lock ids that clients know them by.
     lkids: BTreeSet<u32>,
-    /// How many each user has left.
+    /// The number of orphans per uid.
     of_users: BTreeMap<u32, usize>,
 }
 
 impl Orphans {
-    /// These locks are `owner`'s, who is gone since `now`.
+    /// Adds the locks of `owner`, which exited at `now`.
     pub fn add(&mut self, owner: Owner, rows: Vec<(LockId, Row)>, now: Time) {
         for (lock, row) in rows {
             self.lkids.insert(row.lkid);
@@ -44,12 +44,12 @@ impl Orphans {
         Some(orphan)
     }
 
-    /// The lock has an owner again; the number that it had, if it was an orphan.
+    /// Removes an adopted lock. Returns its client lock id if it was an orphan.
     pub fn adopted(&mut self, lock: LockId) -> Option<u32> {
         Some(self.remove(lock)?.row.lkid)
     }
 
-    /// Takes out those whose row is `wanted`, and says whose they were, and which.
+    /// Removes the orphans that match `wanted`, and returns their owners and client lock ids.
     pub fn take(&mut self, wanted: impl Fn(&Row) -> bool) -> (Vec<Owner>, Vec<u32>) {
         let taken = self.by_name.iter().filter(|(_, orphan)| wanted(&orphan.row)).map(|(lock, _)| *lock);
         let taken: Vec<LockId> = taken.collect();
@@ -59,17 +59,17 @@ impl Orphans {
         (owners, taken.iter().map(|orphan| orphan.row.lkid).collect())
     }
 
-    /// True if there is one whose row is `wanted`.
+    /// True if any orphan matches `wanted`.
     pub fn have(&self, wanted: impl Fn(&Row) -> bool) -> bool {
         self.by_name.values().any(|orphan| wanted(&orphan.row))
     }
 
-    /// True if one has this number.
+    /// True if an orphan has this client lock id.
     pub fn has_lock(&self, lkid: u32) -> bool {
         self.lkids.contains(&lkid)
     }
 
-    /// How many this user has left.
+    /// The number of this user's orphans.
     pub fn of(&self, uid: u32) -> usize {
         self.of_users.get(&uid).copied().unwrap_or_default()
     }
@@ -79,7 +79,7 @@ impl Orphans {
         Row { since_ms: orphan.row.since_ms.saturating_add(longer), ..orphan.row.clone() }
     }
 
-    /// All, for a list.
+    /// A listing row for each orphan.
     pub fn rows(&self, now: Time) -> impl Iterator<Item = Row> {
         self.by_name.values().map(move |orphan| Self::row(orphan, now))
     }

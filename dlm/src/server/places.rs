@@ -1,28 +1,28 @@
-//! How many connections there may be, and whose: nobody keeps the others out, and all of them leave the daemon descriptors to work with.
+//! Connection limits. No user can lock out the others, and clients cannot exhaust the daemon's descriptors.
 //!
-//! Invariant: root and who runs the node find at least a quarter of the places free of other users' connections.
+//! Invariant: at least a quarter of the connections is reserved for root and the daemon's user.
 
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Connections at most, of all users.
+/// Maximum number of connections, over all users.
 const PLACES_MAX: usize = 4_096;
-/// A connection costs two descriptors; half of them are for everything else.
+/// A connection costs two descriptors, and half of the limit is kept for other uses.
 const DESCRIPTORS_PER_PLACE: u64 = 4;
 
-/// All places.
+/// Counts connections against the limits.
 #[derive(Debug)]
 pub struct Places {
     most: usize,
-    /// Who runs the node.
+    /// The daemon's uid.
     owner: u32,
-    /// How many each user has.
+    /// The number of connections per uid.
     taken: Mutex<BTreeMap<u32, usize>>,
 }
 
-/// One that is taken, for as long as this lives.
+/// Counts as one connection until dropped.
 #[derive(Debug)]
 pub struct Place {
     places: Arc<Places>,
@@ -30,7 +30,7 @@ pub struct Place {
 }
 
 impl Places {
-    /// As many as this process can have descriptors for; `owner` runs the node.
+    /// Derives the limit from RLIMIT_NOFILE. `owner` is the daemon's uid.
     pub fn new(owner: u32) -> Arc<Places> {
         let descriptors = getrlimit(Resource::Nofile).current;
         let most = descriptors.map_or(PLACES_MAX, |most| (most / DESCRIPTORS_PER_PLACE) as usize);
@@ -45,7 +45,8 @@ impl Places {
         uid == 0 || uid == self.owner
     }
 
-    /// A place for a connection of this user; `None`: there is none for him. Ordinary users have a quarter of all each, and three quarters together.
+    /// Admits a connection of `uid`, or returns `None`. Unprivileged users get a quarter of the limit each, and three quarters
+    /// together.
     pub fn take(self: &Arc<Self>, uid: u32) -> Option<Place> {
         let mut taken = self.taken.lock();
         let all: usize = taken.values().sum();

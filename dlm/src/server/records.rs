@@ -1,18 +1,19 @@
-//! Lockspaces of the cluster: what all nodes know of one is in the value block of a lock that each node in it holds.
+//! Cluster-wide lockspace records. A lockspace's attributes are in the value block of a lock that each member node holds.
 //!
 //! ```text
 //!  resource (RECORDS, the lockspace's name)
 //!  0         1   2      4     8     12    32
 //!  | version | 0 | mode | uid | gid | 0 ... |      little-endian
 //!
-//!  who comes:  PW --read--> EX, at once or not at all --had-------> nobody is in it: make it, write --> CR; or it is not there
-//!                                                     --refused---> it is there, and this is it ------> CR, for as long as this node is in it
+//!  joining:  PW --read--> EX with NOQUEUE --granted--> no members: create, write the record --> CR; or report it missing
+//!                                         --refused--> it exists, with the record just read --> CR, while this node is a member
 //! ```
 //!
-//! PW lets those come one after another, and goes with the CR of those who are in. A lockspace is there as long as a node has its CR: it ends with the
-//! last one's release or death, whatever the value still says.
-//! Invariants: a record never changes while its lockspace is there, so a copy of it that was marked (VALNOTVALID) is as good as any. What cannot be read
-//! lets only root and who runs the node in.
+//! PW serializes joiners and is compatible with the members' CR. A lockspace exists while any node holds the CR, so it ends with
+//! the last member's release or death, whatever the value block still contains.
+//!
+//! Invariants: a record never changes while its lockspace exists, so a copy marked VALNOTVALID is still correct. An unreadable
+//! record admits only root and the daemon's user.
 
 use super::spaces::Attributes;
 use crate::client::status;
@@ -24,36 +25,36 @@ use crate::name::Name;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Where the records are: no lockspace with a name has this number.
+/// The lockspace of the records. No named lockspace has this id.
 const RECORDS: Lockspace = Lockspace(0);
 const VERSION: u8 = 1;
-/// A daemon that has just begun has its lease within this.
+/// A daemon that has just started gets its lease within this time.
 const SERVED_WITHIN: Duration = Duration::from_secs(1);
-/// Whoever is in a record's way is there for a moment only, unless the node has no lease.
+/// Conflicting locks on a record are brief, unless a node lacks its lease.
 const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
-/// The records of the lockspaces that this node is in.
+/// The record locks of the lockspaces that this node has joined.
 #[derive(Default)]
 pub struct Records {
     held: BTreeMap<Vec<u8>, Lock>,
 }
 
-/// What became of a search.
+/// The result of looking up a lockspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// This node is in it already, or has just made it.
+    /// This node was already a member, or has just created the lockspace.
     Ours,
-    /// Other nodes are in it, and now this one is.
+    /// Other nodes are members, and this node has now joined.
     Theirs(Attributes),
-    /// It is not there.
+    /// The lockspace does not exist.
     Nobodys,
 }
 
 impl Records {
-    /// Looks for a lockspace, and makes it with `ours` if there is none.
+    /// Joins a lockspace, or creates it with the attributes `ours` if it does not exist.
     ///
     /// # Errors
-    /// A status: the cluster does not answer in time, or a limit is reached.
+    /// A status code: the cluster did not reply in time, or a limit is reached.
     pub async fn find(
         &mut self,
         locks: &Handle,
@@ -73,7 +74,7 @@ impl Records {
         Ok(found)
     }
 
-    /// Lets go of those that this node is not in any more.
+    /// Releases the records of the lockspaces for which `is_in` is false.
     pub fn keep(&mut self, is_in: impl Fn(&[u8]) -> bool) {
         self.held.retain(|name, _| is_in(name));
     }

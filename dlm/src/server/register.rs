@@ -1,7 +1,7 @@
-//! All connections of a node, its lockspaces, and its orphans. Pure: calls and effects in, replies, notices and events out.
+//! The sessions, lockspaces and orphans of one node. Pure: calls and effects in; replies, notices and events out.
 //!
-//! Invariant: numbers of locks are unlike each other while both last. What a connection may do is decided here, before anything behind it hears
-//! of it.
+//! Invariant: client lock ids are unique among existing locks. Permissions and limits are checked here, before a call reaches the
+//! lock table.
 
 mod opening;
 mod purging;
@@ -20,23 +20,23 @@ use crate::event::{Effect, Event, Owner};
 use base::{NodeId, Prng, Time};
 use std::collections::BTreeMap;
 
-/// Rows in one reply.
+/// Maximum rows per reply.
 const ROWS_MAX: usize = 1_024;
-/// Locks of one user on this node at most; root, and who runs the node, have no such limit.
+/// Maximum locks per user on this node. Root and the daemon's user are exempt.
 const LOCKS_OF_USER_MAX: usize = 131_072;
 
-/// What a call leads to.
+/// The outputs of one call.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// To the program: one, or the parts of one.
+    /// The reply to the client, possibly in several parts.
     pub replies: Vec<Reply>,
-    /// To the table.
+    /// Events for the lock manager.
     pub events: Vec<Event>,
-    /// To the book, before the replies are sent.
+    /// Changes to save before the replies are sent.
     pub pages: Vec<Page>,
 }
 
-/// The register.
+/// The server's state for all local clients.
 #[derive(Debug)]
 pub struct Register {
     node: NodeId,
@@ -44,17 +44,17 @@ pub struct Register {
     spaces: Spaces,
     orphans: Orphans,
     last_lkid: u32,
-    /// Programs of an earlier run that have not come back.
+    /// Clients of the previous run that have not resumed, by ticket.
     expected: BTreeMap<u64, Program>,
     tickets: Prng,
     pages: Vec<Page>,
 }
 
-/// What a call is granted at once: the number of its lock, and what the table is told.
+/// An accepted call's client lock id and its events, or the status code of a refusal.
 type Accepted = Result<(u32, Vec<Event>), u32>;
 
 impl Register {
-    /// An empty one; `owner` runs the node, and nobody knows `seed`.
+    /// An empty registry. `owner` is the daemon's uid, and `seed` the secret for resume tickets.
     pub fn new(node: NodeId, owner: u32, seed: u64) -> Register {
         Register {
             node,
@@ -68,12 +68,12 @@ impl Register {
         }
     }
 
-    /// A new connection.
+    /// Adds the session of a new connection.
     pub fn enter(&mut self, owner: Owner, peer: Peer) {
         self.sessions.insert(owner.holder, Session::new(owner, peer));
     }
 
-    /// A connection is gone. The caller tells the lock manager so, and the book what follows.
+    /// Removes a session. The caller must remove its owner from the lock manager and save the returned changes.
     pub fn leave(&mut self, holder: u64, now: Time) -> Vec<Page> {
         let Some(session) = self.sessions.remove(&holder) else { return Vec::new() };
         let lasting = session.lasting(now);
@@ -83,7 +83,7 @@ impl Register {
         pages
     }
 
-    /// Something has become of a connection's lock.
+    /// Applies an effect to its owner's session.
     pub fn effect(&mut self, holder: u64, effect: Effect, now: Time) -> Told {
         let adopted = match &effect {
             Effect::Granted(grant) => self.orphans.adopted(grant.lock),
@@ -93,7 +93,7 @@ impl Register {
         Told { pages: adopted.map(Page::NoOrphan).into_iter().collect(), ..told.unwrap_or_default() }
     }
 
-    /// A call. `is_late`: the program has not fetched what it was told long ago, and gets no new locks before it has.
+    /// Handles a call. `is_late`: the client has too many unread notices, and gets no new locks until it reads them.
     pub fn call(&mut self, holder: u64, call: Call, is_late: bool, now: Time) -> Outcome {
         let tag = call.tag;
         let opens = matches!(call.what, Some(What::Open(_)));
@@ -135,7 +135,7 @@ impl Register {
                 let event = self.session(holder)?.unlock(tag, &unlock)?;
                 Ok((unlock.lkid, event.into_iter().collect()))
             }
-            // To a purge 0 is every process.
+            // In a purge, pid 0 means every process.
             What::Process(0) => Err(status::INVALID),
             What::Process(pid) => {
                 self.session(holder)?.peer.pid = pid;
@@ -163,7 +163,7 @@ impl Register {
                 self.session(holder)?.is_resuming = false;
                 Ok((0, Vec::new()))
             }
-            // These are answered elsewhere.
+            // `connection.rs` handles these.
             What::List(()) | What::Waits(()) | What::About(()) => Err(status::INVALID),
         }
     }
@@ -172,7 +172,7 @@ impl Register {
         self.sessions.get_mut(&holder).ok_or(status::GONE)
     }
 
-    /// A number that no lock has.
+    /// Allocates an unused client lock id.
     fn free_lkid(&mut self) -> u32 {
         loop {
             self.last_lkid = self.last_lkid.checked_add(1).unwrap_or(1);
@@ -186,20 +186,20 @@ impl Register {
         self.orphans.has_lock(lkid) || self.sessions.values().any(|session| session.has_lock(lkid))
     }
 
-    /// Those that programs of this user have, want, or have left behind.
+    /// The number of this user's granted, waiting and orphaned locks.
     fn locks_of(&self, uid: u32) -> usize {
         let sessions = self.sessions.values().filter(|session| session.peer.uid == uid);
         sessions.map(Session::locks).sum::<usize>() + self.orphans.of(uid)
     }
 
-    /// The locks of this node's programs.
+    /// The locks of this node's clients.
     pub fn rows(&self, now: Time) -> Vec<Row> {
         let mut rows: Vec<Row> = self.sessions.values().flat_map(|session| session.rows(now)).collect();
         rows.extend(self.orphans.rows(now));
         rows
     }
 
-    /// The locks of all programs, of which those of other nodes are known from `elsewhere`.
+    /// Builds the reply to `List` from the local locks and the other nodes' listing.
     pub fn list(&self, tag: u64, elsewhere: Listing, now: Time) -> Vec<Reply> {
         let mut rows = self.rows(now);
         rows.extend(elsewhere.rows);
@@ -208,7 +208,7 @@ impl Register {
         in_parts(tag, parts.collect(), &elsewhere.silent)
     }
 
-    /// Who waits for whom in a circle, program by program.
+    /// Builds the reply to `Waits`: the wait-for cycles between clients.
     pub fn waits(&self, tag: u64, seen: Survey, now: Time) -> Vec<Reply> {
         let mut rows = self.rows(now);
         rows.extend(seen.elsewhere.rows);
@@ -219,7 +219,7 @@ impl Register {
     }
 }
 
-/// At least one reply; all but the last say that more comes, and the last which nodes are missing.
+/// Makes at least one reply part. All but the last have `more` set, and the last lists the silent nodes.
 fn in_parts(tag: u64, mut parts: Vec<Reply>, silent: &[NodeId]) -> Vec<Reply> {
     parts.iter_mut().for_each(|part| part.more = true);
     let mut last = parts.pop().unwrap_or(Reply { tag, ..Reply::default() });

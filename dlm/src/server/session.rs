@@ -1,4 +1,4 @@
-//! One connection: its locks by their numbers, and what it has under way.
+//! The state of one connection: its locks by client lock id, and its pending calls.
 //!
 //! ```text
 //!              lock                     granted                      unlock
@@ -8,8 +8,8 @@
 //!                        (none)                       converting
 //! ```
 //!
-//! Invariant: a call that was accepted is in `doing` until its one completion. A lock that the table has not named yet (`id` is `None`) has at most
-//! one thing to be said to it as soon as it is.
+//! Invariant: an accepted call stays in `pending_calls` until its one completion. A lock without a table id yet (`id` is `None`)
+//! has at most one deferred call.
 
 mod declaring;
 
@@ -26,12 +26,12 @@ use base::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Locks of one connection at most.
+/// Maximum locks per connection.
 const LOCKS_MAX: usize = 65_536;
-/// Flags that this server understands; a program's others are none of the table's business.
+/// The flags that clients may pass to the table. Others are masked off.
 const KNOWN: u32 = 0x7_fff9 | Flags::TRANSIENT.0;
 
-/// Who is at the other end.
+/// The credentials of the connected client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub pid: u32,
@@ -39,76 +39,76 @@ pub struct Peer {
     pub gid: u32,
 }
 
-/// What a call is about.
+/// The kind of a pending call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Lock,
     Convert,
     Unlock,
     Cancel,
-    /// It is had since an earlier run.
+    /// Reclaims a lock held before a daemon restart.
     Declare,
 }
 
-/// A call that has not come to its end.
+/// An accepted call that has not completed.
 #[derive(Clone, Copy, Debug)]
 pub struct Doing {
-    /// The program's tag.
+    /// The client's tag.
     pub tag: u64,
     pub lkid: u32,
     pub kind: Kind,
-    /// An unlock has overtaken it: its own end is not told.
+    /// A forced unlock has superseded the call, so it sends no completion.
     pub is_overtaken: bool,
-    /// If it is cancelled: as the victim of a deadlock.
+    /// Report a cancellation as a deadlock.
     pub as_deadlock: bool,
     /// The flags of a conversion.
     pub conversion: Flags,
 }
 
-/// A lock.
+/// A lock of a session.
 #[derive(Clone, Debug)]
 pub struct Held {
-    /// Its name in the table, when that is known.
+    /// The lock's id in the local table, once assigned.
     pub id: Option<LockId>,
     pub name: Name,
     pub parent: u32,
     pub granted: Option<Mode>,
     pub wanted: Option<Mode>,
-    /// The request or conversion under way.
+    /// The tag of the pending request or conversion.
     pub pending: Option<u64>,
     pub is_unlocking: bool,
     pub since: Time,
     pub token: u64,
     pub flags: Flags,
-    /// What to say as soon as the table has named it.
+    /// The call to submit once the table has assigned the lock's id.
     pub early: Option<Early>,
 }
 
-/// What waits for the lock's name.
+/// A cancel or unlock that waits for its lock's table id.
 #[derive(Clone, Copy, Debug)]
 pub enum Early {
     Cancel(u64),
     Unlock(u64, Flags),
 }
 
-/// A connection.
+/// The server's state for one connection.
 #[derive(Debug)]
 pub struct Session {
     pub owner: Owner,
     pub peer: Peer,
-    /// Its process is not in the cluster's view: its number is the host's.
+    /// The client runs outside the cluster's process view, so its pid is a host pid.
     pub on_host: bool,
-    /// Where its names are.
+    /// The open lockspace and its name.
     pub space: Option<(Lockspace, Vec<u8>)>,
     pub(super) locks: BTreeMap<u32, Held>,
-    /// How many locks lie below each of them that has any.
+    /// The number of child locks of each lock that has any.
     children: BTreeMap<u32, usize>,
     pub(super) names: BTreeMap<LockId, u32>,
     pub(super) doing: BTreeMap<u64, Doing>,
     last_tag: u64,
-    /// With this it comes back if the daemon begins anew.
+    /// The ticket with which the client resumes after a daemon restart.
     pub ticket: Option<u64>,
-    /// It is declaring what it had.
+    /// The client is reclaiming its locks.
     pub is_resuming: bool,
 }
 
@@ -123,7 +123,7 @@ fn value(bytes: &[u8]) -> Result<Option<[u8; VALUE_BYTES]>, u32> {
     }
 }
 
-/// The flags for the table, and the deadline.
+/// Converts a call's flags and timeout into the table's flags and deadline.
 fn patience(flags: u32, timeout_ms: u64, now: Time) -> (Flags, Option<Time>) {
     let flags = Flags(flags & KNOWN & !Flags::TIMEOUT.0);
     match timeout_ms {
@@ -133,7 +133,7 @@ fn patience(flags: u32, timeout_ms: u64, now: Time) -> (Flags, Option<Time>) {
 }
 
 impl Session {
-    /// A connection that has said nothing yet.
+    /// A session with no lockspace open.
     pub fn new(owner: Owner, peer: Peer) -> Session {
         Session {
             owner,
@@ -150,12 +150,12 @@ impl Session {
         }
     }
 
-    /// True if it has locks, or asks for some.
+    /// True if the session has granted or waiting locks.
     pub fn has_locks(&self) -> bool {
         !self.locks.is_empty()
     }
 
-    /// How many it has, or asks for.
+    /// The number of granted and waiting locks.
     pub fn locks(&self) -> usize {
         self.locks.len()
     }
@@ -172,10 +172,10 @@ impl Session {
         self.last_tag
     }
 
-    /// A new lock, which is to be called `lkid`.
+    /// Starts a request for a new lock with the client lock id `lkid`.
     ///
     /// # Errors
-    /// A status; nothing has changed.
+    /// A status code; the session is unchanged.
     pub fn lock(&mut self, tag: u64, lkid: u32, call: &wire::Lock, now: Time) -> Result<Event, u32> {
         let (lockspace, _) = *self.space.as_ref().ok_or(status::INVALID)?;
         let (mode, name) = (mode(call.mode)?, Name::new(&call.name).map_err(|_| status::INVALID)?);
@@ -209,7 +209,7 @@ impl Session {
             *self.children.entry(held.parent).or_default() += 1;
         }
         self.locks.insert(lkid, held);
-        // Without a transaction nobody knows whether this wait keeps the program from anything: it is an actor by itself.
+        // Without a transaction it is unknown whether this wait blocks the client, so the lock becomes an actor of its own.
         let alone = 1 << 63 | u64::from(self.owner.node.0) << 32 | u64::from(lkid);
         let transaction = Transaction(if call.transaction == 0 { alone } else { call.transaction });
         Ok(Event::Request(Request {
@@ -226,10 +226,10 @@ impl Session {
         }))
     }
 
-    /// Another mode.
+    /// Starts a conversion.
     ///
     /// # Errors
-    /// A status; nothing has changed.
+    /// A status code; the session is unchanged.
     pub fn convert(&mut self, tag: u64, call: &wire::Convert, now: Time) -> Result<Event, u32> {
         let (mode, value) = (mode(call.mode)?, value(&call.value)?);
         let (flags, deadline) = patience(call.flags, call.timeout_ms, now);
@@ -249,7 +249,7 @@ impl Session {
         Ok(Event::Convert(Convert { tag, owner, lock, mode, scope: None, flags, value, deadline }))
     }
 
-    /// It is gone.
+    /// Removes a lock from the session.
     pub(super) fn forget(&mut self, lkid: u32) {
         let Some(held) = self.locks.remove(&lkid) else { return };
         if let Some(id) = held.id {
@@ -263,10 +263,10 @@ impl Session {
         }
     }
 
-    /// A lock goes; what it waits for with it, if FORCEUNLOCK says so.
+    /// Starts an unlock. With FORCEUNLOCK it also ends the lock's pending request.
     ///
     /// # Errors
-    /// A status; nothing has changed.
+    /// A status code; the session is unchanged.
     pub fn unlock(&mut self, tag: u64, call: &wire::Unlock) -> Result<Option<Event>, u32> {
         let value = value(&call.value)?;
         let flags = Flags(call.flags & KNOWN);
@@ -294,10 +294,10 @@ impl Session {
         Ok(id.map(|lock| Event::Unlock(Unlock { tag, owner: self.owner, lock, flags, value })))
     }
 
-    /// What a lock waits for is to end.
+    /// Starts cancelling a lock's pending request or conversion.
     ///
     /// # Errors
-    /// A status: there is nothing to end.
+    /// A status code: there is nothing to cancel.
     pub fn cancel(&mut self, tag: u64, lkid: u32, as_deadlock: bool) -> Result<Option<Event>, u32> {
         let held = self.locks.get(&lkid).ok_or(status::NOT_THERE)?;
         let Some(pending) = held.pending.filter(|_| !held.is_unlocking && held.early.is_none()) else {
@@ -314,7 +314,7 @@ impl Session {
         Ok(id.map(|lock| Event::Cancel { tag, owner: self.owner, lock }))
     }
 
-    /// Forgets everything, without a word to the program.
+    /// Forgets all locks and calls without sending completions.
     pub fn clear(&mut self) {
         self.locks.clear();
         self.children.clear();
@@ -322,7 +322,7 @@ impl Session {
         self.doing.clear();
     }
 
-    /// Its locks, for a list.
+    /// A listing row for each lock.
     pub fn rows(&self, now: Time) -> impl Iterator<Item = Row> {
         let space = self.space.as_ref().map(|(_, name)| name.clone()).unwrap_or_default();
         self.locks.iter().map(move |(lkid, held)| self.row(*lkid, held, &space, now))
@@ -347,7 +347,7 @@ impl Session {
         }
     }
 
-    /// Its locks that outlive it, with their names in the table.
+    /// The granted PERSISTENT locks, which become orphans, with their table ids.
     pub fn lasting(&self, now: Time) -> Vec<(LockId, Row)> {
         let space = self.space.as_ref().map(|(_, name)| name.clone()).unwrap_or_default();
         let lasting = self.locks.iter().filter(|(_, held)| {
@@ -359,7 +359,7 @@ impl Session {
         lasting.filter_map(as_orphan).collect()
     }
 
-    /// What is to be said when something has become of a lock.
+    /// Applies an effect and returns the resulting notices and events.
     pub fn effect(&mut self, effect: crate::event::Effect, now: Time) -> Told {
         super::told::apply(self, effect, now)
     }

@@ -1,6 +1,6 @@
-//! The lockspaces that a node is in, by name: who may use them, and how often they were made here. What the cluster knows of them is in `records.rs`.
+//! This node's lockspaces by name, with their permissions and creation counts. `records.rs` has the cluster-wide records.
 //!
-//! Invariant: two lockspaces of one node never have one number. On all nodes a name has the same number: it is the name's hash.
+//! Invariant: no two lockspaces of a node share an id. The id is a hash of the name, so it is the same on all nodes.
 
 use super::session::Peer;
 use crate::client::status;
@@ -8,14 +8,14 @@ use crate::client::wire::SPACE_BYTES_MAX;
 use crate::event::Lockspace;
 use std::collections::BTreeMap;
 
-/// The lockspace that is always there, and open to every user.
+/// The built-in lockspace, open to every user.
 pub const OPEN_SPACE: &str = "ssi";
-/// The same for locks that guard shared storage.
+/// The built-in lockspace for locks that guard shared storage.
 pub const GUARDING_SPACE: &str = "guard";
-/// Lockspaces of one node at most.
+/// Maximum lockspaces per node.
 const SPACES_MAX: usize = 4_096;
 
-/// Who may use a lockspace: as a file's owner, group and mode. Whoever may read and write may use it.
+/// A lockspace's owner, group and mode, as for a file. Access needs both read and write permission.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Attributes {
     #[prost(uint32, tag = "1")]
@@ -26,14 +26,14 @@ pub struct Attributes {
     pub mode: u32,
 }
 
-/// A lockspace.
+/// A lockspace that this node has joined.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Space {
     #[prost(bytes = "vec", tag = "1")]
     pub name: Vec<u8>,
     #[prost(message, required, tag = "2")]
     attributes: Attributes,
-    /// How often it was made here and not yet released; 0: other nodes have made it, programs of this one are in it.
+    /// Local creations not yet released. 0 if other nodes created it and local clients only opened it.
     #[prost(uint32, tag = "3")]
     made: u32,
 }
@@ -44,16 +44,16 @@ impl Space {
     }
 }
 
-/// All of them.
+/// The lockspaces of this node.
 #[derive(Debug)]
 pub struct Spaces {
     by_name: BTreeMap<Vec<u8>, Space>,
-    /// The user who runs the node.
+    /// The daemon's uid.
     owner: u32,
 }
 
-/// The number of the lockspace with this name: 30 bits of FNV-1a, on every node the same. 0 is none's: there the
-/// records of lockspaces are. `guard`, and all whose names begin with `guard.`, guard shared storage ([`Lockspace::guarding`]): so all programs agree.
+/// The id of a named lockspace: 30 bits of FNV-1a, the same on every node. It is never 0, which holds the lockspace records.
+/// `guard` and names that begin with `guard.` are guarded ([`Lockspace::guarding`]), so that all clients agree on that.
 pub fn lockspace(name: &[u8]) -> Lockspace {
     let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
     let space = Lockspace((name.iter().fold(0x811c_9dc5, step) & 0x3fff_ffff).max(1));
@@ -61,7 +61,7 @@ pub fn lockspace(name: &[u8]) -> Lockspace {
     if below.is_some_and(|below| matches!(below, [] | [b'.', ..])) { space.guarding() } else { space }
 }
 
-/// True for the lockspaces that are always there.
+/// True for the lockspaces that always exist.
 pub fn is_lasting(name: &[u8]) -> bool {
     name == OPEN_SPACE.as_bytes() || name == GUARDING_SPACE.as_bytes()
 }
@@ -72,32 +72,32 @@ pub fn is_name(name: &[u8]) -> bool {
 }
 
 impl Spaces {
-    /// Those that are always there; `owner` runs the node and may do what root may.
+    /// Starts with the built-in lockspaces. `owner` is the daemon's uid, which has root's privileges here.
     pub fn new(owner: u32) -> Spaces {
         let attributes = Attributes { uid: owner, gid: 0, mode: 0o666 };
         let open = |name: &str| (name.into(), Space { name: name.into(), attributes, made: 1 });
         Spaces { by_name: BTreeMap::from([OPEN_SPACE, GUARDING_SPACE].map(open)), owner }
     }
 
-    /// As it was under an earlier run.
+    /// Restores a lockspace that the previous run saved.
     pub fn restore(&mut self, space: Space) {
         self.by_name.insert(space.name.clone(), space);
     }
 
-    /// The lockspace, for those who had opened it before.
+    /// Looks up a lockspace without a permission check, for clients that opened it earlier.
     pub fn find(&self, name: &[u8]) -> Option<&Space> {
         self.by_name.get(name)
     }
 
-    /// True for root and for who runs the node.
+    /// True for root and the daemon's user.
     pub fn is_privileged(&self, uid: u32) -> bool {
         uid == 0 || uid == self.owner
     }
 
-    /// The lockspace, if it is there and `peer` may use it.
+    /// Returns the lockspace if it exists and `peer` may use it.
     ///
     /// # Errors
-    /// A status.
+    /// A status code.
     pub fn open(&self, name: &[u8], peer: &Peer) -> Result<Space, u32> {
         let space = self.by_name.get(name).ok_or(status::NOT_THERE)?;
         let Attributes { uid, gid, mode } = space.attributes;
@@ -112,11 +112,11 @@ impl Spaces {
         if may || self.is_privileged(peer.uid) { Ok(space.clone()) } else { Err(status::NO_ACCESS) }
     }
 
-    /// Makes the lockspace, or counts one more who made it. `exclusive`: only if it was not made here already; each node of a cluster makes it for
-    /// itself, as libdlm's programs do.
+    /// Creates the lockspace, or increments its creation count. `exclusive` fails only if it was already created on this node,
+    /// since libdlm programs create a lockspace on every node.
     ///
     /// # Errors
-    /// A status.
+    /// A status code.
     pub fn create(&mut self, name: &[u8], peer: &Peer, mode: u32, exclusive: bool) -> Result<Space, u32> {
         if !is_name(name) {
             return Err(status::INVALID);
@@ -132,14 +132,14 @@ impl Spaces {
         self.add(name, attributes, 1)
     }
 
-    /// Who made it last has not: counts one less.
+    /// Undoes the last `create`.
     pub fn take_back(&mut self, name: &[u8]) {
         if let Some(space) = self.by_name.get_mut(name) {
             space.made = space.made.saturating_sub(1);
         }
     }
 
-    /// What the lockspace has that `peer` makes with this mode.
+    /// The attributes of a lockspace that `peer` creates with `mode`.
     ///
     /// # Errors
     /// [`status::NOT_PERMITTED`].
@@ -163,10 +163,10 @@ impl Spaces {
         Ok(space)
     }
 
-    /// Other nodes are in this lockspace, and know this of it.
+    /// Adds or updates a lockspace that exists on other nodes, with the attributes from its record.
     ///
     /// # Errors
-    /// A status.
+    /// A status code.
     pub fn found(&mut self, name: &[u8], attributes: Attributes) -> Result<(), u32> {
         match self.by_name.get_mut(name) {
             Some(space) => space.attributes = attributes,
@@ -175,18 +175,18 @@ impl Spaces {
         Ok(())
     }
 
-    /// True if this node is in it.
+    /// True if this node is a member of the lockspace.
     pub fn has(&self, name: &[u8]) -> bool {
         self.by_name.contains_key(name)
     }
 
-    /// All but those that are always there.
+    /// All lockspaces except the built-in ones.
     pub fn all(&self) -> Vec<(Vec<u8>, Attributes)> {
         let named = self.by_name.values().filter(|space| !is_lasting(&space.name));
         named.map(|space| (space.name.clone(), space.attributes)).collect()
     }
 
-    /// Forgets those that were not made here, and that no program of this node is in any more: which.
+    /// Removes the lockspaces that were not created here and are not in use, and returns their names.
     pub fn forget_unused(&mut self, is_used: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
         let mut gone = Vec::new();
         self.by_name.retain(|name, space| {
@@ -199,10 +199,10 @@ impl Spaces {
         gone
     }
 
-    /// Counts one less; true if that was the last one and the lockspace is gone. `is_used`: somebody has locks in it.
+    /// Decrements the creation count. Returns true if that removed the lockspace. `is_used`: it has locks of other owners.
     ///
     /// # Errors
-    /// A status.
+    /// A status code.
     pub fn release(&mut self, name: &[u8], peer: &Peer, is_used: bool, force: bool) -> Result<bool, u32> {
         if !self.is_privileged(peer.uid) {
             return Err(status::NOT_PERMITTED);
@@ -264,7 +264,7 @@ mod tests {
         spaces.found(b"s", Attributes { uid: ANN.uid, gid: 7, mode: 0o600 }).unwrap();
         assert!(spaces.open(b"s", &ANN).is_ok());
         assert_eq!(spaces.open(b"s", &BOB).unwrap_err(), status::NO_ACCESS);
-        // To make what is there does not change who may use it.
+        // Creating an existing lockspace does not change its permissions.
         spaces.create(b"s", &ROOT, 0o666, true).unwrap();
         assert_eq!(spaces.create(b"s", &ROOT, 0o666, true).unwrap_err(), status::EXISTS);
         assert_eq!(spaces.open(b"s", &BOB).unwrap_err(), status::NO_ACCESS);

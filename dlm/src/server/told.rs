@@ -1,7 +1,7 @@
-//! What has become of a connection's locks, and what its program is told of it.
+//! Applies the table's effects to a session, and turns them into completions and blocking callbacks.
 //!
-//! Invariant: each call's end is told once. A program hears of a cancelled wait from the wait, and of a forced unlock from the unlock, as
-//! libdlm's programs expect.
+//! Invariant: each call completes once. As libdlm programs expect, a cancellation is reported by the cancelled request's
+//! completion, and a forced unlock by the unlock's.
 
 use super::book::Page;
 use super::session::{Doing, Early, Held, Kind, Session};
@@ -11,14 +11,14 @@ use crate::event::{Effect, Event, Grant, LockId, Refusal, Unlock};
 use crate::mode::Mode;
 use base::Time;
 
-/// What follows from an effect.
+/// The outputs of one effect.
 #[derive(Debug, Default)]
 pub struct Told {
-    /// To the program.
+    /// Notices for the client.
     pub notices: Vec<Notice>,
-    /// To the table.
+    /// Events for the lock manager.
     pub events: Vec<Event>,
-    /// To the book.
+    /// Changes for the recovery store.
     pub pages: Vec<Page>,
 }
 
@@ -56,7 +56,7 @@ pub fn apply(session: &mut Session, effect: Effect, now: Time) -> Told {
     told
 }
 
-/// The table has named a lock: what was waiting for that is said now.
+/// Records the id that the table assigned to a lock, and submits the call that waited for it.
 fn name(session: &mut Session, tag: u64, lock: LockId, told: &mut Told) {
     let Some(doing) = session.doing.get(&tag) else { return };
     let (owner, lkid) = (session.owner, doing.lkid);
@@ -76,7 +76,7 @@ fn granted(session: &mut Session, grant: &Grant, now: Time, told: &mut Told) {
     (held.granted, held.wanted, held.pending) = (Some(grant.mode), None, None);
     (held.since, held.flags) = (now, held.flags.converted(doing.conversion));
     if doing.kind == Kind::Declare {
-        // Its program knows that, and by which token.
+        // The client already has this grant and its fencing token.
         return;
     }
     held.token = grant.token;
@@ -142,7 +142,7 @@ fn refused(
                 None => {}
             }
         }
-        // It was never granted, or somebody else has it: its program hears so when it uses it.
+        // The lock was never granted, or another owner has it. The client finds out when it next uses the lock.
         Kind::Declare => return session.forget(lkid),
         Kind::Cancel => {}
     }
@@ -152,7 +152,7 @@ fn refused(
     }
 }
 
-/// A conversion was refused: the lock is as before, or has lost its mode on the way.
+/// After a refused conversion the lock keeps its mode, unless it was demoted to NL while waiting.
 fn fall_back(held: &mut Held, mode: Option<Mode>, now: Time, completion: &mut Completion) {
     if mode == Some(Mode::NL) && held.granted != mode {
         completion.flags |= status::DEMOTED;
@@ -160,7 +160,7 @@ fn fall_back(held: &mut Held, mode: Option<Mode>, now: Time, completion: &mut Co
     (held.granted, held.wanted, held.pending, held.since) = (mode.or(held.granted), None, None, now);
 }
 
-/// What waited for a lock that never came to be: an unlock has what it wanted, a cancellation came too late.
+/// Completes a deferred call whose lock was refused: an unlock succeeds, and a cancel is too late.
 fn end_early(session: &mut Session, early: Early) -> Option<Notice> {
     let (tag, code) = match early {
         Early::Cancel(tag) => (tag, status::BUSY),
@@ -175,7 +175,7 @@ fn done(session: &mut Session, tag: u64, told: &mut Told) {
     let Some(doing) = session.doing.remove(&tag) else { return };
     let code = match doing.kind {
         Kind::Unlock => {
-            // An overtaken request has ended with it.
+            // A request that the unlock superseded ends with it.
             let pending = session.locks.get(&doing.lkid).and_then(|held| held.pending);
             pending.map(|pending| session.doing.remove(&pending));
             session.forget(doing.lkid);

@@ -1,15 +1,15 @@
-//! Calling nodes back, and taking calls back.
+//! Sending and withdrawing blocking callbacks.
 //!
 //! ```text
-//!  holder's node A                      master                         asker's node B
-//!                  <--Callback(EX)---   A is in the way    <--Ask(EX)---
-//!  new users wait                                          <--Cancel----   (or B dies, or the ask was a try)
-//!                  <--Callback(NL)---   A is in nobody's way
-//!  new users go on
+//!  holder A                             master                      requester B
+//!                  <--Callback(EX)---   A blocks B       <--Ask(EX)---
+//!  new requests wait                                     <--Cancel----   (or B dies, or the request was a trylock)
+//!                  <--Callback(NL)---   A blocks nothing
+//!  new requests proceed
 //! ```
 //!
-//! Invariant: the last call that was sent for a lock says all that its holder is in the way of, and NL that it is in nobody's. A lock that was just granted or
-//! placed has not been called.
+//! Invariant: the last callback sent for a lock covers every request that it blocks; NL means none. A lock that was just granted
+//! or restored has had no callback.
 
 use super::Node;
 use crate::event::LockId;
@@ -20,13 +20,13 @@ use crate::policy::Scope;
 use base::NodeId;
 
 impl Node {
-    /// Tells a holder of all that it is in the way of.
+    /// Sends a holder one callback that covers every request that it blocks.
     pub(super) fn call_back(&mut self, key: Key, node: NodeId, lock: LockId) {
         let mode = self.table.call_anew(lock).unwrap_or(Mode::NL);
         self.post(node, Message::Callback { key, lock, mode, scope: Scope::Plain, tries: false });
     }
 
-    /// Somebody waits no more for a resource, and has not got it: whoever was called for his sake alone keeps what it has.
+    /// After a request ended without a grant, withdraws or weakens the callbacks that only it had caused.
     pub(super) fn take_calls_back(&mut self, key: Key) {
         if sings!(self, KeepsItsCalls) {
             return;
@@ -39,7 +39,7 @@ impl Node {
         }
     }
 
-    /// Calls all holders of a resource that are in somebody's way once more: they have forgotten it.
+    /// Resends the callbacks to all blocking holders of a resource, after they discarded them.
     pub(in crate::node) fn call_again(&mut self, key: Key) {
         for (node, lock) in self.holders_of(key) {
             if self.table.call_anew(lock).is_some() {

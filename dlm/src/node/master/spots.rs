@@ -1,6 +1,6 @@
-//! Spots: who has what of one resource, as its master knows it.
+//! The master's per-resource records of holders.
 //!
-//! Invariant: a spot is there while somebody has or wants something of it.
+//! Invariant: a `MasterResource` exists while any node holds or requests a lock on it.
 
 use super::{Holder, NO_ANSWER, Spot};
 use crate::event::{Event, Grant, LockId};
@@ -38,7 +38,7 @@ impl Node {
         holder
     }
 
-    /// A resource, made if it is not there.
+    /// The record of a resource, created if missing.
     pub(in crate::node) fn spot(&mut self, key: Key) -> &mut Spot {
         if !self.spots.contains_key(&key) {
             self.trees.or_default(key.root()).spots += 1;
@@ -47,7 +47,7 @@ impl Node {
         self.spots.get_mut(&key).expect("it was just put there")
     }
 
-    /// A token that was rebuilt from its holder's copy.
+    /// Records a lock that was rebuilt from its holder's report.
     pub(in crate::node) fn place_holder(&mut self, key: Key, grant: &Grant) {
         self.note_holder(key, grant.owner.node, grant.lock, None).mode = Some(grant.mode);
     }
@@ -60,18 +60,18 @@ impl Node {
         }
     }
 
-    /// A node's token, as its master knows it.
+    /// The master's record of one node's lock.
     pub(in crate::node) fn holder(&self, key: &Key, node: NodeId) -> Option<Holder> {
         self.spots.get(key)?.holders.get(&node).copied()
     }
 
-    /// What the value is, as this master has found out.
+    /// Sets a resource's value block in the master table.
     pub(in crate::node) fn set_master_value(&mut self, key: Key, value: Value) {
         let (lockspace, name) = key.flat();
         self.master(Event::Value { lockspace, name, value });
     }
 
-    /// A resource that nobody has anything of any more.
+    /// Removes a resource's record if it has no locks or requests left.
     pub(in crate::node) fn forget_spot(&mut self, key: Key) {
         let is_void = |spot: &Spot| {
             let has_tokens = !(spot.holders.is_empty() && spot.ahead.is_empty());

@@ -1,6 +1,6 @@
-//! Trees are rebuilt from what survivors have, and tokens find their master again.
+//! Rebuilds trees from the survivors' reports, and rebinds cached locks to their new master.
 //!
-//! Invariant: what survivors have is compatible, so it is granted at once in the order in which it comes.
+//! Invariant: the survivors' locks are compatible, so each is granted immediately, in report order.
 
 use super::super::canary::sings;
 use super::REPORT_MAX;
@@ -12,16 +12,16 @@ use crate::resource::Value;
 use base::NodeId;
 use std::collections::BTreeMap;
 
-/// A token that somebody alive has.
+/// A cached lock that a live node reported.
 #[derive(Clone, Copy, Debug)]
 pub struct Survivor {
     pub node: NodeId,
     pub copy: Copy,
-    /// It was a former run's.
+    /// The node reclaims it after a daemon restart.
     pub is_declared: bool,
 }
 
-/// What each node is to be told.
+/// The new lock ids to send to each node.
 #[derive(Debug, Default)]
 pub struct Told {
     trees: BTreeMap<NodeId, Vec<(Key, LockId)>>,
@@ -30,7 +30,7 @@ pub struct Told {
 }
 
 impl Node {
-    /// This node is the master of a tree from now on.
+    /// Makes this node the master of a tree.
     pub(in crate::node) fn take_tree(&mut self, key: Key) {
         self.directory.entries.insert(key.root(), self.me());
         if self.guards(key.lockspace) {
@@ -40,14 +40,14 @@ impl Node {
         self.forget_hand(key.root());
     }
 
-    /// What is to be rebuilt: of trees whose master lives nothing, and what was declared of them is told to that one.
+    /// Returns the reports of trees that need rebuilding. Reclaims on trees with a live master are forwarded to that master.
     pub(super) fn without_mastered(&mut self, copies: Vec<Survivor>) -> Vec<Survivor> {
         let mut declared: BTreeMap<(NodeId, NodeId), Vec<Copy>> = BTreeMap::new();
         let mut rest = Vec::new();
         for survivor in copies {
             match self.directory.entries.get(&survivor.copy.key.root()) {
                 None => rest.push(survivor),
-                // A living master's claim wins.
+                // A live master's claim wins.
                 Some(_) if !survivor.is_declared => {}
                 Some(master) => {
                     declared.entry((*master, survivor.node)).or_default().push(survivor.copy);
@@ -63,14 +63,15 @@ impl Node {
         rest
     }
 
-    /// This node becomes master of all these trees. What is to be told to whom.
+    /// Rebuilds all these trees with this node as their master.
     pub(super) fn rebuild_all(
         &mut self,
         mut copies: Vec<Survivor>,
         scoped: BTreeMap<Key, Vec<(NodeId, ScopedCopy)>>,
     ) -> Told {
         let mut told = Told::default();
-        // Each node's are sorted already: they are merged. Those of one resource stay in the order of nodes, and what is declared comes last.
+        // Each node's reports are already sorted, so this merges them. The sort is stable: a resource's reports stay in node
+        // order, with reclaims last.
         copies.sort_by_key(|survivor| (survivor.copy.key, survivor.is_declared));
         for copies in copies.chunk_by(|one, next| one.copy.key == next.copy.key) {
             self.rebuild(copies[0].copy.key, copies, &mut told);
@@ -81,7 +82,7 @@ impl Node {
         told
     }
 
-    /// The partitions of this node serve.
+    /// Sends `Recovered` to every live node, with the new ids of its locks.
     pub(super) fn tell_recovered(&mut self, live: &[NodeId], mut told: Told) {
         for node in live {
             self.say_restored(*node, &told.restored.remove(node).unwrap_or_default());
@@ -102,7 +103,7 @@ impl Node {
         }
     }
 
-    /// This node becomes master of a tree, whose state is in the copies of those who survive.
+    /// Rebuilds one resource from the survivors' reports and becomes its master.
     fn rebuild(&mut self, key: Key, copies: &[Survivor], told: &mut Told) {
         self.take_tree(key);
         let forgets = usize::from(sings!(self, ForgetsACopy));
@@ -112,7 +113,7 @@ impl Node {
                 true => self.place_declared(*node, copy, told.restored.entry(*node).or_default()),
             }
         }
-        // (What was declared is of no run whose serial numbers anybody knows.)
+        // A reclaimed value has no serial number comparable with the others.
         let is_current =
             |held: &&Survivor| held.copy.mode >= Mode::CW && (!held.is_declared || held.copy.value.is_valid);
         let known = copies.iter().filter(is_current);
@@ -128,7 +129,7 @@ impl Node {
         self.note_empty(key);
     }
 
-    /// A token as its holder has it, in this node's table.
+    /// Grants a reported cached lock in the master table.
     pub(in crate::node) fn place_token(
         &mut self,
         node: NodeId,
@@ -143,14 +144,14 @@ impl Node {
             self.place_holder(key, grant);
             told.entry(node).or_default().push((key, grant.lock));
         } else {
-            // (Reports of two eras need not agree.)
+            // Only an injected bug mixes reports of two eras, which may conflict.
             debug_assert!(sings!(self, CountsOldReports), "what nodes have is compatible: {copy:?}");
         }
     }
 
-    /// A token has a master again.
+    /// Binds a cached lock to its new master and lock id.
     pub(in crate::node) fn token_placed(&mut self, from: NodeId, key: Key, lock: LockId) {
-        // (What was declared is restored by other words: this is about an earlier life's lock.)
+        // A reclaimed lock is confirmed by `Restored`. This message refers to the previous incarnation's lock.
         if self.tokens.get(&key).is_some_and(|token| token.declared.is_some()) {
             return;
         }
@@ -161,10 +162,11 @@ impl Node {
             return self.post(from, Message::Drop(drop));
         };
         (token.master, token.lock, token.moving) = (Some(from), Some(lock), None);
-        // Its master has called for nothing yet.
+        // The new master has sent no callback yet.
         self.forget_call(key);
         let Some(token) = self.tokens.get(&key) else { return };
-        // An ask that went to the directory named no token: to a master who knows this one it would seem to have overtaken its `Drop`.
+        // Resend with the new lock id. A request sent to the directory named none, so the master would think that it overtook a
+        // `Drop`.
         if token.asked.as_ref().is_some_and(|asked| asked.to.is_none()) {
             self.send_ask(key);
         }

@@ -1,6 +1,7 @@
-//! The last steps of a move: the directory hears of the new master, the former one forgets, the holders learn their new locks.
+//! The last steps of remastering: the directory records the new master, the old one forgets the tree, and holders learn their new
+//! lock ids.
 //!
-//! Invariant: the former master forgets a tree only when the directory knows the new one.
+//! Invariant: the old master forgets a tree only after the directory has recorded the new one.
 
 use super::FORGOTTEN;
 use crate::event::LockId;
@@ -9,10 +10,10 @@ use crate::node::Node;
 use base::NodeId;
 
 impl Node {
-    /// To the directory: a tree has another master.
+    /// At the directory: records a tree's new master.
     pub(in crate::node) fn took(&mut self, from: NodeId, root: Key) {
         if self.cluster.owner(crate::node::partition(&root)) != Some(self.me()) {
-            // It tells the new owner.
+            // The new master will resend `Took` to the partition's new owner.
             return;
         }
         self.directory.entries.insert(root, from);
@@ -20,11 +21,12 @@ impl Node {
         self.post(from, Message::Confirmed { key: root });
     }
 
-    /// The directory knows: the former master may forget.
+    /// The directory has recorded this master, so lets the old master forget the tree.
     pub(in crate::node) fn confirmed(&mut self, root: Key) {
         let Some(tree) = self.trees.get_mut(&root) else { return };
         match tree.taken_from {
-            // (The tree is not given back before it has: otherwise it would say of a tree that is nowhere that it is here.)
+            // Keep `taken_from` until the old master has forgotten. If the tree were released earlier, it would report this node
+            // as master of a tree that no longer exists.
             Some(former) if self.cluster.is_live(former) => self.post(former, Message::Taken { key: root }),
             _ => {
                 tree.taken_from = None;
@@ -40,7 +42,7 @@ impl Node {
         self.post(from, Message::Noted { key: root, number: FORGOTTEN });
     }
 
-    /// A tree has a master again: what this node has of it is known there by these locks, and what waits is asked for there.
+    /// Rebinds this node's locks on a moved tree to the sender's lock ids.
     pub(in crate::node) fn moved(&mut self, from: NodeId, tokens: &[(Key, LockId)], scoped: &[Placed]) {
         for (key, lock) in tokens {
             self.token_placed(from, *key, *lock);

@@ -1,6 +1,6 @@
-//! Locks with scopes at their master: in its table under their owners, beside the tokens of the nodes.
+//! Scoped locks at their master. They are in the master table under their real owners, beside the nodes' locks.
 //!
-//! Invariant: a lock is in its spot's `scoped` and in `scoped_locks` while it is in the table.
+//! Invariant: while a lock is in the table, it is also in its resource's `scoped` and in `scoped_locks`.
 
 use crate::event::{Convert, Effect, Event, LockId, Owner, Refusal, Request, Unlock};
 use crate::flags::Flags;
@@ -9,22 +9,22 @@ use crate::node::Node;
 use crate::node::master::NO_ANSWER;
 use base::NodeId;
 
-/// One user's lock.
+/// The master's record of one scoped lock.
 #[derive(Clone, Copy, Debug)]
 pub struct ScopedHolder {
     pub lock: LockId,
-    /// The last ask of it.
+    /// The tag of its last request.
     pub tag: u64,
 }
 
 impl Node {
-    /// A user of a node asks for a lock, or a conversion of one.
+    /// Handles a request for a scoped lock, or a conversion of one.
     pub(in crate::node) fn scoped_asked(&mut self, from: NodeId, ask: &Ask, scoped: &Scoped) {
         let name = (from, scoped.lock);
         let held = self.spots.get(&ask.key).and_then(|spot| spot.scoped.get(&name)).copied();
         let (tag, key) = (ask.tag, ask.key);
         let event = match held {
-            // It came twice around a change of view.
+            // A duplicate, resent around a view change.
             Some(held) if held.tag == tag => return,
             Some(held) if ask.holds == Some(held.lock) => {
                 let spot = self.spots.get_mut(&key).and_then(|spot| spot.scoped.get_mut(&name));
@@ -72,7 +72,7 @@ impl Node {
         Event::Convert(Convert { tag, owner, lock, mode, scope, flags, value: None, deadline: None })
     }
 
-    /// Remembers a lock that is new here.
+    /// Records a scoped lock if it is new to this master.
     pub(super) fn note_scoped(&mut self, key: Key, name: (NodeId, LockId), lock: LockId, tag: u64) {
         let is_new = !self.scoped_locks.contains_key(&lock);
         if !self.scoped_locks.contains_key(&lock) {
@@ -101,7 +101,7 @@ impl Node {
         }
     }
 
-    /// A user has given its lock back, or part of it.
+    /// Handles the release or down-conversion of a scoped lock.
     pub(in crate::node) fn scoped_dropped(&mut self, from: NodeId, drop: &Drop) {
         let lock = drop.lock;
         let Some(owner) = self.scoped_owner(lock).filter(|owner| owner.node == from) else { return };
@@ -120,7 +120,7 @@ impl Node {
         });
     }
 
-    /// What the table says of a lock with a scope; false: it is about none.
+    /// Handles an effect of the master table. Returns false if it does not concern a scoped lock.
     pub(in crate::node) fn scoped_master_says(&mut self, event: &Event, effect: &Effect) -> bool {
         let lock = match *effect {
             Effect::Granted(grant) => grant.lock,
@@ -150,7 +150,7 @@ impl Node {
                 }
                 self.forget_gone(lock);
             }
-            // A cancel is done; what it cancelled is refused next.
+            // A cancel is done; the refusal of the cancelled request follows.
             Effect::Done { .. } if matches!(event, Event::Cancel { .. }) => {}
             Effect::Done { .. } | Effect::Purged { .. } => self.forget_gone(lock),
             Effect::Blocking { mode, scope, .. } => {

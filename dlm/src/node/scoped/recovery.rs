@@ -1,10 +1,10 @@
-//! Locks with scopes in a new era: reported by their nodes, placed by the new master.
+//! Recovery of scoped locks: their nodes report them, and the new master restores them.
 //!
-//! A conversion under way at the death: nobody knows whether the dead master granted it, and its holder relies only on what both modes have in common. So what is
-//! certain is placed first; then each that converts, in its old mode if that goes with all that is placed, otherwise in its new one: then somebody has been
-//! granted what its old mode forbids, and the dead master can have done that only after it had granted the conversion.
+//! It is unknown whether the dead master granted a pending conversion, whose holder relies only on the meet of both modes. So
+//! locks without a conversion are restored first. Each converting lock then gets its old mode if that is compatible. Otherwise it
+//! gets its new mode: another lock conflicts with the old one, which the dead master can have granted only after the conversion.
 //!
-//! Invariant: what is placed is compatible, and covers what each holder relies on.
+//! Invariant: the restored locks are compatible, and cover what each holder relies on.
 
 use super::ScopedLock;
 use crate::event::{Effect, Event, LockId, Refusal};
@@ -19,7 +19,7 @@ use base::{Epoch, NodeId};
 use std::collections::BTreeMap;
 
 impl Node {
-    /// Locks and asks whose master is dead have none.
+    /// Clears the master of scoped locks and requests whose master died.
     pub(in crate::node) fn forget_scoped_masters(&mut self, ended: &[NodeId]) {
         let is_dead = |node: Option<NodeId>| node.is_some_and(|node| ended.contains(&node));
         self.hints.retain(|_, master| !ended.contains(master));
@@ -37,7 +37,7 @@ impl Node {
         }
     }
 
-    /// What this node's users have whose master is gone.
+    /// Reports of this node's scoped locks whose master died.
     pub(in crate::node) fn scoped_orphans(&self) -> Vec<ScopedCopy> {
         let orphan = |(lock, entry): (&LockId, &ScopedLock)| {
             let mode = entry.mode.filter(|_| entry.master.is_none() && entry.moving.is_none())?;
@@ -55,7 +55,7 @@ impl Node {
         self.scoped.iter().filter_map(orphan).collect()
     }
 
-    /// This node becomes master of a resource with scopes.
+    /// Rebuilds a resource with scoped locks and becomes its master.
     pub(in crate::node) fn rebuild_scoped(
         &mut self,
         key: Key,
@@ -72,7 +72,7 @@ impl Node {
             debug_assert!(placed.is_some(), "what survivors rely on is compatible: {copies:?}");
             told.entry(*node).or_default().extend(placed);
         }
-        // Several may have been writing at once: nobody knows which was the last.
+        // Several holders may have been writing concurrently, so the last value is unknown.
         let newest = copies.iter().map(|(_, copy)| copy.value).max_by_key(|value| value.serial);
         if let Some(value) = newest.filter(|value| *value != Value::NEW) {
             self.set_master_value(key, Value { is_valid: false, ..value });
@@ -98,7 +98,7 @@ impl Node {
         Some(Placed { key, lock, at_master: grant.lock, mode })
     }
 
-    /// Some locks have a new master; what could not be asked can be now.
+    /// Rebinds scoped locks to their new master, and resends requests once recovery is done.
     pub(in crate::node) fn scoped_recovered(
         &mut self,
         from: NodeId,
@@ -120,7 +120,7 @@ impl Node {
         }
     }
 
-    /// The master wants to give a tree away.
+    /// Handles `Moving` for this node's scoped locks on the tree.
     pub(in crate::node) fn note_scoped_move(&mut self, from: NodeId, root: Key, to: NodeId) {
         self.hints.remove(&root);
         for entry in self.scoped.values_mut().filter(|entry| entry.key.root() == root) {
@@ -136,7 +136,7 @@ impl Node {
         }
     }
 
-    /// Requests that wait are asked for where the tree is now.
+    /// Resends waiting requests to the tree's current master.
     pub(in crate::node) fn ask_new_scoped_master(&mut self, from: NodeId, root: Key) {
         let waits = |entry: &ScopedLock| {
             let is_here = entry.key.root() == root && entry.mode.is_none();
@@ -149,7 +149,7 @@ impl Node {
         }
     }
 
-    /// A lock as its master has it, for the next one.
+    /// Builds a scoped lock's report from the master table, for the next master.
     pub(in crate::node) fn scoped_copy(
         &self,
         key: Key,
@@ -181,7 +181,8 @@ impl Node {
         }
         let Some(wait) = wait else { return };
         match scope {
-            // (Something was given up since the death, or during the move: then the ask was never sent, and the mode is an older one.)
+            // After a down-conversion without a master, the conversion was never sent, and `mode` is an older mode rather than
+            // its grant.
             Some(scope) if behind.is_none() && had != Some(mode) && wait.ask.mode == mode => {
                 self.scoped_asks.remove(&wait.ask.tag);
                 let value = self.users.value_of(lock).unwrap_or(Value::NEW);

@@ -1,6 +1,6 @@
-//! Giving way: a token is called back, users are asked to leave, and what nobody uses goes back to the master.
+//! Revocation of a cached lock: on a blocking callback, local holders are notified and the unused mode is returned to the master.
 //!
-//! Invariant: the node's own idea of a token is lowered before its master hears of it.
+//! Invariant: the node lowers its cached mode before it tells the master.
 
 use super::{room_for, ward_for};
 use crate::event::LockId;
@@ -10,7 +10,7 @@ use crate::node::Node;
 use base::NodeId;
 
 impl Node {
-    /// The master says what the token is in the way of, all in all: more than before, less, or nothing (NL).
+    /// Handles a blocking callback. It replaces the previous one, and NL withdraws it.
     pub(in crate::node) fn callback(
         &mut self,
         from: NodeId,
@@ -32,7 +32,7 @@ impl Node {
             }
             return;
         }
-        // (One who only tries has been called for before, and perhaps not he alone.)
+        // A trylock's callback adds to the previous one, which may cover other requests too.
         let called = token.called.filter(|_| tries);
         token.called = Some(called.map_or(mode, |called| called.join(mode)));
         self.settle(key);
@@ -42,7 +42,7 @@ impl Node {
         }
     }
 
-    /// Gives what is called for, now or when its users have gone.
+    /// Lowers the cached lock as the callback requires, now or once its local holders release.
     pub(super) fn give_way(&mut self, key: Key) {
         let Some(token) = self.tokens.get_mut(&key) else { return };
         let (Some(called), Some(mode)) = (token.called, token.mode) else {
@@ -53,7 +53,8 @@ impl Node {
             token.called = None;
             return;
         }
-        // What no user has goes at once: it may do for somebody, and whoever waits for it must not wait for users who are not in the way.
+        // Release the unused part at once. It may satisfy a waiter, which must not wait for local holders that do not conflict
+        // with it.
         let used = self.users.joined_besides(token.ward).filter(|used| !used.goes_with(called));
         let mode = match used.filter(|used| *used != mode && mode.covers(*used)) {
             Some(used) if self.give(key, Some(used)) => used,
@@ -65,7 +66,7 @@ impl Node {
         self.give(key, if nobody { None } else { Some(kept) });
     }
 
-    /// Lowers the token to `kept`; true if that is done already.
+    /// Starts lowering the cached lock to `kept`. Returns true if that finished immediately.
     pub(in crate::node) fn give(&mut self, key: Key, kept: Option<Mode>) -> bool {
         let Some(token) = self.tokens.get_mut(&key) else { return false };
         let ward = ward_for(kept);
@@ -81,7 +82,8 @@ impl Node {
         self.finish_giving(key)
     }
 
-    /// Nobody wants it any more; or there is no master who has called: the next one calls again. (The ward would stand in the way of new users for nobody.)
+    /// Clears a callback that was withdrawn, or whose master is gone; a new master sends its own. Otherwise the proxy would block
+    /// new local requests needlessly.
     pub(in crate::node) fn forget_call(&mut self, key: Key) {
         let Some(token) = self.tokens.get_mut(&key) else { return };
         token.called = None;
@@ -90,7 +92,7 @@ impl Node {
         }
     }
 
-    /// The ward has what it needs: tells the master. True if nothing is being given any more.
+    /// Sends `Drop` to the master once the proxy has converted. Returns true if no release remains in progress.
     pub(in crate::node) fn finish_giving(&mut self, key: Key) -> bool {
         let Some(token) = self.tokens.get_mut(&key) else { return true };
         let Some(kept) = token.giving else { return true };

@@ -1,6 +1,6 @@
-//! Wards: what the rest of the cluster may have, as a lock in the node's own table.
+//! Proxy locks: the mode that the rest of the cluster may hold, as a lock in the local table.
 //!
-//! Invariant: a ward forbids users what the token does not cover.
+//! Invariant: a proxy blocks every local request that the cached lock does not cover.
 
 use super::super::Node;
 use crate::event::{Convert, Event};
@@ -10,8 +10,8 @@ use crate::mode::Mode;
 use crate::resource::Value;
 
 impl Node {
-    /// Converts the ward; what comes of it arrives in [`Node::ward_granted`]. It waits for holders only, not for its place in the queue: those ahead
-    /// may be waiting for it.
+    /// Converts the proxy; `on_proxy_granted` handles the grant. It waits only for holders and ignores queue order, because the
+    /// requests ahead may be waiting for it.
     pub(in crate::node) fn convert_ward(&mut self, key: Key, mode: Mode) {
         self.show_ward(key, mode, Flags::NODLCKWT | Flags::NOORDER | Flags::YIELD, None);
     }
@@ -23,12 +23,12 @@ impl Node {
         self.show(Event::Convert(Convert { tag, owner, lock, mode, scope, flags, value, deadline }));
     }
 
-    /// The value as this node knows it.
+    /// The value block in the local table.
     pub(in crate::node) fn token_value(&self, key: &Key) -> Value {
         self.tokens.get(key).and_then(|token| self.users.value_of(token.ward)).unwrap_or(Value::NEW)
     }
 
-    /// The ward gives its conversion up, if one is under way.
+    /// Cancels the proxy's pending conversion, if any.
     pub(in crate::node) fn stop_giving(&mut self, key: Key) {
         let Some(token) = self.tokens.get_mut(&key) else { return };
         if token.giving.take().is_some() {
@@ -37,7 +37,7 @@ impl Node {
         }
     }
 
-    /// The value as the master has it; nobody here can have changed it meanwhile.
+    /// Stores the master's value block in the local table. No local owner can have changed it meanwhile.
     pub(in crate::node) fn take_value(&mut self, key: Key, value: Value) {
         let Some(ward_mode) = self.tokens.get(&key).map(|token| token.ward_mode) else { return };
         let known = self.token_value(&key);

@@ -1,6 +1,6 @@
-//! Orphans of one node that a program of another one takes away.
+//! Purging one node's orphans at the request of a client on another node.
 //!
-//! Invariant: they are out of the book before anybody is told that they are gone.
+//! Invariant: orphans are removed from the recovery store before the purge is acknowledged.
 
 use super::Server;
 use crate::client::status;
@@ -10,7 +10,7 @@ use crate::server::{Order, Programs};
 use std::sync::Weak;
 
 impl Server {
-    /// Has another node take orphans away, if that is what is asked.
+    /// Forwards a purge that targets another node. Returns `None` for a local purge.
     pub(super) async fn purge_elsewhere(&self, holder: u64, tag: u64, purge: &Purge) -> Option<Outcome> {
         let order = self.register.lock().order(holder, purge);
         let status = match order {

@@ -1,6 +1,6 @@
-//! After a restart of the daemon: programs come back and declare what they have, and only then anybody gets anything new.
+//! The grace period after a daemon restart: clients reconnect and reclaim their locks before any new lock is granted.
 //!
-//! Invariant: it is over once, when nobody is expected any more or the grace time has passed; what was asked for meanwhile is submitted then.
+//! Invariant: the period ends once, when all expected clients have resumed or it times out. Deferred requests are submitted then.
 
 use super::super::book::{Left, Page, Program};
 use super::super::records::Found;
@@ -13,16 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::unbounded_channel;
 
-/// How long programs may take to come back after the daemon has begun anew: they try as soon as the socket is there.
+/// How long clients have to resume after a restart. They retry as soon as the socket exists.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// True for what a program says before all that it had is declared.
+/// True for the calls that are allowed during the grace period.
 pub(super) fn is_of_resuming(call: &Call) -> bool {
     matches!(call.what, Some(What::Open(_) | What::Resume(_) | What::Declare(_) | What::Resumed(())))
 }
 
 impl Server {
-    /// An earlier run has left something: until all is declared, or for the grace time, nobody gets anything new.
+    /// Starts the grace period for the state that the previous run saved.
     pub(super) fn begin_resuming(self: &Arc<Server>, left: &Left) {
         self.is_resumed.send_replace(false);
         left.orphans.iter().for_each(|row| self.declare_orphan(row));
@@ -40,9 +40,9 @@ impl Server {
         });
     }
 
-    /// The records of the lockspaces that this node is in went with the earlier run: they are had again as soon as it may grant locks.
+    /// Reacquires the record locks of this node's lockspaces, lost with the previous run, once the node may grant locks.
     pub(super) async fn record_again(self: Arc<Server>) {
-        // It is only closed when the daemon ends.
+        // The channel closes only when the daemon exits.
         let _ = self.is_resumed.subscribe().wait_for(|is_resumed| *is_resumed).await;
         let spaces = self.register.lock().spaces();
         for (name, attributes) in spaces {
@@ -56,7 +56,7 @@ impl Server {
         }
     }
 
-    /// The record of a lockspace that this node is in, if it still is.
+    /// Reacquires one lockspace's record, if this node still uses the lockspace.
     async fn record(&self, name: &[u8], attributes: Attributes) -> Result<(), u32> {
         self.locks.served().await;
         let mut records = self.records.lock().await;
@@ -69,7 +69,7 @@ impl Server {
         Ok(())
     }
 
-    /// Declares a lock without a program, which becomes an orphan again.
+    /// Reclaims an orphan under a temporary owner, whose exit makes it an orphan again.
     fn declare_orphan(&self, row: &Row) {
         let (sender, mut effects) = unbounded_channel();
         let (owner, now) = (self.locks.join(sender), self.locks.now());
@@ -86,7 +86,7 @@ impl Server {
         self.locks.leave(owner);
     }
 
-    /// Lets everybody in, if nobody is expected any more.
+    /// Ends the grace period if no client is still expected.
     pub(super) fn look_whether_resumed(&self) {
         if *self.is_resumed.borrow() {
             return;
@@ -99,13 +99,13 @@ impl Server {
         }
     }
 
-    /// Submits what a program wants; what is asked for waits while something is still to be declared.
+    /// Submits a client's event. New requests are deferred during the grace period.
     pub(super) fn submit(&self, event: Event) {
         if let Event::Request(request) = event
             && !*self.is_resumed.borrow()
         {
             let mut again = self.again.lock();
-            // (It may be over by now.)
+            // Check again under the mutex: the grace period may have just ended.
             if !*self.is_resumed.borrow() {
                 return again.push(request);
             }

@@ -1,6 +1,7 @@
-//! Lockspaces: which programs come into them, who takes them away.
+//! Opening and releasing lockspaces.
 //!
-//! Invariant: this node is in a lockspace while it was made here and not released as often, or a program or an orphan of this node is in it.
+//! Invariant: this node is a member of a lockspace while its local creations outnumber its releases, or a local client or orphan
+//! uses it.
 
 use super::{Accepted, Outcome, Register};
 use crate::client::status;
@@ -11,11 +12,11 @@ use crate::server::session::Session;
 use crate::server::spaces::{Attributes, is_lasting, is_name};
 
 impl Register {
-    /// What the cluster's record of a lockspace is looked for with: what it is if it has to be made, `None` if it is not to be made. An error: there
-    /// is no need to look.
+    /// Prepares the lookup of a lockspace's cluster-wide record. Returns the attributes to create it with, or `None` if the call
+    /// does not create.
     ///
     /// # Errors
-    /// Nothing can come of this call that the cluster need be asked for.
+    /// The call needs no lookup: it will be refused, or it opens a built-in lockspace.
     pub fn looks_for(&self, holder: u64, open: &Open) -> Result<Option<Attributes>, u32> {
         let session = self.sessions.get(&holder).ok_or(status::GONE)?;
         if session.space.is_some() || !is_name(&open.name) || is_lasting(&open.name) {
@@ -27,15 +28,15 @@ impl Register {
         self.spaces.attributes(&session.peer, open.mode).map(Some)
     }
 
-    /// Other nodes are in this lockspace, and know this of it.
+    /// Adds a lockspace that exists on other nodes, with the attributes from its record.
     ///
     /// # Errors
-    /// A status.
+    /// A status code.
     pub fn found(&mut self, name: &[u8], attributes: Attributes) -> Result<(), u32> {
         self.spaces.found(name, attributes)
     }
 
-    /// Forgets the lockspaces that this node is not in any more. To the book: that they are gone.
+    /// Forgets the lockspaces that this node no longer uses, and returns the changes to save.
     pub fn forget_spaces(&mut self) -> Vec<Page> {
         let Register { spaces, sessions, orphans, expected, .. } = self;
         let is_in =
@@ -48,12 +49,12 @@ impl Register {
         gone.into_iter().map(Page::NoSpace).collect()
     }
 
-    /// The lockspaces that this node is in, but for those that are always there.
+    /// This node's lockspaces, except the built-in ones.
     pub fn spaces(&self) -> Vec<(Vec<u8>, Attributes)> {
         self.spaces.all()
     }
 
-    /// True if this node is in the lockspace.
+    /// True if this node is a member of the lockspace.
     pub fn has_space(&self, name: &[u8]) -> bool {
         self.spaces.has(name)
     }
@@ -68,13 +69,13 @@ impl Register {
             true => self.spaces.create(&open.name, &peer, open.mode, open.exclusive)?,
             false => self.spaces.open(&open.name, &peer)?,
         };
-        // A program in the view has another number there than the one by which the socket knows it; one above the daemon's own pid namespace, as on
-        // the host of a local cluster, has none for the socket.
+        // A client in the process view sees a pid that differs from SO_PEERCRED's. For a client outside the daemon's pid
+        // namespace, as on the host of a local cluster, SO_PEERCRED gives 0.
         let on_host = peer.pid == 0 || open.pid == 0 || open.pid == peer.pid;
         if open.pid != 0 {
             peer.pid = open.pid;
         }
-        // 0 is none.
+        // Ticket 0 means none.
         let ticket = open.keeps.then(|| self.tickets.next_u64() | 1);
         let program = ticket.map(|ticket| Program {
             ticket,
@@ -83,7 +84,7 @@ impl Register {
             space: space.name.clone(),
             on_host,
         });
-        // The program first: what it leaves if the lockspace cannot be written can be taken away, however full the disk is.
+        // Save the client first. If saving the lockspace then fails, undoing it only deletes a file, which works on a full disk.
         self.pages.extend(program.map(Page::Program));
         if !is_lasting(&open.name) {
             self.pages.push(Page::Space(space.clone()));
@@ -94,7 +95,7 @@ impl Register {
         Ok((0, Vec::new()))
     }
 
-    /// What a program has opened cannot be written into the book, though its locks are to outlive this run: it is refused, and nothing was opened.
+    /// Undoes and refuses a resumable `Open` whose state could not be saved.
     pub fn take_back(&mut self, holder: u64, tag: u64, open: &Open) -> Outcome {
         if open.create {
             self.spaces.take_back(&open.name);
@@ -109,7 +110,8 @@ impl Register {
         Outcome { replies: vec![refused], pages, ..Outcome::default() }
     }
 
-    /// The connection's own locks go whatever comes of it, as its program closes its handle.
+    /// Releases a lockspace. The caller's own locks are dropped even if the lockspace remains, since the client closes its
+    /// handle.
     pub(super) fn release(&mut self, holder: u64, release: &Release) -> Accepted {
         let Release { name, force } = release;
         let session = self.sessions.get(&holder).ok_or(status::GONE)?;

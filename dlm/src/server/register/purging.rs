@@ -1,6 +1,6 @@
-//! Orphans are taken away: by a program of this node, or of another one.
+//! Purging orphans, for a client on this node or another.
 //!
-//! Invariant: nobody but root and who runs the node takes away what another user has left.
+//! Invariant: only root and the daemon's user may purge another user's orphans.
 
 use super::{Accepted, Register};
 use crate::client::status;
@@ -12,10 +12,10 @@ use crate::server::book::Page;
 use base::NodeId;
 
 impl Register {
-    /// What another node is to be asked for, and which, if this purge is about another one.
+    /// If the purge targets another node, returns that node and the request for it.
     ///
     /// # Errors
-    /// A status: the program may not ask for that.
+    /// A status code: the client may not make this purge.
     pub fn order(&self, holder: u64, purge: &Purge) -> Result<Option<(NodeId, Order)>, u32> {
         if purge.node == 0 || purge.node == self.node.0 {
             return Ok(None);
@@ -23,7 +23,7 @@ impl Register {
         let session = self.sessions.get(&holder).ok_or(status::GONE)?;
         let (_, space) = session.space.clone().ok_or(status::INVALID)?;
         if purge.pid == session.peer.pid {
-            // The program's end takes this for the locks that it has itself.
+            // The client library would take this for a purge of its own locks.
             return Err(status::INVALID);
         }
         let order = Order { space, pid: purge.pid, uid: session.peer.uid };
@@ -42,7 +42,7 @@ impl Register {
         Ok((0, events))
     }
 
-    /// A lock that somebody has left behind is taken over by himself, or by who may do everything.
+    /// Only the orphan's own user, root or the daemon's user may adopt it.
     pub(super) fn may_adopt(&mut self, holder: u64, lock: &Lock) -> Result<(), u32> {
         let session = self.session(holder)?;
         let uid = session.peer.uid;
@@ -55,10 +55,10 @@ impl Register {
         if is_others { Err(status::NOT_PERMITTED) } else { Ok(()) }
     }
 
-    /// Takes orphans of this node away.
+    /// Purges local orphans.
     ///
     /// # Errors
-    /// [`status::NOT_PERMITTED`]: there are some, and all are other users'.
+    /// [`status::NOT_PERMITTED`] if all matching orphans belong to other users.
     pub fn purge_orphans(&mut self, order: &Order) -> Result<Vec<Event>, u32> {
         let may = self.spaces.is_privileged(order.uid);
         let is_meant = |row: &Row| row.space == order.space && (order.pid == 0 || row.pid == order.pid);
@@ -75,7 +75,7 @@ impl Register {
         owners
     }
 
-    /// What the book is to be told of what was done without a call.
+    /// Takes the changes to save that were made outside a call.
     pub fn take_pages(&mut self) -> Vec<Page> {
         std::mem::take(&mut self.pages)
     }

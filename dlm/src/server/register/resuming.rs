@@ -1,6 +1,6 @@
-//! What an earlier run has left, and the programs that come back.
+//! Restores the previous run's state, and resumes its clients.
 //!
-//! Invariant: a ticket is good once, for the user to whom it was given.
+//! Invariant: a ticket is valid once, and only for the user that it was issued to.
 
 use super::{Accepted, Register};
 use crate::client::status;
@@ -12,18 +12,18 @@ use crate::server::session::Peer;
 use base::Time;
 
 impl Register {
-    /// What an earlier run has left. (Orphans: [`Register::declare_orphan`].)
+    /// Loads the previous run's lockspaces and clients. `reclaim_orphan` handles its orphans.
     pub fn restore(&mut self, left: &Left) {
         left.spaces.iter().for_each(|space| self.spaces.restore(space.clone()));
         self.expected = left.programs.iter().map(|program| (program.ticket, program.clone())).collect();
     }
 
-    /// True if nobody is expected any more who has not declared all.
+    /// True once every expected client has finished reclaiming.
     pub fn is_complete(&self) -> bool {
         self.expected.is_empty() && self.sessions.values().all(|session| !session.is_resuming)
     }
 
-    /// The time is over: these do not come back, or not in time.
+    /// Ends the grace period, and returns the clients that did not resume in time.
     pub fn give_up(&mut self) -> Vec<Program> {
         for session in self.sessions.values_mut() {
             session.is_resuming = false;
@@ -47,10 +47,10 @@ impl Register {
         Ok((0, Vec::new()))
     }
 
-    /// An orphan of an earlier run, as the lock of an owner who has entered for its sake, and leaves at once.
+    /// Reclaims an orphan of the previous run for a temporary owner, which the caller then removes.
     ///
     /// # Errors
-    /// A status: its lockspace is gone, or it was below another lock, which is not known any more.
+    /// A status code: the lockspace is gone, or the orphan was a child lock, whose parent is no longer known.
     pub fn declare_orphan(&mut self, owner: Owner, row: &Row, now: Time) -> Result<Event, u32> {
         self.enter(owner, Peer { pid: row.pid, uid: row.uid, gid: 0 });
         if row.parent != 0 {

@@ -1,4 +1,4 @@
-//! What one user may have, and take away.
+//! Tests of per-user limits, purge permissions and listings.
 
 use super::*;
 use crate::client::wire::{Lock, Open};
@@ -26,7 +26,7 @@ fn lock(register: &mut Register, holder: u64) -> u32 {
     status_of(register, holder, What::Lock(Lock { name: b"x".to_vec(), flags, ..Lock::default() }))
 }
 
-/// The table grants a request of this connection: its first one.
+/// Grants the connection's first request.
 fn grant(register: &mut Register, holder: u64) {
     let owner = Owner { node: NodeId(1), holder };
     let (lock, mode, scope, status) = (LockId(holder), Mode::NL, Scope::Plain, Status::default());
@@ -74,7 +74,8 @@ fn only_root_takes_away_what_others_have_left() {
 
 #[test]
 fn a_list_tells_numbers_of_the_host_from_those_of_the_view() {
-    // By the socket, and as the program sees itself. Above the pid namespace of a local cluster's daemon a program has no number there.
+    // (SO_PEERCRED's pid, the client's own) and the listed (pid, on_host). SO_PEERCRED gives 0 outside the daemon's pid
+    // namespace.
     let cases = [
         ((70, 70), (70, true)),
         ((70, 0), (70, true)),

@@ -1,6 +1,6 @@
-//! A connection that goes on after the daemon has begun anew.
+//! Reclaiming a session's locks after a daemon restart.
 //!
-//! Invariant: what is declared has the number that its program knows it by.
+//! Invariant: a reclaimed lock keeps the lock id that its client knows.
 
 use super::{Kind, Session, value};
 use crate::client::status;
@@ -10,10 +10,10 @@ use crate::lock::LASTING;
 use base::Time;
 
 impl Session {
-    /// A lock that the program has, or still waits for.
+    /// Reclaims a granted lock, or requeues a waiting one.
     ///
     /// # Errors
-    /// A status; nothing has changed.
+    /// A status code; the session is unchanged.
     pub fn declare(&mut self, tag: u64, call: &wire::Declare, now: Time) -> Result<Event, u32> {
         let asked = call.lock.as_ref().ok_or(status::INVALID)?;
         if !call.granted {
