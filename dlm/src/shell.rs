@@ -1,17 +1,17 @@
-//! The shell: one core, driven by whoever has something to say to it.
+//! The runtime: runs the pure `Node` core under one mutex, on whichever thread has an event for it.
 //!
 //! ```text
-//!  program, thread --submit--+                                        +--> owners: channels, waiting threads
-//!  fabric --Service::handle--+--> core's lock: Node::handle, effects -+
-//!  ssi-locks: time, views ---+                                        +--> post: batches --(lock released)--> fabric
+//!  client, thread ---submit--+                                         +--> owners: channels, waiting threads
+//!  fabric --Service::handle--+--> core's mutex: Node::handle, effects -+
+//!  ssi-locks: time, views ---+                                         +--> peers: batches --(mutex released)--> fabric
 //! ```
 //!
-//! No thread stands between a caller and the core: it takes the lock, applies its event, tells those whom the effects concern, and sends what came of it
-//! when the lock is released. Batches are numbered under the lock, so it does not matter who sends his first.
+//! There is no thread switch. The caller takes the mutex, applies its event and delivers the local effects, then sends the
+//! resulting batches after unlocking. Batches are numbered under the mutex, so the order of sending does not matter.
 //!
-//! Invariants: effects are carried out in the core's order; nothing waits for anything while the core's lock is held; while the node has no
-//! lease nothing is applied but views, and nothing is granted: what programs want waits here, as do grants that a view leads to; what nodes say is not
-//! confirmed and comes again. Refusals need no lease: deadlines are kept all the same, and who does not want to wait is refused at once.
+//! Invariants: effects are carried out in the core's order. Nothing blocks while the mutex is held. Without the lease only views
+//! are applied and nothing is granted: local requests and grants caused by a view are deferred, and peers' batches go
+//! unacknowledged and are resent. Refusals need no lease, so deadlines still fire and trylocks fail at once.
 
 mod desk;
 mod held;
@@ -55,12 +55,12 @@ use std::task::Waker;
 use std::time::Duration;
 use timer::Timer;
 
-/// After so long it is looked whether the lease is there again: much shorter than a lease.
+/// How often to check whether the lease is back. Much shorter than a lease.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// What handles, the service and the timer's thread share.
+/// The state shared by the handles, the fabric service and the timer thread.
 pub(crate) struct Shared {
-    /// For what outlives a call.
+    /// For RPCs that outlive the current call.
     itself: Weak<Shared>,
     pub(crate) node: NodeId,
     pub(crate) endpoint: Endpoint,
@@ -70,27 +70,27 @@ pub(crate) struct Shared {
     timer: Timer,
 }
 
-/// All that the lock guards.
+/// Everything that the core's mutex protects.
 pub(crate) struct State {
     core: Node,
     life: base::Incarnation,
-    /// Where value blocks are noted for the next run.
+    /// The file of the value journal.
     values: Option<Values>,
     post: Post,
     owners: Owners,
     effects: Vec<Effect>,
     told: Told,
     has_lease: bool,
-    /// Looked at before anything is granted: who was paused finds it over before anybody could say so.
+    /// Checked before each grant, so that a paused daemon sees the expiry before any notification arrives.
     lease: Option<membership::Lease>,
     held: Held,
-    /// Grants that a view has led to while there was no lease, and what their owners are to hear after them.
+    /// Grants that a view caused while there was no lease, and all later effects for the same owners.
     late: Vec<event::Effect>,
-    /// When to look whether the lease is there again, if nobody has said that it was not.
+    /// When to poll the lease next, after finding it expired without a notification.
     look_at: Option<Time>,
-    /// Nodes whose lock managers speak another version.
+    /// Peers that use an incompatible protocol version, with that version.
     unlike: BTreeMap<NodeId, u8>,
-    /// When the timer's thread will look.
+    /// When the timer thread will wake next.
     armed: Option<Time>,
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn start(config: Config, endpoint: Endpoint) -> Result<Handle, Error>
     Ok(Handle::new(shared, seed))
 }
 
-/// The same without the thread: `keeper` calls [`Shared::tick`] when it is woken, and when that said.
+/// As `start` without the thread. The driver calls `tick` when its waker fires, and at the time that `tick` last returned.
 ///
 /// # Errors
 /// [`Error::Limit`].
@@ -152,17 +152,17 @@ fn serve(config: Config, endpoint: Endpoint, clock: Clock, timer: Timer) -> Resu
 }
 
 impl Shared {
-    /// The time that the core is told.
+    /// The current time on the core's clock.
     pub(crate) fn now(&self) -> Time {
         self.clock.now()
     }
 
-    /// Applies something to the core and does what comes of it.
+    /// Runs `work` under the mutex, then wakes tasks and sends the resulting batches.
     pub(crate) fn turn<R>(&self, work: impl FnOnce(&mut State, Time) -> R) -> R {
         self.turn_with(With::Nobody, work).0
     }
 
-    /// As [`Shared::turn`], with what another node has said; and what becomes of its answer.
+    /// As `update`, for a peer's request or reply. Also returns the reply for that peer.
     fn turn_with<R>(&self, with: With, work: impl FnOnce(&mut State, Time) -> R) -> (R, Answer) {
         let now = self.now();
         let mut state = self.state.lock();
@@ -189,7 +189,7 @@ impl Shared {
         (result, answer)
     }
 
-    /// Looks at the state, without changing anything.
+    /// Reads the state under the mutex.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&State) -> R) -> R {
         look(&self.state.lock())
     }
@@ -199,12 +199,12 @@ impl Shared {
         batches.into_iter().for_each(|(node, head)| saying::say(&shared, node, head));
     }
 
-    /// A user's event.
+    /// Submits an event of a local owner.
     pub(crate) fn submit(&self, event: event::Event) {
         self.turn(|state, now| state.submit(now, event));
     }
 
-    /// What is due: the core's deadlines, confirmations, what is late.
+    /// Runs the due timers: the core's deadlines, acknowledgements and retransmissions. Returns the next deadline.
     pub(crate) fn tick(&self) -> Option<Time> {
         let now = self.now();
         let mut state = self.state.lock();
@@ -231,17 +231,15 @@ impl Shared {
 }
 
 impl State {
-    /// The core, to be looked at.
     pub(crate) fn core(&self) -> &Node {
         &self.core
     }
 
-    /// Who is told what becomes of locks.
     pub(crate) fn owners(&mut self) -> &mut Owners {
         &mut self.owners
     }
 
-    /// A view: era and members.
+    /// Applies a membership view.
     pub(crate) fn view(&mut self, now: Time, era: Epoch, members: Vec<Member>) {
         self.post.view(era, &members);
         let lives = |node: &NodeId| members.iter().any(|member| member.node == *node && member.state.lives());
@@ -250,7 +248,7 @@ impl State {
         self.let_in(now);
     }
 
-    /// What this run knows goes into the book. If an earlier run has left something, it is declared before anything else.
+    /// Attaches the store's value file. If the previous run left state, starts the reclaim phase.
     pub(crate) fn resume(&mut self, book: &mut Book, left: &Left) {
         self.values = book.take_values();
         if !left.is_empty() {
@@ -259,18 +257,18 @@ impl State {
         }
     }
 
-    /// Programs of this node held locks under an earlier run in the same life of the node: they declare them before anything else.
+    /// Starts the reclaim phase, for clients that held locks under a previous run in this node incarnation.
     pub(crate) fn declare_first(&mut self) {
         self.core.resume();
     }
 
-    /// The node's lease has ended, or is there again.
+    /// Records that the lease expired or was renewed.
     pub(crate) fn lease(&mut self, now: Time, has_lease: bool) {
         self.has_lease = has_lease;
         self.let_in(now);
     }
 
-    /// From now on this lease counts, too.
+    /// Also checks this lease's expiry time from now on.
     pub(crate) fn serve_under(&mut self, lease: membership::Lease) {
         self.lease = Some(lease);
     }
@@ -280,17 +278,17 @@ impl State {
         self.lease.as_ref()
     }
 
-    /// True while the node has its lease.
+    /// True while the node holds its lease.
     pub(crate) fn has_right(&self) -> bool {
         self.has_lease && self.lease.as_ref().is_none_or(membership::Lease::is_held)
     }
 
-    /// Nodes with which nothing about locks can be settled, as they speak another version.
+    /// Peers that cannot exchange lock messages with this node, because of their protocol version.
     pub(crate) fn unlike(&self) -> Vec<NodeId> {
         self.unlike.keys().copied().collect()
     }
 
-    /// True if users may be let in.
+    /// True if local requests may be admitted.
     fn may_serve(&self) -> bool {
         self.has_right() && self.core.is_settled()
     }
@@ -300,7 +298,7 @@ impl State {
             return Ok(());
         }
         let batches = match self.post.received(now, from, bytes) {
-            // It is said again and again until one of the two runs the other's version: heard once is enough.
+            // The peer resends until one side is upgraded, so report the mismatch only once.
             Err(Error::Version { spoken, .. }) if self.unlike.insert(from, spoken) == Some(spoken) => {
                 return Ok(());
             }
@@ -329,7 +327,7 @@ impl State {
         self.follow(now);
     }
 
-    /// What listeners say to what they were told: each has fewer locks to speak of afterwards.
+    /// Applies the events with which listeners reacted to effects. This terminates, as each leaves its listener with fewer locks.
     fn follow(&mut self, now: Time) {
         while let Some(event) = self.told.events.pop() {
             self.apply_one(now, Event::User(event));
@@ -356,7 +354,7 @@ impl State {
         self.effects = effects;
     }
 
-    /// True for what its owner must not hear before the lease is there. (Only views are applied without.)
+    /// True if an effect must wait for the lease: a grant caused by a view, or a later effect for the same owner.
     fn is_late(&self, effect: &event::Effect, by_view: bool) -> bool {
         let is_grant = matches!(effect, event::Effect::Granted(_));
         by_view && is_grant && !self.has_right()
@@ -371,7 +369,7 @@ impl State {
         [core, self.held.next_deadline(), self.post.next_deadline(), self.look_at].into_iter().flatten().min()
     }
 
-    /// True if the timer's thread must look sooner than it would.
+    /// Updates the timer's deadline. Returns true if the thread must wake earlier than planned.
     fn note_deadline(&mut self) -> bool {
         let next = self.next_deadline();
         let is_sooner = next.is_some_and(|next| self.armed.is_none_or(|armed| next < armed));

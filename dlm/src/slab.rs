@@ -1,17 +1,17 @@
-//! An arena: entries by index, and ids that go stale when their entry goes.
+//! A generational arena: entries are addressed by index, and an id goes stale when its entry is removed.
 //!
 //! ```text
-//!  id   | serial: 40 bits | index: 24 bits |      the serial grows each time the place is used again
+//!  id   | serial: 40 bits | index: 24 bits |      the serial grows each time the slot is reused
 //! ```
 //!
-//! Invariant: an id names at most one entry ever; entries that are freed are used again, so a table in steady state allocates nothing.
+//! Invariant: an id names at most one entry, ever. Freed slots are reused, so a table in steady state does not allocate.
 
 use std::ops::{Index, IndexMut};
 
-/// No entry.
+/// The null index.
 pub const NONE: u32 = u32::MAX;
 const INDEX_BITS: u32 = 24;
-/// Entries at most.
+/// Maximum number of entries.
 pub const ENTRIES_MAX: u32 = (1 << INDEX_BITS) - 1;
 
 #[derive(Clone, Debug)]
@@ -21,7 +21,6 @@ struct Slot<T> {
     entry: Option<T>,
 }
 
-/// The arena.
 #[derive(Clone, Debug)]
 pub struct Slab<T> {
     slots: Vec<Slot<T>>,
@@ -36,12 +35,12 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// How many entries there are.
+    /// The number of live entries.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Puts `entry` in. The caller keeps [`Slab::count`] below [`ENTRIES_MAX`].
+    /// Inserts `entry` and returns its index. The caller keeps [`Slab::count`] below [`ENTRIES_MAX`].
     pub fn insert(&mut self, entry: T) -> u32 {
         self.count += 1;
         if self.free == NONE {
@@ -57,7 +56,7 @@ impl<T> Slab<T> {
         index
     }
 
-    /// Drops the entry at `index`; its id is stale from now on. (Entries are large: it is not moved out.)
+    /// Drops the entry at `index` in place, since entries are large. Its id becomes stale.
     pub fn remove(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         debug_assert!(slot.entry.is_some(), "only live entries are removed");
@@ -73,14 +72,14 @@ impl<T> Slab<T> {
         self.slots[index as usize].serial << INDEX_BITS | u64::from(index)
     }
 
-    /// The entry that `id` names, if it is still there.
+    /// The index of the entry with this id, unless the id is stale.
     pub fn find(&self, id: u64) -> Option<u32> {
         let index = (id & u64::from(ENTRIES_MAX)) as u32;
         let slot = self.slots.get(index as usize)?;
         (slot.serial == id >> INDEX_BITS && slot.entry.is_some()).then_some(index)
     }
 
-    /// All entries by index.
+    /// All entries in index order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         self.slots.iter().enumerate().filter_map(|(index, slot)| Some((index as u32, slot.entry.as_ref()?)))
     }

@@ -1,14 +1,14 @@
-//! One table of resources and the locks on them: the heart of a master, and of a node's own users.
+//! The pure lock table: resources and their lock queues. Each node has one as master and one for its local owners.
 //!
 //! ```text
-//!            +--------- admit --> owner, resource, lock --> at once? --grant--> Granted
+//!            +--------- admit --> owner, resource, lock --> grantable? --yes--> Granted
 //!  Request --+                                              |  no: NOQUEUE? --> Refused
-//!                                                           +--> queue, Queued --> call holders, Blocking
-//!  Convert, Unlock, Cancel, Gone, Tick --> change --> serve the queues of the resource --> Granted ...
+//!                                                           +--> queue, Queued --> notify holders, Blocking
+//!  Convert, Unlock, Cancel, Gone, Tick --> change --> serve the resource's queues --> Granted ...
 //! ```
 //!
-//! Invariants: no two locks with a granted mode on one resource are in each other's way; a resource is here exactly while it has a lock, a child
-//! or a loss to tell; tokens only grow; nothing seen outside depends on the order of a hash.
+//! Invariants: no two granted locks on a resource conflict. A resource exists exactly while it has a lock, a child, or an invalid
+//! value block to report. Fencing tokens only grow. No output depends on hash order.
 
 mod admit;
 mod call;
@@ -38,12 +38,12 @@ use owners::Possessions;
 use std::collections::BTreeSet;
 use timers::Timer;
 
-/// Bits of a token that count; the epoch is above them.
+/// The width of a fencing token's counter. The epoch is in the bits above.
 pub const TOKEN_COUNT_BITS: u32 = 40;
-/// Resources above one another at most.
+/// Maximum depth of a resource tree.
 pub const DEPTH_MAX: u8 = 8;
 
-/// A table.
+/// A lock table with VMS queueing rules.
 #[derive(Clone, Debug)]
 pub struct Table {
     config: Config,
@@ -63,7 +63,7 @@ impl Table {
     /// An empty table.
     ///
     /// # Errors
-    /// [`Error::Limit`] if the configuration asks for what cannot be.
+    /// [`Error::Limit`] if a limit in `config` is out of range.
     pub fn new(config: Config) -> Result<Table, Error> {
         config.check()?;
         Ok(Table {
@@ -81,7 +81,7 @@ impl Table {
         })
     }
 
-    /// Applies one event; what must be told is added to `effects`, in order.
+    /// Applies one event and appends the resulting effects to `effects`, in order.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         self.now = now;
         match event {
@@ -94,7 +94,7 @@ impl Table {
             Event::Gone(gone) => self.gone(gone, effects),
             Event::Victim { lock, wait, why } => self.victim(lock, wait, why, effects),
             Event::Allow { lock, mode, scope, token, value } => {
-                // Another one may have been given meanwhile; this lock's is the one that its master has given.
+                // Grant with the master's fencing token, even if this table has since issued a larger one.
                 let last = self.last_token;
                 self.last_token = if token == 0 { last } else { token - 1 };
                 self.allow(lock, mode, scope, value, effects);
@@ -114,17 +114,17 @@ impl Table {
         }
     }
 
-    /// The largest token given so far: the floor of whoever is master next.
+    /// The largest fencing token issued so far, which is the next master's floor.
     pub fn last_token(&self) -> u64 {
         self.last_token
     }
 
-    /// Locks that there are.
+    /// The number of locks.
     pub fn lock_count(&self) -> u32 {
         self.locks.count()
     }
 
-    /// Resources that there are.
+    /// The number of resources.
     pub fn resource_count(&self) -> u32 {
         self.resources.count()
     }
@@ -138,7 +138,7 @@ impl Table {
     }
 }
 
-/// The floor of the tokens of an epoch.
+/// The floor of an epoch's fencing tokens.
 pub fn first_token(epoch: Epoch) -> u64 {
     epoch.0 << TOKEN_COUNT_BITS
 }

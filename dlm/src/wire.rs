@@ -1,17 +1,19 @@
-//! How messages look on the wire: many in one batch, each a short record with its name at the end. All numbers little-endian.
+//! The wire format between nodes. A batch holds many messages, each a short record that ends with its resource name. Integers are
+//! little-endian.
 //!
 //! ```text
 //!  batch
-//!  0         1      2       4       8      16          24    32       40    48
-//!  | version | kind | flags | count | life | to's life | era | number | ack | records ...      kind 0; flags 1: acknowledge this at once
+//!  0         1      2       4       8             16           24    32       40    48
+//!  | version | kind | flags | count | incarnation | receiver's | era | number | ack | records ...      kind 0; flag 1: ack at once
 //!
 //!  record (records.rs): | kind | flags | mode | name length | lockspace (u32) | ... by kind ... | name |
 //! ```
 //!
-//! During an upgrade of one node after another two versions talk: a line writes the newest that both ends speak ([`common`]), as the rows of the table have it.
+//! During a rolling upgrade, a sender uses the newest version that both ends support (`common_version`), according to the
+//! membership view.
 //!
-//! Invariant: what decodes is within the limits, and a name is made by [`crate::Name::new`] alone; everything else is an [`Error::Wire`], whoever
-//! sent it. Nothing is allocated that the bytes which came do not pay for.
+//! Invariant: decoded values are within their limits, and names are made only by [`crate::Name::new`]. Anything else is an
+//! [`Error::Wire`], whatever its sender. Allocation is bounded by the size of the input.
 
 mod bulk;
 mod reader;
@@ -29,49 +31,50 @@ use bytes::Bytes;
 use reader::Reader;
 use std::ops::RangeInclusive;
 
-/// The oldest and the newest version of batches that this node speaks, behind words by which a test finds them in the program: so it makes one of a version
-/// to come. Whoever changes a record, or adds one, raises the newest (`tests.rs` sees to that), and goes on writing and reading the records of the others as
-/// they were. The oldest is given up when nobody upgrades from it any more.
+/// The oldest and newest supported batch versions, after a marker by which a test finds and patches them in the binary to fake a
+/// future version. Changing or adding a record must raise the newest (`tests.rs` checks that) and keep reading and writing the
+/// older versions unchanged. Drop the oldest when upgrades from it are no longer supported.
 static SPOKEN: [u8; 27] = *b"versions of ssi's locks: \x02\x02";
-/// The first byte of what asks for a list or for waits. These are answered by tagged messages, whatever version of batches both ends speak.
+/// The first byte of a query for a listing, wait-for edges or a purge. Replies are protobuf messages, independent of the batch
+/// version.
 pub const QUESTIONS: u8 = 1;
 /// Bytes before the first record.
 pub const HEADER_BYTES: usize = 48;
-/// A batch that has so many bytes takes no more records: one record may be longer, up to the fabric's head.
+/// A batch is closed once it reaches this size. A single record may be larger, up to the fabric's head limit.
 pub const BATCH_BYTES: usize = 64 << 10;
-/// Records of a batch at most.
+/// Maximum records per batch.
 pub const RECORDS_MAX: u32 = 65_536;
 
 const KIND_BATCH: u8 = 0;
 const ANSWER_AT_ONCE: u16 = 1;
 
-/// The versions of batches that this node speaks.
+/// The batch versions that this node supports.
 pub fn versions() -> RangeInclusive<u8> {
     let [.., oldest, newest] = *std::hint::black_box(&SPOKEN);
     oldest..=newest
 }
 
-/// The version in which to write to a node that speaks up to this one; 0: it has not said so.
+/// The version to use with a peer whose newest is `newest`; 0 means that it has not announced one.
 pub fn common(newest: u8) -> u8 {
     newest.clamp(*versions().start(), *versions().end())
 }
 
-/// What a batch says of itself.
+/// The header of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// In which its records are written.
+    /// The format version of the records.
     pub version: u8,
-    /// The life of the sender.
+    /// The sender's incarnation.
     pub life: Incarnation,
-    /// For which life of the receiver it is.
+    /// The receiver's incarnation.
     pub to: Incarnation,
     /// The era in which its messages were sent.
     pub era: Epoch,
-    /// Its place among the batches of these two lives, from 1; 0: it has no messages.
+    /// The sequence number between these two incarnations, from 1; 0 for a bare acknowledgement.
     pub number: u64,
-    /// All batches of the other direction up to this one have come.
+    /// Acknowledges all batches in the other direction up to this number.
     pub ack: u64,
-    /// The sender holds back more until it knows that this one has come.
+    /// The sender's window is full, so acknowledge immediately.
     pub is_urgent: bool,
 }
 
@@ -89,7 +92,7 @@ impl Header {
         }
     }
 
-    /// A batch without messages.
+    /// Encodes a batch without messages.
     pub fn alone(&self) -> Bytes {
         let mut batch = [0; HEADER_BYTES];
         self.write(0, &mut batch);
@@ -139,7 +142,7 @@ pub fn header(bytes: &[u8]) -> Result<(Header, u32), Error> {
     Ok((header, count))
 }
 
-/// The message that these bytes are the record of.
+/// Decodes exactly one record.
 ///
 /// # Errors
 /// [`Error::Wire`].
@@ -149,14 +152,14 @@ pub fn message(bytes: &[u8]) -> Result<Message, Error> {
     if reader.is_empty() { Ok(message) } else { Err(Error::Wire("bytes are left after the record")) }
 }
 
-/// The messages of a batch, in their order.
+/// Decodes the messages of a batch, in order.
 ///
 /// # Errors
-/// [`Error::Wire`]: none of them counts.
+/// [`Error::Wire`]; the whole batch is rejected.
 pub fn messages(bytes: &Bytes) -> Result<Vec<Message>, Error> {
     let (_, count) = header(bytes)?;
     let mut reader = Reader::new(bytes.get(HEADER_BYTES..).unwrap_or_default());
-    // A record has 8 bytes at least.
+    // A record takes at least 8 bytes.
     let mut messages = Vec::with_capacity((count as usize).min(bytes.len() / 8));
     for _ in 0..count {
         messages.push(records::take(&mut reader)?);

@@ -1,20 +1,19 @@
-//! The service LOCKS: batches of other lock managers, and what they ask for: lists, the waits here, an end of orphans.
+//! The handler of the fabric's LOCKS service: peers' batches, and their queries for listings, wait-for edges and purges.
 //!
-//! Invariant: only the daemon of the same role speaks for a node's locks; who says what is no message is heard no further.
+//! Invariant: only requests from a daemon of the same role are accepted. A malformed request is not processed further.
 
 use super::{Shared, listing, purging, saying, survey};
 use bytes::Bytes;
 use fabric::{Message, Peer, Reply, Service};
 use std::sync::{Arc, Weak};
 
-/// What answers.
+/// The fabric service of the lock manager.
 pub struct Desk {
-    /// The endpoint holds the service, and the shell the endpoint.
+    /// Weak, because the runtime owns the endpoint, which owns this handler.
     shared: Weak<Shared>,
 }
 
 impl Desk {
-    /// For this shell.
     pub fn new(shared: &Arc<Shared>) -> Desk {
         Desk { shared: Arc::downgrade(shared) }
     }
@@ -32,7 +31,7 @@ impl Service for Desk {
             return Reply::Now(Message { head, bulk: Bytes::new() });
         }
         if let Some(order) = purging::asked(&request.head) {
-            // Each orphan is a file: no link waits for the disk.
+            // A purge deletes one file per orphan, so keep that disk I/O off the fabric's thread.
             return Reply::later(async move {
                 let purged = tokio::task::spawn_blocking(move || shared.purge_here(&order)).await;
                 Message { head: purged.unwrap_or_default(), bulk: Bytes::new() }

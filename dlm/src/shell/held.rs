@@ -1,6 +1,6 @@
-//! What programs want while the node has no lease, or its life has not settled.
+//! Local events deferred while the node has no lease or is still reclaiming locks.
 //!
-//! Invariant: it is let in in its order; what has a deadline does not outstay it, and a try waits no longer than for another node's answer.
+//! Invariant: they are admitted in order. A deadline still fires, and a trylock waits no longer than it would for a peer's reply.
 
 use super::{LOOK_AGAIN, State};
 use crate::event::{Convert, Effect, Event, Refusal, Request};
@@ -9,22 +9,21 @@ use crate::node::Event as NodeEvent;
 use base::Time;
 use std::collections::VecDeque;
 
-/// What waits, at most; more is refused.
+/// With this many events deferred, new requests are refused.
 const HELD_MAX: usize = 65_536;
 
-/// What waits for the lease.
+/// A FIFO queue of deferred events.
 #[derive(Default)]
 pub struct Held {
     events: VecDeque<Waiting>,
-    /// The first deadline, or one that was.
+    /// The earliest deadline. It may belong to an event that was already admitted.
     due: Option<Time>,
 }
 
-/// One of them.
 #[derive(Clone, Copy)]
 struct Waiting {
     event: Event,
-    /// When it is refused, and how.
+    /// The deadline, and the refusal to report then.
     until: Option<(Time, Refusal)>,
 }
 
@@ -42,12 +41,12 @@ fn deadline(event: &Event) -> Option<Time> {
 }
 
 impl Held {
-    /// How much waits.
+    /// The number of deferred events.
     pub fn len(&self) -> usize {
         self.events.len()
     }
 
-    /// One more; a try is refused at `try_until`.
+    /// Appends an event. A trylock is refused at `try_until`.
     pub fn push(&mut self, event: Event, try_until: Option<Time>) {
         let late = deadline(&event).map(|deadline| (deadline, Refusal::TimedOut));
         let until = try_until.map(|until| (until, Refusal::Again)).or(late);
@@ -55,22 +54,22 @@ impl Held {
         self.events.push_back(Waiting { event, until });
     }
 
-    /// The first one.
+    /// Removes the oldest event.
     pub fn pop(&mut self) -> Option<Event> {
         let event = self.events.pop_front();
         if self.events.is_empty() {
-            // Else the clock would be looked at again and again for somebody who waits no more.
+            // A stale deadline would make the timer thread spin.
             self.due = None;
         }
         event.map(|waiting| waiting.event)
     }
 
-    /// When one of them has waited long enough.
+    /// When the next deferred event may expire.
     pub fn next_deadline(&self) -> Option<Time> {
         self.due
     }
 
-    /// Those that have, and why they are refused.
+    /// Removes the expired events and returns them with their refusals.
     pub fn take_late(&mut self, now: Time) -> Vec<(Event, Refusal)> {
         if self.due.is_none_or(|due| due > now) {
             return Vec::new();
@@ -83,7 +82,7 @@ impl Held {
 }
 
 impl State {
-    /// A user's event; without a lease, and before this life has settled, it waits. What is declared does not.
+    /// Applies a local owner's event, or defers it without a lease or while reclaiming. Reclaims are never deferred.
     pub(crate) fn submit(&mut self, now: Time, event: Event) {
         if matches!(event, Event::Declare(_) | Event::Declared) {
             self.apply(now, NodeEvent::User(event));
@@ -109,7 +108,7 @@ impl State {
         }
     }
 
-    /// True if it does not want to wait for anything more than it has.
+    /// True for a NOQUEUE request, or a NOQUEUE conversion to a mode that the lock does not cover.
     fn tries(&self, event: &Event) -> bool {
         match event {
             Event::Request(request) => request.flags.has(Flags::NOQUEUE),
@@ -132,7 +131,7 @@ impl State {
         self.owners.tell(Effect::Refused { tag, lock, owner, mode, why }, &mut self.told);
     }
 
-    /// Before anybody is let in: what has waited long enough is refused.
+    /// While requests are not admitted, refuses those that have expired.
     pub(super) fn expire(&mut self, now: Time) {
         if self.may_serve() {
             return;
@@ -149,7 +148,7 @@ impl State {
         self.held.len() > 0 || !self.late.is_empty()
     }
 
-    /// What has waited for the lease, if it is there.
+    /// Delivers the withheld effects and applies the deferred events, if the lease is held.
     pub(super) fn let_in(&mut self, now: Time) {
         self.look_at = None;
         if !self.late.is_empty() && self.has_right() {
@@ -178,7 +177,7 @@ mod tests {
     use crate::policy::Scope;
     use base::NodeId;
 
-    /// Whoever was let in before his deadline left it behind: from then on the timer's thread never slept.
+    /// Regression: an event admitted before its deadline left that deadline behind, and the timer thread spun.
     #[test]
     fn who_is_let_in_leaves_no_deadline_behind() {
         let mut held = Held::default();

@@ -1,32 +1,32 @@
-//! The other direction: puts the batches of one life back into their order, each once.
+//! The receiving half of a peer channel: reorders and deduplicates the batches of one incarnation.
 //!
-//! Invariant: a batch is given out after all before it, and never twice; at most [`HELD_MAX`] wait for one before them.
+//! Invariant: batches are delivered once and in order. At most `REORDER_MAX` wait for an earlier one.
 
 use base::Epoch;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Batches that have overtaken others: no more than the sender has under way.
+/// The size of the reorder buffer. No sender has more batches in flight.
 const HELD_MAX: u64 = 64;
-/// So many batches are confirmed at the latest, even if there is nothing to say.
+/// After this many unacknowledged batches, send an acknowledgement even without other traffic.
 const OWED_MAX: u32 = 32;
 
-/// What has come from one life.
+/// The receive state for one peer incarnation.
 #[derive(Debug, Default)]
 pub struct Intake {
-    /// The last number that was given out.
+    /// The sequence number of the last delivered batch.
     last: u64,
     held: BTreeMap<u64, Bytes>,
     owed: u32,
     at_once: bool,
-    /// It was owed already when the clock ticked last.
+    /// An acknowledgement was already due at the last tick.
     is_late: bool,
-    /// The last era that it spoke of.
+    /// The latest era in the peer's batches.
     pub era: Epoch,
 }
 
 impl Intake {
-    /// A batch has come; gives out what is in turn now.
+    /// Accepts a batch and returns those that are now deliverable, in order.
     pub fn take(&mut self, number: u64, is_urgent: bool, batch: Bytes) -> Vec<Bytes> {
         self.owed += 1;
         self.at_once |= is_urgent || number <= self.last || self.owed >= OWED_MAX;
@@ -46,23 +46,22 @@ impl Intake {
         ready
     }
 
-    /// What is confirmed from now on: the number of the last one that was given out.
+    /// Marks everything as acknowledged and returns the cumulative acknowledgement number.
     pub fn confirm(&mut self) -> u64 {
         (self.owed, self.at_once, self.is_late) = (0, false, false);
         self.last
     }
 
-    /// True if a confirmation must not wait for something to say.
+    /// True if the acknowledgement must not wait for outgoing traffic.
     pub fn is_pressed(&self) -> bool {
         self.at_once
     }
 
-    /// True if something was not confirmed yet.
     pub fn owes(&self) -> bool {
         self.owed > 0
     }
 
-    /// The clock ticks. True if something is owed since the last time: nothing was said meanwhile that could have confirmed it.
+    /// The delayed-ack timer. Returns true if an acknowledgement has been due for a whole tick without traffic to carry it.
     pub fn tick(&mut self) -> bool {
         let was_late = self.is_late;
         self.is_late = self.owes();

@@ -1,12 +1,12 @@
-//! One direction of the talk between two lives: what one end has to say, and what of it the other end has not confirmed.
+//! The sending half of a peer channel: batches messages, and keeps each batch until it is acknowledged.
 //!
 //! ```text
-//!  push --> open batch --(full, or another era)--> sealed --next, at most WINDOW at once--> flying --acked--> gone
-//!                                                                                            |  not acked in time: sent again
+//!  push --> open batch --(full, or a new era)--> sealed --next, up to WINDOW--> in flight --acked--> dropped
+//!                                                                                  |  not acked in time: resent
 //! ```
 //!
-//! Invariant: batches are numbered from 1 in the order of their messages; what flies is at most [`WINDOW`] batches. While so many fly, messages
-//! gather: a busy line sends few long batches.
+//! Invariant: batches are numbered from 1 in message order, and at most [`WINDOW`] are in flight. Messages accumulate while the
+//! window is full, so a busy channel sends few large batches.
 
 use crate::message::Message;
 use crate::wire::{self, BATCH_BYTES, HEADER_BYTES, Header, RECORDS_MAX};
@@ -15,16 +15,16 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Batches under way at most.
+/// Maximum number of batches in flight.
 pub const WINDOW: usize = 4;
-/// A batch that was not confirmed for so long is sent again: the fabric loses nothing while both ends have a way to each other.
+/// The retransmission timeout. It can be long, because the fabric loses nothing while the peers are connected.
 pub const RESEND_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 struct Sealed {
     era: Epoch,
     count: u32,
-    /// With room for the header in front.
+    /// Starts with room for the header.
     bytes: Vec<u8>,
 }
 
@@ -35,10 +35,10 @@ struct Flying {
     sent: Time,
 }
 
-/// What one life says to another.
+/// The send state from this incarnation to one peer incarnation.
 #[derive(Debug)]
 pub struct Line {
-    /// In which its batches are written.
+    /// The protocol version of the batches.
     version: u8,
     life: Incarnation,
     to: Incarnation,
@@ -49,23 +49,21 @@ pub struct Line {
 }
 
 impl Line {
-    /// A line on which nothing was said, written in this version.
     pub fn new(version: u8, life: Incarnation, to: Incarnation) -> Line {
         let (sealed, flying) = (VecDeque::new(), VecDeque::new());
         Line { version, life, to, open: None, sealed, flying, last_number: 0 }
     }
 
-    /// In which version its batches are written.
     pub fn version(&self) -> u8 {
         self.version
     }
 
-    /// To which life it goes.
+    /// The receiver's incarnation.
     pub fn to(&self) -> Incarnation {
         self.to
     }
 
-    /// Says something.
+    /// Appends a message to the open batch.
     pub fn push(&mut self, era: Epoch, message: &Message) {
         let is_full =
             |open: &Sealed| open.era != era || open.bytes.len() >= BATCH_BYTES || open.count >= RECORDS_MAX;
@@ -81,12 +79,12 @@ impl Line {
         open.count += 1;
     }
 
-    /// True if [`Line::next`] has something.
+    /// True if `next` would return a batch.
     pub fn is_ready(&self) -> bool {
         self.flying.len() < WINDOW && (self.open.is_some() || !self.sealed.is_empty())
     }
 
-    /// The next batch to send; `ack`: what has come the other way.
+    /// The next batch to send, carrying the acknowledgement `ack`.
     pub fn next(&mut self, now: Time, ack: u64) -> Option<Bytes> {
         if self.flying.len() >= WINDOW {
             return None;
@@ -102,19 +100,19 @@ impl Line {
         Some(bytes)
     }
 
-    /// All up to this number have come.
+    /// Handles a cumulative acknowledgement.
     pub fn acked(&mut self, number: u64) {
         while self.flying.front().is_some_and(|flying| flying.number <= number) {
             self.flying.pop_front();
         }
     }
 
-    /// True while something is not confirmed.
+    /// True while any batch is unacknowledged.
     pub fn waits(&self) -> bool {
         !self.flying.is_empty()
     }
 
-    /// What was not confirmed in time, once more.
+    /// The batches whose retransmission timeout has passed. Restarts their timers.
     pub fn late(&mut self, now: Time) -> Vec<Bytes> {
         let late = self.flying.iter_mut().filter(|flying| flying.sent + RESEND_AFTER <= now);
         late.map(|flying| {

@@ -1,10 +1,11 @@
-//! Lists of the whole cluster: each node is asked for the locks of its own programs.
+//! Cluster-wide lock listings: each node is queried for its own clients' locks.
 //!
 //! ```text
-//!  | 1 | 1 | reserved (2) | first (u32) |   --->   a tagged Reply: rows from `first` on, and whether more follow
+//!  | 1 | 1 | reserved (2) | first (u32) |   --->   a protobuf Reply: rows from `first` on, and whether more follow
 //! ```
 //!
-//! Invariant: a list is a picture of each node at a moment of its own; a node that does not answer in time is left out, and said to be.
+//! Invariant: each node's rows are sampled at a different time. A node that does not reply in time is omitted and listed as
+//! silent.
 
 use super::Shared;
 use crate::client::status;
@@ -20,36 +21,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const KIND_LIST: u8 = 1;
-/// How long a node may take.
+/// How long to wait for a node's reply.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Rows in one answer: with names and lockspaces of full length they fit into a message.
+/// Maximum rows per reply. They fit in one message even with names of full length.
 const ROWS_MAX: usize = 8_192;
 
-/// Who knows the locks of this node's programs.
+/// Passes queries about local clients to the socket server, once that is registered.
 #[derive(Default)]
 pub struct Lists {
     programs: RwLock<Option<Arc<dyn Programs>>>,
 }
 
 impl Lists {
-    /// This one does, from now on.
+    /// Registers the socket server.
     pub fn set(&self, programs: Arc<dyn Programs>) {
         *self.programs.write() = Some(programs);
     }
 
-    /// The rows of this node's programs.
+    /// The locks of this node's clients.
     pub fn rows(&self) -> Vec<Row> {
         let programs = self.programs.read().clone();
         programs.map(|programs| programs.rows()).unwrap_or_default()
     }
 
-    /// Takes orphans of this node's programs away; how that ended.
+    /// Purges local orphans and returns the status code.
     pub fn purge(&self, order: &Order) -> u32 {
         let programs = self.programs.read().clone();
         programs.map_or(status::GONE, |programs| programs.purge(order))
     }
 
-    /// The answer to another node.
+    /// Encodes the rows from `first` on, as the reply to another node.
     pub fn answer(&self, first: u32) -> Vec<u8> {
         let rows = self.rows();
         let first = (first as usize).min(rows.len());
@@ -59,7 +60,7 @@ impl Lists {
     }
 }
 
-/// From which row on a list is wanted, if that is what is asked.
+/// The first requested row, if `head` is a listing query.
 pub fn asked(head: &[u8]) -> Option<u32> {
     match head {
         [QUESTIONS, KIND_LIST, _, _, first @ ..] => Some(u32::from_le_bytes(first.try_into().ok()?)),
@@ -74,7 +75,7 @@ fn ask(first: u32) -> Bytes {
 }
 
 impl Shared {
-    /// The locks of all programs on other nodes.
+    /// The locks of all clients on other nodes.
     pub(crate) async fn list_elsewhere(&self) -> Listing {
         let nodes = self.look(|state| state.core().live());
         let others = nodes.into_iter().filter(|node| *node != self.node);
@@ -97,7 +98,7 @@ impl Shared {
             let asked = self.endpoint.call(peer, service::LOCKS, Priority::Meta, message, ANSWER_WITHIN);
             let reply = Reply::decode(asked.await.ok()?.head).ok()?;
             let is_empty = reply.rows.is_empty();
-            // A node speaks of its own programs.
+            // A node may report only its own clients, so overwrite the node id.
             rows.extend(reply.rows.into_iter().map(|row| Row { node: node.0, ..row }));
             if !reply.more || is_empty {
                 return Some(rows);

@@ -1,6 +1,6 @@
-//! Who is told what becomes of which locks.
+//! Routes effects to the listeners of local lock owners.
 //!
-//! Invariant: an owner's effects reach it in the core's order; who has left is told nothing.
+//! Invariant: an owner receives its effects in the core's order, and none after it has left.
 
 use crate::event::{Effect, Event, Owner};
 use base::NodeId;
@@ -9,29 +9,28 @@ use std::sync::Arc;
 use std::task::Waker;
 use tokio::sync::mpsc::UnboundedSender;
 
-/// What follows from what was told.
+/// Work that listeners produce while handling effects.
 #[derive(Debug, Default)]
 pub struct Told {
-    /// To the core, at once.
+    /// Events to apply to the core immediately.
     pub events: Vec<Event>,
-    /// To be woken when the core's lock is released.
+    /// Tasks to wake after the core's mutex is released.
     pub wakes: Vec<Waker>,
 }
 
-/// Somebody who is told, while the core's lock is held: it must not wait.
+/// Receives an owner's effects. It is called under the core's mutex and must not block.
 pub trait Listener: Send + Sync {
-    /// Something has become of a lock of this owner.
     fn hear(&self, effect: Effect, told: &mut Told);
 }
 
 impl Listener for UnboundedSender<Effect> {
     fn hear(&self, effect: Effect, _: &mut Told) {
-        // A program that has gone does not listen.
+        // The client may have disconnected.
         let _ = self.send(effect);
     }
 }
 
-/// All owners of this node.
+/// The listeners of this node's lock owners.
 pub struct Owners {
     node: NodeId,
     by_holder: HashMap<u64, Arc<dyn Listener>, foldhash::fast::FixedState>,
@@ -39,24 +38,23 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// None.
     pub fn new(node: NodeId) -> Owners {
         Owners { node, by_holder: HashMap::default(), last_holder: 0 }
     }
 
-    /// One more.
+    /// Registers a listener and returns its new owner id.
     pub fn join(&mut self, listener: Arc<dyn Listener>) -> Owner {
         self.last_holder += 1;
         self.by_holder.insert(self.last_holder, listener);
         Owner { node: self.node, holder: self.last_holder }
     }
 
-    /// This one is not told any more.
+    /// Unregisters an owner's listener.
     pub fn leave(&mut self, owner: Owner) {
         self.by_holder.remove(&owner.holder);
     }
 
-    /// Tells whom it concerns.
+    /// Passes an effect to its owner's listener.
     pub fn tell(&mut self, effect: Effect, told: &mut Told) {
         if let Some(listener) = self.by_holder.get(&super::owner(&effect).holder) {
             listener.hear(effect, told);

@@ -1,9 +1,9 @@
-//! All talks of one node: messages in, batches out, each peer's in its order. Pure.
+//! Reliable, ordered channels to all peers: messages in, batches out. Pure.
 //!
-//! The fabric delivers in order and once while it has a way; but a batch whose deadline passed while the way was cut is lost, and nobody is told.
-//! So batches are numbered and confirmed here, mostly by what is said anyway.
+//! The fabric delivers once and in order while connected, but silently loses a batch whose deadline passes during a partition. So
+//! batches are numbered and acknowledged here, usually piggybacked on other traffic.
 //!
-//! Invariant: between two lives that both last, every message is given out once and in the order in which it was pushed.
+//! Invariant: between two live incarnations, every message is delivered once and in the order in which it was pushed.
 
 use super::intake::Intake;
 use super::line::Line;
@@ -16,35 +16,35 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How often what is owed and what is late is looked at, while there is any.
+/// The period of the acknowledgement and retransmission timer, which runs only while either is pending.
 const TICK: Duration = Duration::from_millis(20);
-/// Lives of which batches are taken, that are in no view yet, for each node.
+/// Maximum incarnations per node from which batches are accepted, including those not yet in a view.
 const LIVES_MAX: usize = 4;
 
 /// A batch that is to be sent.
 pub type Outgoing = (NodeId, Bytes);
 
-/// The talks.
+/// The senders and receivers for all peers.
 #[derive(Debug)]
 pub struct Post {
     life: Incarnation,
     lines: BTreeMap<NodeId, Line>,
     intakes: BTreeMap<(NodeId, Incarnation), Intake>,
-    /// Who has something to be sent, or is owed a confirmation that cannot wait.
+    /// Peers with messages to send or an urgent acknowledgement.
     ready: BTreeSet<NodeId>,
-    /// Those to whom more will be said in a moment: it waits for that.
+    /// Peers whose output is held back briefly, because more is about to follow.
     held: BTreeSet<NodeId>,
     tick_at: Option<Time>,
 }
 
 impl Post {
-    /// Nobody to talk to yet; this node's life.
+    /// Starts without peers, for the given local incarnation.
     pub fn new(life: Incarnation) -> Post {
         let (lines, intakes) = (BTreeMap::new(), BTreeMap::new());
         Post { life, lines, intakes, ready: BTreeSet::new(), held: BTreeSet::new(), tick_at: None }
     }
 
-    /// Who lives: what was said to others is for nobody any more.
+    /// Applies a view: opens channels to new incarnations and drops the output for ended ones.
     pub fn view(&mut self, era: Epoch, members: &[Member]) {
         let life_of = |node: &NodeId| {
             let member = members.iter().find(|member| member.node == *node);
@@ -55,14 +55,14 @@ impl Post {
             self.lines
                 .entry(member.node)
                 .or_insert_with(|| Line::new(wire::common(member.speaks), self.life, member.life));
-            // What the node's other lives said lies in the past, unless it speaks of a later view.
+            // Drop the receivers of the node's other incarnations, unless they are from a later era.
             self.intakes.retain(|(node, life), intake| {
                 *node != member.node || *life == member.life || intake.era > era
             });
         }
     }
 
-    /// Says something to a node that lives.
+    /// Queues a message for a live node.
     pub fn push(&mut self, to: NodeId, era: Epoch, message: &Message) {
         if let Some(line) = self.lines.get_mut(&to) {
             line.push(era, message);
@@ -70,14 +70,14 @@ impl Post {
         }
     }
 
-    /// A batch of `from` has come: gives out what is in turn, with its header.
+    /// Accepts a batch from `from`, and returns the batches that are now deliverable, with their headers.
     ///
     /// # Errors
-    /// It is no batch.
+    /// The bytes are not a valid batch.
     pub fn received(&mut self, now: Time, from: NodeId, bytes: Bytes) -> Result<Vec<(Header, Bytes)>, Error> {
         let (header, _) = wire::header(&bytes)?;
         if header.to != self.life {
-            // For an earlier run of this daemon: nobody here knows what it is about.
+            // Addressed to a previous run of this daemon, whose state is gone.
             return Ok(Vec::new());
         }
         if let Some(line) = self.lines.get_mut(&from).filter(|line| line.to() == header.life) {
@@ -107,23 +107,22 @@ impl Post {
         batches.into_iter().map(with_header).collect()
     }
 
-    /// True if there is something to say to this node.
+    /// True if there is output for this node.
     pub fn has_words(&self, node: NodeId) -> bool {
         self.ready.contains(&node)
     }
 
-    /// Nothing goes to this node until it is let go, or a tick has passed.
+    /// Holds back output to this node until `uncork` or the next tick.
     pub fn hold(&mut self, now: Time, node: NodeId) {
         self.held.insert(node);
         self.arm(now);
     }
 
-    /// What was held goes.
     pub fn let_go(&mut self, node: NodeId) {
         self.held.remove(&node);
     }
 
-    /// What is to be sent now.
+    /// The batches to send now.
     pub fn due(&mut self, now: Time) -> Vec<Outgoing> {
         let mut out = Vec::new();
         if self.ready.is_empty() {
@@ -144,7 +143,7 @@ impl Post {
         out
     }
 
-    /// Sends all that the window allows; true if that was anything.
+    /// Emits as many batches as the window allows. Returns true if there were any.
     fn speak(&mut self, now: Time, node: NodeId, out: &mut Vec<Outgoing>) -> bool {
         let Some(line) = self.lines.get_mut(&node) else { return false };
         let before = out.len();
@@ -156,7 +155,7 @@ impl Post {
         out.len() > before
     }
 
-    /// Confirms, without anything to say, what `must` be.
+    /// Emits a bare acknowledgement for each of the node's receivers that satisfies `must`.
     fn confirm(&mut self, node: NodeId, must: impl Fn(&Intake) -> bool, out: &mut Vec<Outgoing>) {
         let version = self.lines.get(&node).map_or(wire::common(0), Line::version);
         let lives = (node, Incarnation(0))..=(node, Incarnation(u64::MAX));
@@ -167,7 +166,7 @@ impl Post {
         }
     }
 
-    /// A confirmation for a node that waits for an answer to which there is nothing to say.
+    /// A bare acknowledgement, for the reply to a request when there are no messages to return.
     pub fn acknowledgement(&mut self, node: NodeId) -> Option<Bytes> {
         let mut out = Vec::new();
         self.confirm(node, Intake::owes, &mut out);
@@ -180,12 +179,12 @@ impl Post {
         }
     }
 
-    /// When [`Post::tick`] has something to do.
+    /// When the next `tick` is due.
     pub fn next_deadline(&self) -> Option<Time> {
         self.tick_at
     }
 
-    /// Confirms what is owed, says again what is late.
+    /// Sends delayed acknowledgements and retransmissions.
     pub fn tick(&mut self, now: Time) -> Vec<Outgoing> {
         if self.tick_at.is_none_or(|at| at > now) {
             return Vec::new();
@@ -262,7 +261,7 @@ mod tests {
                 two.received(Time(1), NodeId(1), batch).unwrap();
             }
         }
-        // The last one of the window wants an answer at once; it lets all the others go, in one batch.
+        // The batch that fills the window requests an immediate acknowledgement, which releases the rest as one batch.
         let answers = two.due(Time(2));
         assert_eq!(answers.len(), 1);
         one.received(Time(2), NodeId(2), answers[0].1.clone()).unwrap();
@@ -272,7 +271,7 @@ mod tests {
         assert_eq!(tags(&read), (4..20).collect::<Vec<_>>());
     }
 
-    /// Whoever was asked to give way said so at once, and what his user then did in messages of their own.
+    /// Regression: the reply to a callback and the holder's follow-up messages went out in separate batches.
     #[test]
     fn what_is_held_goes_in_one_batch() {
         let (mut one, mut two) = pair();
@@ -288,7 +287,7 @@ mod tests {
         let sent = one.due(Time(2));
         assert_eq!(sent.len(), 1);
         assert_eq!(tags(&two.received(Time(2), NodeId(1), sent[0].1.clone()).unwrap()), [1, 2]);
-        // Nobody is waited for, for longer than until the clock ticks.
+        // A cork lasts only until the next tick.
         one.hold(Time(2), NodeId(2));
         assert_eq!(say(&mut one, 2), 0);
         let later = one.next_deadline().unwrap();
@@ -304,7 +303,7 @@ mod tests {
         let mut again = Post::new(Incarnation(21));
         again.view(Epoch(2), &members(&[ONE, (NodeId(2), Incarnation(21))]));
         assert!(again.received(Time(2), NodeId(1), sent[0].1.clone()).unwrap().is_empty());
-        // And whoever learns of the new run begins anew with it.
+        // A peer that learns of the new incarnation opens a fresh channel to it.
         one.view(Epoch(2), &members(&[ONE, (NodeId(2), Incarnation(21))]));
         one.push(NodeId(2), Epoch(2), &message(2));
         let sent = one.due(Time(3));
@@ -312,7 +311,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the way between them loses, repeats and turns round.
+        /// The network loses, duplicates and reorders batches.
         #[test]
         fn all_comes_once_and_in_order(fates in vec(0u8..8, 0..200)) {
             let (mut one, mut two) = pair();

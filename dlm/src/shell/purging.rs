@@ -1,10 +1,10 @@
-//! Orphans of another node are to go: that node is asked.
+//! The RPC that purges orphans on another node.
 //!
 //! ```text
-//!  | 1 | 3 | reserved (2) | a tagged Order |   --->   a tagged Reply: tag 1, and how it ended
+//!  | 1 | 3 | reserved (2) | a protobuf PurgeRequest |   --->   a protobuf Reply: tag 1, and the status
 //! ```
 //!
-//! Invariant: whether the user may take them away, the node decides that has them.
+//! Invariant: the node that has the orphans checks the user's permission.
 
 use super::Shared;
 use super::listing::ANSWER_WITHIN;
@@ -18,10 +18,10 @@ use fabric::{Message, Peer, Priority, service};
 use prost::Message as _;
 
 const KIND_PURGE: u8 = 3;
-/// Who does not know the question answers it with nothing at all.
+/// Distinguishes a real reply from the empty one of a node that does not know this query.
 const ANSWERED: u64 = 1;
 
-/// What is to go, if that is what is asked.
+/// The purge request, if `head` is one.
 pub fn asked(head: &[u8]) -> Option<Order> {
     match head {
         [QUESTIONS, KIND_PURGE, _, _, order @ ..] => Order::decode(order).ok(),
@@ -30,13 +30,13 @@ pub fn asked(head: &[u8]) -> Option<Order> {
 }
 
 impl Shared {
-    /// Takes orphans of this node away, as another one asks; the answer.
+    /// Purges local orphans for another node, and encodes the reply.
     pub(super) fn purge_here(&self, order: &Order) -> Bytes {
         let status = self.lists.purge(order);
         Reply { tag: ANSWERED, status, ..Reply::default() }.encode_to_vec().into()
     }
 
-    /// Has another node take orphans away; how that ended.
+    /// Purges orphans on `node` and returns the status code.
     pub(crate) async fn purge_at(&self, node: NodeId, order: &Order) -> u32 {
         if !self.look(|state| state.core().live()).contains(&node) {
             return status::NOT_THERE;

@@ -1,18 +1,19 @@
-//! Batches under way: said by a call, answered by its reply.
+//! Carries batches as RPCs, with return traffic in the reply.
 //!
 //! ```text
-//!  batch of A --call--> core of B --somebody was woken?--no--> reply: what there is to say to A
+//!  batch from A --call--> B's core --woke a task?--no--> reply: B's pending output for A
 //!                                        | yes
 //!                                        v
-//!                         held: B's own users run --> reply: all that there is to say to A now
+//!                         corked: B's woken tasks run --> reply: all output for A by then
 //! ```
 //!
-//! Whoever is told that others wait lets go as a rule, and whoever is let in soon lets go, too. So what is said to A waits until those of B's tasks that A has
-//! woken have had their turn: a lock that goes to and fro costs one message each way, not one for each word of it.
+//! A holder usually releases on a blocking callback, and a new holder usually releases soon. So B delays its output to A until
+//! the tasks that A's batch woke have run. A lock that bounces between two nodes then costs one RPC message each way, not one per
+//! protocol message.
 //!
-//! No task waits for a reply: the waker of a call is the batch itself, so that the thread which takes the reply off the wire hands it to the core.
+//! No task awaits a reply. The call is its own waker, so the thread that receives the reply applies it to the core.
 //!
-//! Invariant: what is held for a node is let go by whoever holds it, and by the clock if he is never heard of again.
+//! Invariant: the task that corks a peer also uncorks it. If it never runs again, the timer does.
 
 use super::{Shared, State};
 use crate::error::Error;
@@ -26,34 +27,34 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-/// A batch that could not be sent for so long is given up; it is sent again as long as both ends live.
+/// The RPC timeout of one batch. The batch is resent for as long as both incarnations live.
 pub(super) const SEND_DEADLINE: Duration = Duration::from_secs(2);
-/// So often whoever holds an answer lets others go first: those who were woken, and the one for whom the endpoint is driven.
+/// How often a delayed reply yields, so that the woken tasks and the task that drives the endpoint can run.
 const YIELDS: u32 = 3;
 
-/// In a turn, who has said something.
+/// The origin of an update to the core.
 #[derive(Clone, Copy, Debug)]
 pub enum With {
-    /// A user, or the clock.
+    /// A local owner or the timer.
     Nobody,
-    /// A node that waits for a reply.
+    /// A peer's request, which awaits a reply.
     Asker(NodeId),
-    /// A node that has replied.
+    /// A peer's reply.
     Answerer(NodeId),
 }
 
-/// What a node is answered.
+/// The reply to a peer's batch.
 #[derive(Debug)]
 pub enum Answer {
-    /// This.
+    /// Reply with these bytes.
     Now(Bytes),
-    /// What there is to say when others have had their turn.
+    /// Build the reply after the woken tasks have run.
     Later,
 }
 
 type Call = Pin<Box<dyn Future<Output = Result<Message, fabric::Error>> + Send>>;
 
-/// A batch under way.
+/// The RPC of one batch, polled by its own waker.
 struct Saying {
     shared: Arc<Shared>,
     node: NodeId,
@@ -61,8 +62,8 @@ struct Saying {
 }
 
 impl State {
-    /// Holds what is to be said to whoever has said something. False if that is nobody, or one who has replied and to whom there is nothing to say: what
-    /// the woken say then is the first that goes.
+    /// Corks the output to the peer that caused this update. Returns false for a local update, or for a peer's reply when no
+    /// output is pending; the woken tasks' messages then go out first.
     pub(super) fn hold(&mut self, with: With, now: Time) -> bool {
         let node = match with {
             With::Asker(node) => node,
@@ -74,7 +75,7 @@ impl State {
     }
 }
 
-/// Calls another lock manager, which may have something to say in its reply. The call begins here and now.
+/// Starts the RPC of a batch immediately, on this thread. The reply may carry a batch from the peer.
 pub fn say(shared: &Arc<Shared>, node: NodeId, head: Bytes) {
     let endpoint = shared.endpoint.clone();
     let message = Message { head, bulk: Bytes::new() };
@@ -110,16 +111,16 @@ impl Saying {
                     tracing::warn!(%error, "the lock manager of node {node} sent a malformed reply");
                 }
             }
-            // It is said again until the node is not in the view any more.
+            // The batch is resent until the node leaves the view.
             Err(error) => tracing::debug!(%error, "a message to the lock manager of node {node} is delayed"),
         }
     }
 }
 
-/// What another node answers; often nothing.
+/// Handles a peer's reply, which is often empty.
 ///
 /// # Errors
-/// It is no batch.
+/// The reply is not a valid batch.
 fn answered(shared: &Arc<Shared>, from: NodeId, bytes: Bytes) -> Result<(), Error> {
     if bytes.is_empty() {
         return Ok(());
@@ -137,10 +138,10 @@ fn answered(shared: &Arc<Shared>, from: NodeId, bytes: Bytes) -> Result<(), Erro
     outcome
 }
 
-/// A batch of another node has come, and is answered by what there is to say to it.
+/// Handles a peer's batch, and replies with the pending output for that peer.
 ///
 /// # Errors
-/// It is no batch.
+/// The request is not a valid batch.
 pub fn asked(shared: &Arc<Shared>, from: NodeId, bytes: Bytes) -> Result<Reply, Error> {
     let (outcome, answer) =
         shared.turn_with(With::Asker(from), |state, now| state.received(now, from, bytes));

@@ -1,12 +1,14 @@
-//! Who waits for whom in the whole cluster, for whoever looks into it: the detector's graph, without a victim.
+//! A snapshot of the cluster's wait-for graph, for diagnostics. It is the deadlock detector's graph, but no victim is chosen.
 //!
 //! ```text
-//!  | 1 | 2 | reserved (2) |   --->   a tagged Seen: a record of edges (Waits), and the rows of the locks in them
+//!  | 1 | 2 | reserved (2) |   --->   a protobuf WaitsReply: a `Waits` record of edges, and the rows of their locks
 //! ```
 //!
-//! Each node is asked twice. An edge that is in both answers has been there all the time between, so those that are were all there at the moment
-//! between the two rounds.
-//! Invariant: a circle of the edges that are told existed as a whole. Who does not answer hides circles, and makes none.
+//! Each node is queried twice. An edge in both replies existed in between, so all such edges existed together between the two
+//! rounds.
+//!
+//! Invariant: a cycle among the reported edges existed as a whole. A node that does not reply can hide a cycle but never create
+//! one.
 
 use super::Shared;
 use super::listing::ANSWER_WITHIN;
@@ -25,19 +27,19 @@ use prost::Message as _;
 use std::collections::BTreeSet;
 
 const KIND_WAITS: u8 = 2;
-/// Edges in one answer: with their rows they fit into a message. Of more, only the first are told; a circle may be missed then.
+/// Maximum edges per reply, so that they fit in one message with their rows. With more, a cycle may be missed.
 const EDGES_MAX: usize = 4_096;
 
-/// True if a survey is what is asked for.
+/// True if `head` is a query for wait-for edges.
 pub fn is_asked(head: &[u8]) -> bool {
     matches!(head, [QUESTIONS, KIND_WAITS, _, _])
 }
 
-/// What one node sees.
+/// One node's wait-for edges.
 #[derive(Debug, Default)]
 pub struct Seen {
     edges: Vec<Edge>,
-    /// Locks of its programs that wait, or hold up others.
+    /// The node's client locks that wait or block others.
     rows: Vec<Row>,
 }
 
@@ -51,25 +53,25 @@ struct Told {
 }
 
 impl Seen {
-    /// As an answer.
+    /// Encodes the reply.
     pub fn encoded(self) -> Bytes {
         let mut edges = Vec::new();
         wire::put(&Message::Search(Search::Waits { round: 0, edges: self.edges }), &mut edges);
         Told { edges: edges.into(), rows: self.rows }.encode_to_vec().into()
     }
 
-    /// From an answer; `None`: it is none.
+    /// Decodes the reply of `node`; `None` if it is malformed.
     fn decoded(answer: Bytes, node: NodeId) -> Option<Seen> {
         let Told { edges, rows } = Told::decode(answer).ok()?;
         let Ok(Message::Search(Search::Waits { edges, .. })) = wire::message(&edges) else { return None };
-        // A node speaks of its own programs.
+        // A node may report only its own clients, so overwrite the node id.
         let rows = rows.into_iter().map(|row| Row { node: node.0, ..row }).collect();
         Some(Seen { edges, rows })
     }
 }
 
 impl Shared {
-    /// Who waits for whom here, at this moment.
+    /// This node's current wait-for edges.
     pub(crate) fn seen_here(&self) -> Seen {
         let edges = self.look(|state| state.core().waits(EDGES_MAX));
         let held = |edge: &Edge| if let Held::Grant { lock, .. } = edge.held { Some(lock) } else { None };
@@ -80,7 +82,7 @@ impl Shared {
         Seen { edges, rows }
     }
 
-    /// Who waits for whom in the cluster.
+    /// Collects the cluster's wait-for graph in two rounds.
     pub(crate) async fn survey(&self) -> Survey {
         let nodes = self.look(|state| state.core().live());
         let (first, _) = self.see(&nodes).await;
@@ -92,7 +94,7 @@ impl Shared {
         Survey { sightings, elsewhere: Listing { rows, silent } }
     }
 
-    /// What each of these nodes sees now, and who does not answer.
+    /// One round: each node's edges, and the nodes that did not reply.
     async fn see(&self, nodes: &[NodeId]) -> (Vec<(NodeId, Seen)>, Vec<NodeId>) {
         let asked =
             join_all(nodes.iter().map(|node| async move { (*node, self.seen_at(*node).await) })).await;
@@ -146,7 +148,7 @@ mod tests {
         fn no_answer_is_a_panic(edges in vec(any::<u8>(), 0..300), bytes in vec(any::<u8>(), 0..300)) {
             let answer = Told { edges: edges.into(), rows: Vec::new() }.encode_to_vec();
             let edges = Seen::decoded(answer.into(), NodeId(1)).map_or(0, |seen| seen.edges.len());
-            // An edge has 34 bytes at least.
+            // An edge takes at least 34 bytes.
             prop_assert!(edges < 9);
             let _ = Seen::decoded(bytes.into(), NodeId(1));
         }

@@ -1,6 +1,6 @@
-//! The thread that tells the core the time: deadlines of requests, confirmations, messages that are late.
+//! The timer thread, for request deadlines, delayed acknowledgements and retransmissions.
 //!
-//! Invariant: it sleeps while nothing is due, and ends with the last handle.
+//! Invariant: it sleeps while nothing is due, and exits after the last handle is dropped.
 
 use super::Shared;
 use crate::error::Error;
@@ -9,25 +9,25 @@ use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
-/// It looks whether there is anybody left so often.
+/// How often the thread checks whether any handle is left.
 const REST_MAX: Duration = Duration::from_secs(1);
 
-/// Where the thread sleeps.
+/// Wakes the timer thread, or an external driver.
 #[derive(Default)]
 pub struct Timer {
     is_woken: Mutex<bool>,
     bell: Condvar,
-    /// Who keeps the time in place of the thread.
+    /// The external driver that replaces the thread.
     keeper: Option<Waker>,
 }
 
 impl Timer {
-    /// No thread: `keeper` is woken when it must look.
+    /// A timer without a thread, which wakes the given driver when a tick is due.
     pub fn by_hand(keeper: Waker) -> Timer {
         Timer { keeper: Some(keeper), ..Timer::default() }
     }
 
-    /// It must look now.
+    /// Requests an immediate tick.
     pub fn wake(&self) {
         if let Some(keeper) = &self.keeper {
             return keeper.wake_by_ref();

@@ -1,12 +1,12 @@
-//! A file of values that the next run of the daemon must know: a place each, written when the value or its right changes.
+//! The value journal's file: one slot per value block, written when the value changes or its entry is removed.
 //!
 //! ```text
-//!  place, 256 bytes:  0          1        2..4  4           8      72       104     136
-//!                     | in use 1 | length | 0   | lockspace | name | branch | value | 0 ...        little-endian
+//!  slot, 256 bytes:  0          1        2..4  4           8      72       104     136
+//!                    | in use 1 | length | 0   | lockspace | name | branch | value | 0 ...        little-endian
 //! ```
 //!
-//! Invariant: a place lies in one page, so a daemon that is killed leaves it as it was or as it is. The file is worth nothing to another life of the
-//! node, so it need not outlive the machine: nothing waits for a disk.
+//! Invariant: a slot lies within one page, so a killed daemon leaves either the old or the new contents. The file is useless to a
+//! later node incarnation, so it is never synced.
 
 use crate::event::{Lockspace, VALUE_BYTES};
 use crate::key::{Branch, Key};
@@ -24,7 +24,7 @@ const BRANCH: usize = 72;
 const VALUE: usize = 104;
 const END: usize = VALUE + VALUE_BYTES;
 
-/// The file, and where in it is what.
+/// The open file and its slot index.
 #[derive(Debug)]
 pub struct Values {
     file: File,
@@ -34,11 +34,11 @@ pub struct Values {
     is_broken: bool,
 }
 
-/// What an earlier run has left.
+/// The values that the previous run saved.
 pub type Left = Vec<(Key, [u8; VALUE_BYTES])>;
 
 impl Values {
-    /// Opens the file, or makes it.
+    /// Opens or creates the file, and reads its values.
     ///
     /// # Errors
     /// As open(2) and read(2).
@@ -63,7 +63,7 @@ impl Values {
         Ok((values, left))
     }
 
-    /// Writes a note down. If that fails nothing that is there counts any more.
+    /// Writes a journal entry. On failure the file is truncated and no longer used, since its contents could be stale.
     pub fn write(&mut self, note: Note) {
         if self.is_broken {
             return;
@@ -107,7 +107,7 @@ fn written(key: &Key, value: &[u8; VALUE_BYTES]) -> [u8; PLACE_BYTES] {
     place
 }
 
-/// What is at a place; `None`: nothing, or nothing that we wrote.
+/// Decodes a slot; `None` if it is free or malformed.
 fn read(place: &[u8]) -> Option<(Key, [u8; VALUE_BYTES])> {
     let place: &[u8; PLACE_BYTES] = place.try_into().ok()?;
     let name = place[NAME..BRANCH].get(..usize::from(place[1])).filter(|_| place[0] == 1)?;

@@ -1,21 +1,22 @@
-//! What the lock manager makes of a view of the cluster.
+//! Converts a membership view into the lock manager's members.
 //!
-//! For locks a life is a run of `ssid` in a life of its node: what a daemon knew of locks goes with it. Membership numbers both; a view says since
-//! when those who live do ([`View::era`]), so one who misses views between two others still agrees with everybody about the era.
+//! To the lock manager an incarnation is one run of `ssid` within one node incarnation, because a daemon's lock state dies with
+//! it. Membership numbers both. Each view also carries its era ([`View::era`]), so a node that misses views still agrees with the
+//! others about it.
 //!
-//! Invariant: a node is shown no view before the first in which it lives itself, as the run that it is.
+//! Invariant: the core sees no view before the first in which this run of the daemon is live.
 
 use crate::node::{Member, MemberState};
 use base::{Epoch, Incarnation, NodeId, Prng};
 use membership::{Node, NodeState, View};
 
-/// The life of a node, for locks.
+/// A node's incarnation as the lock manager sees it, which changes with every daemon restart.
 pub fn life(row: &Node) -> Incarnation {
-    // Two runs have different numbers, and so have two lives; both are in the one number that is compared.
+    // Mix the node incarnation and the daemon run into one number, which is only compared for equality.
     Incarnation(Prng::new(row.incarnation ^ row.daemon.rotate_left(32)).next_u64())
 }
 
-/// Era and members of a view; `None` if this run of `me` does not live in it.
+/// The era and members of a view; `None` if this run of `me` is not live in it.
 pub fn members(view: &View, me: NodeId, own: Incarnation) -> Option<(Epoch, Vec<Member>)> {
     let state = |row: &Node| match row.state() {
         NodeState::Up => MemberState::Alive,
@@ -26,7 +27,7 @@ pub fn members(view: &View, me: NodeId, own: Incarnation) -> Option<(Epoch, Vec<
     let speaks = |row: &Node| u8::try_from(row.lock_version).unwrap_or(u8::MAX);
     let member =
         |row: &Node| Member { node: row.node_id(), life: life(row), state: state(row), speaks: speaks(row) };
-    // Who has never lived has no locks.
+    // A node that never joined has no locks.
     let members: Vec<Member> = view.nodes.iter().filter(|row| row.incarnation > 0).map(member).collect();
     let lives = |member: &Member| (member.node, member.life) == (me, own) && member.state.lives();
     members.iter().any(lives).then(|| (view.era(), members))

@@ -1,4 +1,4 @@
-//! What is refused before anything is changed: contradictory flags, foreign locks, limits.
+//! Validation before any change: contradictory flags, lock ownership and limits.
 //!
 //! Invariant: nothing here changes the table.
 
@@ -10,17 +10,17 @@ use crate::lock::State;
 use crate::mode::{Mode, ValueMove, value_move};
 use crate::slab::NONE;
 
-/// Flags that mean nothing to a new request.
+/// Flags that are invalid on a new request.
 const NOT_OF_REQUESTS: Flags =
     Flags(Flags::QUECVT.0 | Flags::CONVDEADLK.0 | Flags::FORCEUNLOCK.0 | Flags::IVVALBLK.0);
-/// Flags that mean nothing to a conversion.
+/// Flags that are invalid on a conversion.
 const NOT_OF_CONVERSIONS: Flags = Flags(Flags::EXPEDITE.0 | Flags::ORPHAN.0 | Flags::FORCEUNLOCK.0);
 
 fn check(holds: bool, why: &'static str) -> Result<(), Refusal> {
     if holds { Ok(()) } else { Err(Refusal::Invalid(why)) }
 }
 
-/// What holds for requests and conversions alike.
+/// The checks common to requests and conversions.
 fn check_flags(flags: Flags, mode: Mode, has_deadline: bool) -> Result<(), Refusal> {
     check(!flags.has(Flags::ALTPR | Flags::ALTCW), "ALTPR and ALTCW")?;
     check(!flags.has(Flags::TIMEOUT) || has_deadline, "TIMEOUT without a deadline")?;
@@ -30,13 +30,13 @@ fn check_flags(flags: Flags, mode: Mode, has_deadline: bool) -> Result<(), Refus
     check(!flags.has(Flags::EXPEDITE | Flags::NOQUEUE), "EXPEDITE and NOQUEUE")
 }
 
-/// The flags of a new lock, by themselves.
+/// Validates the flags of a new request.
 pub(crate) fn check_request(flags: Flags, mode: Mode, has_deadline: bool) -> Result<(), Refusal> {
     check_flags(flags, mode, has_deadline)?;
     check(!flags.has_any(NOT_OF_REQUESTS), "a conversion or unlock flag on a new lock")
 }
 
-/// The flags of a conversion from `granted` to `mode`.
+/// Validates the flags of a conversion from `granted` to `mode`.
 pub(crate) fn check_conversion(
     flags: Flags,
     granted: Mode,
@@ -50,7 +50,7 @@ pub(crate) fn check_conversion(
 }
 
 impl Table {
-    /// Where the resource of an admissible request is. `owner`: the owner's place, if he has locks.
+    /// Validates a request and returns its resource's name. `owner` is the owner's slot, if it has locks.
     pub(super) fn admit(&self, request: &Request, owner: Option<u32>) -> Result<Place, Refusal> {
         check_request(request.flags, request.mode, request.deadline.is_some())?;
         check(request.scope.is_sound(), "an empty scope, or a desired range smaller than the required one")?;
@@ -71,7 +71,7 @@ impl Table {
         Ok(Place { lockspace, parent, name: request.name })
     }
 
-    /// The lock, if `owner` has it.
+    /// The lock's index, if `owner` owns it.
     pub(super) fn own_lock(&self, owner: Owner, id: LockId) -> Result<u32, Refusal> {
         let index = self.locks.find(id.0).ok_or(Refusal::NoLock)?;
         let lock = &self.locks[index];
@@ -79,7 +79,7 @@ impl Table {
         if is_his { Ok(index) } else { Err(Refusal::NoLock) }
     }
 
-    /// The lock of an admissible conversion.
+    /// Validates a conversion and returns its lock's index.
     pub(super) fn admit_convert(&self, convert: &Convert) -> Result<u32, Refusal> {
         let index = self.own_lock(convert.owner, convert.lock)?;
         let lock = &self.locks[index];

@@ -1,7 +1,7 @@
-//! Blocking callbacks: telling holders that they are in somebody's way.
+//! Blocking callbacks: notifying holders that they block a request.
 //!
-//! Invariant: since its last grant a holder is told at most once of each mode, and not of a mode that forbids it nothing more
-//! than one it was told of. (IBITS: unless it is about other aspects. And unless somebody has taken back what it was told: [`Table::call_anew`].)
+//! Invariant: between grants, a holder is notified at most once per mode, and not of a mode whose conflicts an earlier callback
+//! already covered. The exceptions are other bits under IBITS, and a reset by [`Table::call_anew`].
 
 use super::Table;
 use crate::event::{Effect, LockId};
@@ -12,7 +12,7 @@ use crate::mode::{Mode, ModeSet};
 use crate::policy::{Policy, Scope};
 
 impl Table {
-    /// Tells everybody who has what `wish` wants.
+    /// Notifies every holder that conflicts with the request.
     pub(super) fn call_holders(&mut self, resource: u32, lock: u32, wish: &Wish, effects: &mut Vec<Effect>) {
         let held = &self.resources[resource];
         let conflicts = wish.mode.conflicts();
@@ -46,7 +46,7 @@ impl Table {
         }
     }
 
-    /// Tells a new holder of those who already wait for what it has now.
+    /// Notifies a new holder of the queued requests that it now blocks.
     pub(super) fn call_new_holder(&mut self, resource: u32, lock: u32, effects: &mut Vec<Effect>) {
         let held = &self.resources[resource];
         let Some(granted) = self.locks[lock].granted.filter(|_| held.has_pending()) else { return };
@@ -85,13 +85,13 @@ impl Table {
         }
     }
 
-    /// For what a lock has been called back since its last grant: the weakest mode that covers it all.
+    /// The weakest mode that covers all callbacks sent for a lock since its last grant.
     pub fn called_for(&self, lock: LockId) -> Option<Mode> {
         self.locks[self.locks.find(lock.0)?].called.strongest_first().reduce(Mode::join)
     }
 
-    /// For what a lock is in others' way now, in the same form. From now on it counts as called for that, and for nothing else. (Scopes are not
-    /// looked at: it is for resources without.)
+    /// The weakest mode that covers all requests that a lock blocks now. Resets the lock's record of callbacks to exactly those.
+    /// Ignores scopes, so it is for PLAIN resources only.
     pub fn call_anew(&mut self, lock: LockId) -> Option<Mode> {
         let index = self.locks.find(lock.0)?;
         let holder = &self.locks[index];

@@ -1,4 +1,4 @@
-//! Conversions, and the deadlocks that they can make among themselves.
+//! Conversions, and conversion deadlocks within one resource.
 
 use super::Table;
 use crate::event::{Convert, Effect, Refusal};
@@ -7,20 +7,20 @@ use crate::lock::{Lock, Wish};
 use crate::mode::Mode;
 use crate::policy::Policy;
 
-/// A conversion as the search for deadlocks sees it.
+/// A converting lock and its request, for the deadlock check.
 struct Half<'a> {
     lock: &'a Lock,
     wish: &'a Wish,
 }
 
 impl Half<'_> {
-    /// True if what this one has is in the way of what `other` wants.
+    /// True if this lock's granted mode conflicts with the request of `other`.
     fn holds_up(&self, other: &Half<'_>) -> bool {
         self.lock.granted.is_some_and(|mode| !mode.goes_with(other.wish.mode))
             && self.lock.scope.meets(other.wish.scope)
     }
 
-    /// True if this one, further back, is not granted before `ahead` is.
+    /// True if queue order keeps this conversion from being granted before `ahead`.
     fn stands_behind(&self, ahead: &Half<'_>, policy: Policy) -> bool {
         let in_the_way = policy == Policy::Plain
             || !self.wish.mode.goes_with(ahead.wish.mode) && self.wish.scope.meets(ahead.wish.scope);
@@ -84,7 +84,7 @@ impl Table {
         Ok(())
     }
 
-    /// Gives the granted mode up, lets those behind it go ahead, and waits on.
+    /// Demotes the lock to NL, serves the requests that this unblocks, and retries the conversion.
     fn demote(&mut self, resource: u32, lock: u32, wish: &Wish, effects: &mut Vec<Effect>) {
         let scope = self.locks[lock].scope;
         self.set_granted(resource, lock, Mode::NL, scope);
@@ -99,8 +99,8 @@ impl Table {
         }
     }
 
-    /// True if the conversion would wait for one that waits for it. Two are enough to look at: of a longer circle in one
-    /// queue one would wait for another one behind it, and that one waits for all ahead of it.
+    /// True if the conversion would wait for one that waits for it. Checking pairs suffices: in a longer cycle within one queue,
+    /// some conversion waits for one behind it, which in turn waits for all ahead of it.
     fn would_deadlock(&self, resource: u32, lock: u32, wish: &Wish) -> bool {
         let held = &self.resources[resource];
         let mine = Half { lock: &self.locks[lock], wish };

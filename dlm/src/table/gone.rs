@@ -1,7 +1,7 @@
-//! Owners that are gone: what goes with them, what stays, and what it does to the value block.
+//! Purging the locks of departed owners, and the effect on the value block.
 //!
 //! ```text
-//!                        holder gone        node DOWN                      node FENCED, or lease over
+//!                        owner exits        node DOWN                      node FENCED, or lease expired
 //!  waiting               purged             purged                         purged
 //!  converting            conversion ends, then as granted
 //!  granted               purged             purged                         purged
@@ -10,7 +10,7 @@
 //!  value, from PW or EX  not valid          not valid                      not valid
 //! ```
 //!
-//! Invariant: nothing is granted before everything that goes has gone.
+//! Invariant: nothing is granted until all affected locks are purged.
 
 use super::Table;
 use super::timers::Timer;
@@ -30,7 +30,7 @@ impl Table {
             }
         };
         match gone {
-            // What is held over ends by time or a fence only.
+            // Only lease expiry or fencing ends a held-over lock.
             Gone::Holder(_) => {
                 locks.retain(|lock| !self.locks[*lock].orphan && !self.locks[*lock].held_over);
             }
@@ -44,7 +44,7 @@ impl Table {
             self.lose(lock, gone, effects);
         }
         for (resource, id) in touched {
-            // One that was only there for another's sake has gone with that one.
+            // A parent resource may already have been dropped with its last child.
             if self.resources.find(id).is_none() {
                 continue;
             }
@@ -53,7 +53,7 @@ impl Table {
         }
     }
 
-    /// What becomes of one lock.
+    /// Purges one lock, or keeps it as an orphan or held over.
     fn lose(&mut self, lock: u32, gone: Gone, effects: &mut Vec<Effect>) {
         let Some(mode) = self.locks[lock].granted else { return self.purge(lock, effects) };
         let lasting = self.locks[lock].lasting;
@@ -79,7 +79,7 @@ impl Table {
         self.timers.insert((until, Timer::HeldOver(self.locks.id(lock))));
     }
 
-    /// Ends what a lock that stays has been waiting for; nobody is left to be answered.
+    /// Ends the pending conversion of a lock that outlives its owner. No owner is left to receive a refusal.
     fn end_conversion(&mut self, lock: u32, effects: &mut Vec<Effect>) {
         let Some(pending) = self.locks[lock].pending else { return };
         self.fall_back(self.locks[lock].resource, lock);
@@ -87,7 +87,7 @@ impl Table {
         effects.push(Effect::Purged { lock: id, owner, tag: Some(pending.wish.tag) });
     }
 
-    /// Takes a lock away. The caller serves the resource afterwards.
+    /// Removes a lock. The caller serves the resource afterwards.
     pub(super) fn purge(&mut self, lock: u32, effects: &mut Vec<Effect>) {
         self.note_loss(lock);
         let (id, owner, resource) = (self.id(lock), self.locks[lock].owner, self.locks[lock].resource);
@@ -96,7 +96,8 @@ impl Table {
         effects.push(Effect::Purged { lock: id, owner, tag });
     }
 
-    /// A holder that may have been changing what the value tells of is gone: whoever comes next must know.
+    /// Invalidates the value block if the lock was PW or EX, since its owner may have been changing the data that the value
+    /// describes.
     fn note_loss(&mut self, lock: u32) {
         let lost = &self.locks[lock];
         if lost.held_over || !lost.granted.is_some_and(|mode| mode.writes_value()) {

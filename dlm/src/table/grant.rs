@@ -1,6 +1,6 @@
-//! Granting: when a wish may have its mode, and what changes when it has.
+//! Granting: when a request can be granted, and the bookkeeping that follows.
 //!
-//! Invariant: counts, trees and queues of a resource change together, here only.
+//! Invariant: a resource's mode counts, interval trees and queues change together, and only here.
 
 use super::Table;
 use super::timers::Timer;
@@ -14,7 +14,7 @@ use crate::resource::{Resource, Value};
 use crate::slab::NONE;
 
 impl Table {
-    /// The mode in which a wish that has just come may be granted now; `None`: it must wait.
+    /// The mode in which a new request or conversion can be granted immediately; `None` if it must wait.
     pub(super) fn mode_at_once(&self, resource: u32, lock: u32, wish: &Wish) -> Option<Mode> {
         let passes = if wish.flags.has_any(Flags::NOORDER | Flags::EXPEDITE) {
             true
@@ -30,7 +30,7 @@ impl Table {
         if passes { self.free_mode(resource, lock, wish) } else { None }
     }
 
-    /// True if somebody in that queue is in the way of a newcomer.
+    /// True if a request in the given queue must be served before this new one.
     fn is_behind(&self, resource: u32, state: State, wish: &Wish) -> bool {
         let held = &self.resources[resource];
         let queue = if state == State::Converting { held.converting } else { held.waiting };
@@ -53,7 +53,7 @@ impl Table {
         }
     }
 
-    /// The wish's mode, or the other one that will do, if no granted lock is in its way.
+    /// The requested mode, or else the alternate mode, if no granted lock conflicts with it.
     pub(super) fn free_mode(&self, resource: u32, lock: u32, wish: &Wish) -> Option<Mode> {
         if wish.flags.has(Flags::AWAIT) {
             return None;
@@ -68,12 +68,13 @@ impl Table {
         } else {
             return None;
         };
-        // A conversion never ends with less than it had: that could write the value block, long after its caller gave the value.
+        // The alternate mode must not be a down-conversion, which could write the value block long after the caller supplied the
+        // value.
         let gains = self.locks[lock].granted.is_none_or(|granted| !granted.covers(other));
         (gains && self.is_free(resource, lock, other, wish.scope)).then_some(other)
     }
 
-    /// True if no granted lock besides `lock` is in the way of this mode on this scope.
+    /// True if no granted lock other than `lock` conflicts with this mode and scope.
     pub(super) fn is_free(&self, resource: u32, lock: u32, mode: Mode, scope: Scope) -> bool {
         let held = &self.resources[resource];
         let conflicts = mode.conflicts();
@@ -93,7 +94,7 @@ impl Table {
         !held.granted.iter(&self.locks).chain(held.converting.iter(&self.locks)).any(in_the_way)
     }
 
-    /// Grants. `value`: what the value block becomes, if this conversion writes it.
+    /// Grants a request in `mode`. `value` is the new value block, if this conversion writes it.
     pub(super) fn grant(
         &mut self,
         resource: u32,
@@ -129,7 +130,7 @@ impl Table {
         self.call_new_holder(resource, lock, effects);
     }
 
-    /// Somebody else has decided that a wish is granted.
+    /// Grants an AWAIT request, as its master decided.
     pub(super) fn allow(
         &mut self,
         id: LockId,
@@ -146,7 +147,7 @@ impl Table {
         self.grant(resource, lock, &Wish { scope, ..wish }, mode, None, effects);
     }
 
-    /// What a new lock gets: for a range as much of the desired one as nobody else cares for.
+    /// The scope of a new lock. An extent grows within the desired range, up to the nearest conflicting lock or request.
     fn granted_scope(&self, resource: u32, mode: Mode, scope: Scope) -> Scope {
         match (scope, &self.resources[resource].extents) {
             (Scope::Extent { span, desired }, Some(extents)) => {
@@ -165,7 +166,7 @@ impl Table {
         }
     }
 
-    /// A new token, and the word to the owner.
+    /// Issues a fencing token and emits `Granted`.
     pub(super) fn tell_grant(
         &mut self,
         index: u32,
@@ -199,7 +200,7 @@ impl Table {
         }
     }
 
-    /// Gives a lock another granted mode and scope in the books.
+    /// Sets a lock's granted mode and scope, and updates the mode counts and interval trees.
     pub(super) fn set_granted(&mut self, resource: u32, lock: u32, mode: Mode, scope: Scope) {
         self.take_granted(resource, lock);
         let (held, changed) = (&mut self.resources[resource], &mut self.locks[lock]);
@@ -211,7 +212,7 @@ impl Table {
         }
     }
 
-    /// Takes a lock's granted mode, if it has one, out of the books.
+    /// Clears a lock's granted mode, if any, and updates the mode counts and interval trees.
     pub(super) fn take_granted(&mut self, resource: u32, lock: u32) {
         let (held, changed) = (&mut self.resources[resource], &mut self.locks[lock]);
         let Some(mode) = changed.granted.take() else { return };
@@ -221,7 +222,7 @@ impl Table {
         }
     }
 
-    /// Puts a wish into the queue where it belongs.
+    /// Adds a request to the converting or the waiting queue.
     pub(super) fn enqueue(&mut self, resource: u32, lock: u32, wish: &Wish) {
         self.last_wait += 1;
         let number = self.last_wait;
@@ -249,7 +250,7 @@ impl Table {
         }
     }
 
-    /// Takes a lock's wish out of its queue; the lock is in no queue then.
+    /// Removes a lock's pending request. The lock is then in no queue.
     pub(super) fn dequeue(&mut self, resource: u32, lock: u32) {
         let id = self.locks.id(lock);
         let Some(Pending { wish, .. }) = self.locks[lock].pending.take() else { return };

@@ -1,6 +1,6 @@
-//! Resources by name: found, made, dropped.
+//! Lookup, creation and removal of resources by name.
 //!
-//! Invariant: `names` holds exactly the resources of the slab, by (lockspace, parent, name).
+//! Invariant: `names` indexes exactly the resources of the slab, by (lockspace, parent, name).
 
 use super::Table;
 use super::timers::Timer;
@@ -14,11 +14,11 @@ use crate::resource::{Counts, Resource, Value};
 use crate::slab::NONE;
 use std::hash::BuildHasher;
 
-/// Where a name is looked for.
+/// A resource's full name within a table.
 #[derive(Clone, Copy)]
 pub struct Place {
     pub lockspace: Lockspace,
-    /// The resource above it, or `NONE`.
+    /// The parent resource, or `NONE`.
     pub parent: u32,
     pub name: Name,
 }
@@ -38,12 +38,11 @@ impl Table {
         self.names.find(hash, same).copied()
     }
 
-    /// The resource at `place`.
     pub(super) fn find_resource(&self, place: &Place) -> Option<u32> {
         self.find_by_hash(self.place_hash(place), place)
     }
 
-    /// The resource at `place`, made with this policy if it is not there; `None` if there are too many.
+    /// Finds a resource, or creates it with `policy`. Returns `None` at the resource limit.
     pub(super) fn resource(&mut self, place: &Place, policy: Policy) -> Option<u32> {
         let hash = self.place_hash(place);
         if let Some(found) = self.find_by_hash(hash, place) {
@@ -117,7 +116,7 @@ impl Table {
         }
     }
 
-    /// A value is known again: the resource need not stay to tell of the loss of an earlier one.
+    /// The value block is valid again, so an empty resource no longer has to be kept to report it.
     pub(super) fn forget_loss(&mut self, index: u32) {
         if let Some(until) = self.resources[index].loss_until.take() {
             self.timers.remove(&(until, Timer::Loss(self.resources.id(index))));
@@ -131,7 +130,7 @@ impl Table {
         }
     }
 
-    /// Drops `index` if nothing keeps it, and then what was above it for its sake alone.
+    /// Drops a resource that has no locks, children or invalid value to report, then likewise its ancestors.
     pub(super) fn drop_if_idle(&mut self, mut index: u32) {
         while index != NONE {
             let resource = &self.resources[index];

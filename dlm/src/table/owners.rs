@@ -1,6 +1,6 @@
-//! Owners: how many locks each has, and which.
+//! The index of locks by owner.
 //!
-//! Invariant: an owner is here exactly while it has a lock.
+//! Invariant: an owner has an entry exactly while it has a lock.
 
 use super::Table;
 use crate::event::Owner;
@@ -8,7 +8,7 @@ use crate::queue::{Chain, OWNED};
 use base::NodeId;
 use std::hash::BuildHasher;
 
-/// What one owner has.
+/// The locks of one owner.
 #[derive(Clone, Debug)]
 pub struct Possessions {
     pub owner: Owner,
@@ -20,7 +20,7 @@ impl Table {
         self.hasher.hash_one(owner)
     }
 
-    /// The place of `owner`, if it has a lock.
+    /// The slot of `owner`, if it has a lock.
     pub(super) fn owner_slot(&self, owner: Owner) -> Option<u32> {
         let same = |slot: &u32| self.owners[*slot].owner == owner;
         self.owner_names.find(self.owner_hash(owner), same).copied()
@@ -31,7 +31,7 @@ impl Table {
         self.owner_slot(owner).map_or(0, |slot| self.owners[slot].locks.len())
     }
 
-    /// Makes `lock` one of its owner's, whose place is `slot`, if he has one.
+    /// Adds `lock` to its owner's list. `slot` is the owner's slot, if it has one.
     pub(super) fn own(&mut self, lock: u32, slot: Option<u32>) {
         let owner = self.locks[lock].owner;
         let slot = slot.unwrap_or_else(|| {
@@ -45,7 +45,7 @@ impl Table {
         self.owners[slot].locks.push_back(&mut self.locks, lock);
     }
 
-    /// Makes `lock` nobody's.
+    /// Removes `lock` from its owner's list.
     pub(super) fn disown(&mut self, lock: u32) {
         let slot = self.locks[lock].owner_slot;
         let possessions = &mut self.owners[slot];

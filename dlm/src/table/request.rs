@@ -1,6 +1,6 @@
-//! New locks, and orphans that are adopted.
+//! Requests for new locks, and adoption of orphans.
 //!
-//! Invariant: a request that is refused leaves nothing behind.
+//! Invariant: a refused request leaves no state behind.
 
 use super::Table;
 use super::names::Place;
@@ -20,7 +20,7 @@ impl Table {
         }
     }
 
-    /// A lock that is held already: it does not wait, reads nothing, and knows its value better than the table, if it does.
+    /// Reclaims a lock. It neither waits nor reads the value block, and a value that it supplies replaces the table's.
     pub(super) fn declare(&mut self, declare: &Declare, effects: &mut Vec<Effect>) {
         self.lift(declare.token);
         let lasting = Flags(declare.request.flags.0 & LASTING.0);
@@ -64,7 +64,7 @@ impl Table {
         outcome
     }
 
-    /// Puts a wish that cannot be granted into its queue, or says why it does not wait.
+    /// Queues a request that cannot be granted now, or returns why it may not wait.
     pub(super) fn wait(
         &mut self,
         resource: u32,
@@ -91,7 +91,7 @@ impl Table {
         Ok(())
     }
 
-    /// The lock of a request, in no queue yet.
+    /// Creates the lock of a request, in no queue yet.
     fn enter(&mut self, request: &Request, owner: Option<u32>, resource: u32) -> u32 {
         let lock = self.locks.insert(Lock {
             owner: request.owner,
@@ -120,7 +120,7 @@ impl Table {
         lock
     }
 
-    /// Takes a lock that is in no queue out of the table.
+    /// Removes a lock that is in no queue from the table.
     pub(super) fn forget(&mut self, lock: u32) {
         self.disown(lock);
         let parent = self.locks[lock].parent;
@@ -154,7 +154,7 @@ impl Table {
         self.own(lock, owner);
         let status = self.status(resource, lock);
         self.tell_grant(lock, request.tag, status, None, effects);
-        // Who waits for the orphan has called nobody who could hear it.
+        // Callbacks sent while the lock was an orphan had no receiver.
         self.call_new_holder(resource, lock, effects);
         Ok(())
     }

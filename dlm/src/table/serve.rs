@@ -1,11 +1,11 @@
-//! Serving the queues of a resource after something was given up: conversions first, then new requests, each first come first served.
+//! Serves a resource's queues after a release: conversions first, then new requests, each in FIFO order.
 //!
 //! ```text
-//!  converting:  A  B  C       the first that is not free stops those behind it: all of them (PLAIN), those in whose way it is (others)
-//!  waiting:     D  E  F       only those in whose way nothing that still converts is
+//!  converting:  A  B  C       the first blocked request stops those behind it: all (PLAIN), or the conflicting ones (IBITS, EXTENT)
+//!  waiting:     D  E  F       only requests that no remaining conversion stops
 //! ```
 //!
-//! Invariant: afterwards nobody waits who could be granted by the rules of order.
+//! Invariant: afterwards no request waits that the ordering rules allow to be granted.
 
 use super::Table;
 use crate::event::Effect;
@@ -16,12 +16,12 @@ use crate::mode::{Mode, ModeSet};
 use crate::policy::{Policy, Scope, Span};
 use crate::queue::{Chain, QUEUE};
 
-/// What those ahead, still waiting, want: PLAIN and IBITS.
+/// A summary of the blocked requests passed so far, for PLAIN and IBITS.
 #[derive(Default)]
 struct Ahead {
     bits: [u64; 6],
     any: bool,
-    /// Conversions that others pass: they stop new requests only.
+    /// YIELD conversions, which stop only new requests.
     yielding: Vec<Wish>,
 }
 
@@ -44,7 +44,7 @@ impl Ahead {
 }
 
 impl Table {
-    /// Grants what can be granted. `freed`: what was given up or is no longer waited for; `None`: perhaps everything.
+    /// Grants every grantable request. `freed` is the scope that was released or is no longer requested; `None` means any.
     pub(super) fn serve(&mut self, resource: u32, freed: Option<Scope>, effects: &mut Vec<Effect>) {
         if !self.resources[resource].has_pending() {
             return;
@@ -69,7 +69,7 @@ impl Table {
         self.serve_queue(resource, State::Waiting, &mut ahead, effects);
     }
 
-    /// One queue, from its head on. True if a conversion gave something up, so that those ahead must be looked at again.
+    /// Serves one queue from its head. Returns true if a conversion gave up access, so that the queue must be rescanned.
     fn serve_queue(
         &mut self,
         resource: u32,
@@ -96,7 +96,7 @@ impl Table {
         false
     }
 
-    /// Grants one of a queue. True if its lock gave something up for it.
+    /// Grants a queued request. Returns true if the new mode does not cover the old one.
     fn grant_waiting(
         &mut self,
         resource: u32,
@@ -110,8 +110,8 @@ impl Table {
         old.is_some_and(|old| !mode.covers(old))
     }
 
-    /// Ranges: only those that meet what was freed can have become grantable. What must be looked at besides: what a conversion gave
-    /// up, or where one less is ahead of those who would take another mode beside it.
+    /// Serves extent requests; only those that overlap `freed` can have become grantable. Returns a further range to rescan, if a
+    /// conversion gave up access or a grant may have unblocked a request with an alternate mode.
     fn serve_ranges(&mut self, resource: u32, freed: Span, effects: &mut Vec<Effect>) -> Option<Span> {
         let mut candidates = Vec::new();
         self.resources[resource].extents.as_ref()?.any(
@@ -138,18 +138,18 @@ impl Table {
         None
     }
 
-    /// Smaller is served earlier.
+    /// The sort key of queue order; smaller is served first.
     fn rank(&self, lock: u32) -> (bool, i64) {
         let lock = &self.locks[lock];
         (lock.state == State::Waiting, lock.pending.map_or(0, |pending| pending.place))
     }
 
-    /// True if other conversions pass it.
+    /// True if other conversions may overtake this lock's (YIELD).
     fn yields(&self, lock: u32) -> bool {
         self.locks[lock].pending.is_some_and(|pending| pending.wish.flags.has(Flags::YIELD))
     }
 
-    /// True if somebody ahead who still waits is in the way.
+    /// True if a conflicting request is still queued ahead.
     fn is_stopped(&self, resource: u32, rank: (bool, i64), wish: &Wish) -> bool {
         self.resources[resource].extents.as_ref().is_some_and(|extents| {
             extents.any(Interest::Wanted, wish.mode.conflicts(), wish.scope.span(), |other| {

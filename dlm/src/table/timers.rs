@@ -1,37 +1,37 @@
-//! What happens when time passes: waits end, held-over locks go, losses are forgotten.
+//! Timers of a table: request deadlines, held-over locks, and empty resources with an invalid value block.
 //!
-//! Invariant: a timer that outlives what it was for does nothing, because its id is stale.
+//! Invariant: a timer that outlives its lock or resource does nothing, because its id is stale.
 
 use super::Table;
 use crate::event::{Effect, Refusal};
 use base::Time;
 
-/// What is due at a time.
+/// A timer's kind, with the id of its lock or resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// A lock has waited long enough.
+    /// A lock's wait times out.
     Deadline(u64),
-    /// The lease of a lock's dead owner is over.
+    /// The lease of a held-over lock's node expires.
     HeldOver(u64),
-    /// A resource has told of its loss long enough.
+    /// A resource need no longer be kept to report its invalid value block.
     Loss(u64),
-    /// A wait has ended while nothing might be granted: those behind it have not been served.
+    /// A wait timed out while nothing could be granted, so the resource's queues still need serving.
     Unserved(u64),
 }
 
 impl Table {
-    /// When [`crate::Event::Tick`] has something to do.
+    /// When the next [`crate::Event::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Time> {
         self.timers.first().map(|(time, _)| *time)
     }
 
-    /// When the next wait ends, if nothing else ends it.
+    /// When the next wait times out.
     pub fn next_expiry(&self) -> Option<Time> {
         let is_wait = |timer: &Timer| matches!(timer, Timer::Deadline(_));
         self.timers.iter().find(|(_, timer)| is_wait(timer)).map(|(time, _)| *time)
     }
 
-    /// Waits end; whoever stood behind them is served by the next tick.
+    /// Times out the expired waits without granting. The next tick serves the requests behind them.
     pub(super) fn expire(&mut self, effects: &mut Vec<Effect>) {
         let due = self.timers.iter().take_while(|(due, _)| *due <= self.now);
         let is_wait = |timer: &&(Time, Timer)| matches!(timer.1, Timer::Deadline(_));

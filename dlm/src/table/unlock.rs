@@ -1,4 +1,4 @@
-//! Unlocking, cancelling, and the end of what waits.
+//! Unlocking, cancelling and aborting waits.
 
 use super::Table;
 use crate::event::{Effect, LockId, Owner, Refusal, Unlock};
@@ -52,7 +52,7 @@ impl Table {
         Ok(index)
     }
 
-    /// Takes a lock out of its resource and the table. Whoever waited for it is not served yet.
+    /// Removes a lock from its resource and the table. The caller serves the queues afterwards.
     pub(super) fn remove(&mut self, resource: u32, lock: u32) {
         match self.locks[lock].pending {
             Some(_) => self.dequeue(resource, lock),
@@ -87,7 +87,7 @@ impl Table {
         }
     }
 
-    /// Ends a wait, and serves those behind it.
+    /// Refuses a wait and serves the requests behind it.
     pub(super) fn give_up(&mut self, lock: u32, why: Refusal, effects: &mut Vec<Effect>) {
         let resource = self.locks[lock].resource;
         let Some(scope) = self.end_wait(lock, why, effects) else { return };
@@ -95,7 +95,8 @@ impl Table {
         self.drop_if_idle(resource);
     }
 
-    /// Ends a wait: a request goes, a conversion falls back to what it has. What it wanted, if it did wait; the caller serves the resource.
+    /// Refuses a wait: a new lock is removed, and a conversion keeps its granted mode. Returns the requested scope if the lock
+    /// was waiting. The caller serves the resource.
     pub(super) fn end_wait(&mut self, lock: u32, why: Refusal, effects: &mut Vec<Effect>) -> Option<Scope> {
         let pending = self.locks[lock].pending?;
         let (resource, owner, id) = (self.locks[lock].resource, self.locks[lock].owner, self.id(lock));
@@ -109,7 +110,7 @@ impl Table {
         Some(pending.wish.scope)
     }
 
-    /// A converting lock has its old mode again and wants no other.
+    /// Returns a converting lock to the granted queue in its old mode.
     pub(super) fn fall_back(&mut self, resource: u32, lock: u32) {
         self.dequeue(resource, lock);
         self.locks[lock].state = State::Granted;

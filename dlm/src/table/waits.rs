@@ -1,7 +1,7 @@
-//! Looking at a table: its locks, and who waits for whom.
+//! Read-only queries of a table: its locks and its wait-for edges.
 //!
-//! Invariant: an edge names its wait and what holds it up by numbers that are never used again, so an edge that is seen twice has been there
-//! all the time between.
+//! Invariant: an edge identifies its wait and its blocker by ids that are never reused, so an edge seen twice existed all the
+//! time between.
 
 use super::Table;
 use crate::event::{Actor, LockId, Lockspace, Owner, Transaction};
@@ -12,98 +12,98 @@ use crate::name::Name;
 use crate::policy::{Policy, Scope};
 use base::Time;
 
-/// A lock, for lists and tests.
+/// A snapshot of one lock, for listings and tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockInfo {
-    /// The lock.
+    /// The lock's id.
     pub lock: LockId,
-    /// Whose.
+    /// The lock's owner.
     pub owner: Owner,
-    /// Where its resource, or that resource's root, is.
+    /// The resource's lockspace.
     pub lockspace: Lockspace,
-    /// Its resource's name.
+    /// The resource's name.
     pub name: Name,
-    /// In which queue it is.
+    /// The queue that the lock is in.
     pub state: State,
-    /// What it has.
+    /// The granted mode.
     pub granted: Option<Mode>,
-    /// What it waits for.
+    /// The requested mode, while the lock waits or converts.
     pub wanted: Option<Mode>,
-    /// About what.
+    /// The granted scope, or the required one while the lock waits.
     pub scope: Scope,
-    /// Its last grant's token.
+    /// The fencing token of the last grant.
     pub token: u64,
-    /// Its owner's node is DOWN and perhaps not harmless yet.
+    /// Retained because its node is DOWN and may still access storage.
     pub held_over: bool,
-    /// Its owner is gone and nobody has adopted it.
+    /// The owner has exited and the lock has not been adopted.
     pub orphan: bool,
 }
 
-/// What makes somebody wait: it ends with this.
+/// The grant or the earlier wait that blocks a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Held {
-    /// This grant of a lock.
+    /// A conflicting grant.
     Grant {
-        /// The lock.
+        /// The blocking lock.
         lock: LockId,
-        /// The grant's token.
+        /// The grant's fencing token.
         token: u64,
     },
-    /// A wait that is ahead in the queue.
+    /// The sequence number of a wait that is ahead in the queue.
     Wait(u64),
 }
 
-/// Somebody waits for somebody.
+/// An edge of the wait-for graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Edge {
-    /// Who waits.
+    /// The waiting actor.
     pub waiter: Actor,
-    /// With which lock.
+    /// The waiting lock.
     pub lock: LockId,
-    /// The number of the wait: unlike that of every other wait of this table.
+    /// The wait's sequence number, unique in its table.
     pub wait: u64,
-    /// For whom.
+    /// The blocking actor.
     pub blocker: Actor,
-    /// And until what ends.
+    /// The blocker's grant or wait.
     pub held: Held,
 }
 
-/// A wait that would end if one lock were not there.
+/// A wait that is blocked by one lock only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldUp {
     /// The lock that waits.
     pub lock: LockId,
-    /// The wait's number.
+    /// The wait's sequence number.
     pub wait: u64,
-    /// What it waits for.
+    /// The requested mode.
     pub mode: Mode,
-    /// True if it converts.
+    /// True for a conversion.
     pub converts: bool,
 }
 
 impl Table {
-    /// Where a lock's resource is, and its name.
+    /// The lockspace and name of a lock's resource.
     pub fn place_of(&self, lock: LockId) -> Option<(Lockspace, Name)> {
         let resource = &self.resources[self.locks[self.locks.find(lock.0)?].resource];
         Some((resource.lockspace, resource.name))
     }
 
-    /// Whose a lock is.
+    /// The owner of a lock.
     pub fn owner_of(&self, lock: LockId) -> Option<Owner> {
         Some(self.locks[self.locks.find(lock.0)?].owner)
     }
 
-    /// On whose behalf a lock was asked for.
+    /// The transaction of a lock.
     pub fn transaction_of(&self, lock: LockId) -> Option<Transaction> {
         Some(self.locks[self.locks.find(lock.0)?].transaction)
     }
 
-    /// What a lock is about.
+    /// The scope of a lock.
     pub fn scope_of(&self, lock: LockId) -> Option<Scope> {
         Some(self.locks[self.locks.find(lock.0)?].scope)
     }
 
-    /// The first wait on the resource of `lock` that no granted lock but this one forbids.
+    /// The first wait on the resource of `lock` that only `lock` blocks.
     pub fn held_up_by(&self, lock: LockId) -> Option<HeldUp> {
         let index = self.locks.find(lock.0)?;
         let resource = self.locks[index].resource;
@@ -139,7 +139,7 @@ impl Table {
         None
     }
 
-    /// The weakest mode that covers what everybody but `lock` has on its resource; `None` if nobody has anything.
+    /// The weakest mode that covers all other granted locks on the resource of `lock`; `None` if there are none.
     pub fn joined_besides(&self, lock: LockId) -> Option<Mode> {
         let index = self.locks.find(lock.0)?;
         let held = &self.resources[self.locks[index].resource];
@@ -148,19 +148,19 @@ impl Table {
         modes.reduce(Mode::join)
     }
 
-    /// True if anybody on the resource of `lock` may write its value.
+    /// True if any lock on the resource of `lock` is granted in PW or EX.
     pub fn has_writer(&self, lock: LockId) -> bool {
         let index = self.locks.find(lock.0);
         let modes = index.map(|index| self.resources[self.locks[index].resource].granted_count.modes());
         modes.is_some_and(|modes| modes.has(Mode::PW) || modes.has(Mode::EX))
     }
 
-    /// The number of the last wait of this table.
+    /// The sequence number of this table's latest wait.
     pub fn last_wait(&self) -> u64 {
         self.last_wait
     }
 
-    /// The last wait on the resource of `lock` that will read the value in a mode beside which others may write it.
+    /// The latest wait on the resource of `lock` that will read the value block in NL or CR, beside a possible writer.
     pub fn last_read_wait(&self, lock: LockId) -> Option<u64> {
         let held = &self.resources[self.locks[self.locks.find(lock.0)?].resource];
         let waits = held.converting.iter(&self.locks).chain(held.waiting.iter(&self.locks));
@@ -169,19 +169,19 @@ impl Table {
         reads.map(|pending| pending.number).max()
     }
 
-    /// True if somebody waits for `mode` on the resource of `lock`.
+    /// True if a request for `mode` is queued on the resource of `lock`.
     pub fn is_wanted(&self, lock: LockId, mode: Mode) -> bool {
         let index = self.locks.find(lock.0);
         index.is_some_and(|index| self.resources[self.locks[index].resource].wanted_count.modes().has(mode))
     }
 
-    /// True if somebody waits or converts on the resource of `lock`.
+    /// True if any lock is waiting or converting on the resource of `lock`.
     pub fn has_pending(&self, lock: LockId) -> bool {
         let index = self.locks.find(lock.0);
         index.is_some_and(|index| self.resources[self.locks[index].resource].has_pending())
     }
 
-    /// True if nobody but `lock` has or wants anything on its resource.
+    /// True if `lock` is the only lock on its resource.
     pub fn is_alone(&self, lock: LockId) -> bool {
         self.locks.find(lock.0).is_some_and(|index| {
             let held = &self.resources[self.locks[index].resource];
@@ -209,8 +209,7 @@ impl Table {
         })
     }
 
-    /// Who waits for whom, of the waits that began before `since_before`. Waits and holders that asked to be left out (NODLCKWT, NODLCKBLK)
-    /// are.
+    /// The edges of the waits that began before `since_before`, excluding NODLCKWT waits and NODLCKBLK holders.
     pub fn edges(&self, since_before: Time) -> Vec<Edge> {
         let mut edges = Vec::new();
         for (index, lock) in self.locks.iter() {
@@ -223,7 +222,7 @@ impl Table {
         edges
     }
 
-    /// Whom one lock waits for; `all`: even if it asked to be left out.
+    /// The edges of one lock's wait. `all` includes a NODLCKWT or AWAIT wait.
     pub fn edges_of_lock(&self, lock: LockId, all: bool) -> Vec<Edge> {
         let mut edges = Vec::new();
         let Some(index) = self.locks.find(lock.0) else { return edges };
@@ -235,22 +234,22 @@ impl Table {
         edges
     }
 
-    /// Since when a lock has waited; `None`: it does not.
+    /// When a lock began to wait; `None` if it is not waiting.
     pub fn waits_since(&self, lock: LockId) -> Option<Time> {
         self.locks[self.locks.find(lock.0)?].pending.map(|pending| pending.since)
     }
 
-    /// Who acts through a lock.
+    /// A lock's vertex in the wait-for graph.
     pub fn actor_of(&self, lock: LockId) -> Option<Actor> {
         Some(self.locks[self.locks.find(lock.0)?].actor())
     }
 
-    /// The mode that a lock has.
+    /// The granted mode of a lock.
     pub fn mode_of(&self, lock: LockId) -> Option<Mode> {
         self.locks[self.locks.find(lock.0)?].granted
     }
 
-    /// Whose grants besides `lock`'s on its resource forbid `mode`: without those who asked to be left out.
+    /// The other grants on the resource of `lock` that conflict with `mode`, excluding NODLCKBLK holders.
     pub fn in_the_way(&self, lock: LockId, mode: Mode) -> Vec<(Actor, Held)> {
         let Some(index) = self.locks.find(lock.0) else { return Vec::new() };
         let held = &self.resources[self.locks[index].resource];

@@ -1,18 +1,18 @@
-//! The records that carry lists: recoveries and moves of trees.
+//! The records that carry lists, for recovery, remastering and reclaims.
 //!
 //! ```text
-//!  15 Report      floor, masters, handed (key, u32, era: 0 lives), copies, scoped copies, declared copies     no name; flags 1 more
-//!  16 Recovered   trees (key, lock), placed                                    no name; flags 1 done
-//!  31 Tree        floor, tokens (u32, copy), scoped (u32, scoped copy), nodes (u32), name      flags 1 more
-//!  32 Moved       tokens (key, lock), placed, name                             flags 1 more
-//!  33 Declared    node (u32), life, copies                                     no name
-//!  34 Restored    restored                                                     no name
+//!  15 Report      floor, masters, transfers (key, u32, era: 0 if live), reports, scoped reports, reclaims     no name; flag 1 more
+//!  16 Recovered   trees (key, lock), placements                                     no name; flag 1 done
+//!  31 Tree        floor, (u32, report)s, (u32, scoped report)s, nodes (u32), name   flag 1 more
+//!  32 Moved       cached locks (key, lock), placements, name                        flag 1 more
+//!  33 Declared    node (u32), incarnation, reports                                  no name
+//!  34 Restored    results                                                           no name
 //!
-//!  a list is a count (u32) and so many; a key in it: | lockspace | length | name | [below] |
-//!  copy           key | mode | flags | [value]                  flags 1 value, 2 the value is valid
-//!  scoped copy    key | lock | holder | transaction | mode | scope | wanted (255: none) | flags | [value]
-//!  placed         key | lock | lock at the master | mode
-//!  restored       key | lock (0: lost) | flags | [value]
+//!  a list is a count (u32) and its entries; a key in a list: | lockspace | length | name | [path digest] |
+//!  report, reclaim  key | mode | flags | [value]                  flags 1 value, 2 the value is valid
+//!  scoped report    key | lock | holder | transaction | mode | scope | wanted (255: none) | flags | [value]
+//!  placement        key | lock | lock at the master | mode
+//!  result           key | lock (0: lost) | flags | [value]
 //! ```
 
 use super::reader::{Reader, mode};
@@ -33,7 +33,7 @@ pub const RESTORED: u8 = 34;
 
 pub const MORE: u8 = 1;
 const NO_MODE: u8 = 255;
-/// No lock of a table has it.
+/// No table issues this lock id.
 const NO_LOCK: LockId = LockId(0);
 
 pub fn put_report(writer: &mut Writer<'_>, report: &Report) {
@@ -76,7 +76,7 @@ pub fn put_moved(
     writer.head(MOVED, flags, None, Some(key)).list(tokens, put_place).list(scoped, put_placed).name(key);
 }
 
-/// What a tree that goes to another master carries along.
+/// The borrowed fields of a `Tree` message.
 pub struct Freight<'a> {
     pub key: &'a Key,
     pub tokens: &'a [(NodeId, Copy)],
@@ -117,7 +117,7 @@ fn put_placed(writer: &mut Writer<'_>, placed: &Placed) {
     writer.listed(&placed.key).u64(placed.lock.0).u64(placed.at_master.0).u8(placed.mode as u8);
 }
 
-/// A list and its count.
+/// Reads a count and that many entries.
 fn all<'a, T>(
     reader: &mut Reader<'a>,
     one: impl Fn(&mut Reader<'a>) -> Result<T, Error>,

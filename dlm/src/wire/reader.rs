@@ -1,6 +1,6 @@
-//! Takes numbers, names and modes off the front of a slice.
+//! Decodes integers, names and modes from the front of a slice.
 //!
-//! Invariant: it never reads past the end, and what it gives is within the limits.
+//! Invariant: it never reads past the end, and its results are within their limits.
 
 use super::writer::{BELOW, VALID, VALUE};
 use crate::error::Error;
@@ -11,7 +11,7 @@ use crate::name::Name;
 use crate::policy::{Scope, Span};
 use crate::resource::Value;
 
-/// The bytes that are left.
+/// A cursor over the undecoded bytes.
 pub struct Reader<'a> {
     bytes: &'a [u8],
 }
@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
         self.array()
     }
 
-    /// The name of this length, and where below it if its highest bit is set.
+    /// Reads a name of `length` bytes, then a path digest if the top bit of `length` is set.
     pub fn key(&mut self, lockspace: u32, length: u8) -> Result<Key, Error> {
         let (name, rest) = self
             .bytes
@@ -67,18 +67,17 @@ impl<'a> Reader<'a> {
         Ok(Key { lockspace: Lockspace(lockspace), name, branch })
     }
 
-    /// A key with its lockspace and length before it.
+    /// Reads a key in list form, preceded by its lockspace and length.
     pub fn listed(&mut self) -> Result<Key, Error> {
         let (lockspace, length) = (self.u32()?, self.u8()?);
         self.key(lockspace, length)
     }
 
-    /// A mode.
     pub fn mode(&mut self) -> Result<Mode, Error> {
         mode(self.u8()?)
     }
 
-    /// A scope, not empty.
+    /// Reads a scope and rejects an empty one.
     pub fn scope(&mut self) -> Result<Scope, Error> {
         let scope = match self.u8()? {
             0 => Scope::Plain,
@@ -92,7 +91,7 @@ impl<'a> Reader<'a> {
         if scope.is_sound() { Ok(scope) } else { Err(Error::Wire("empty scope")) }
     }
 
-    /// A value block, if there is one, with these flags.
+    /// Reads a value block if `flags` says that one is present.
     pub fn value(&mut self, flags: u8) -> Result<Value, Error> {
         if flags & VALUE == 0 {
             return Ok(Value::NEW);
@@ -100,7 +99,7 @@ impl<'a> Reader<'a> {
         Ok(Value { serial: self.u64()?, bytes: self.value_bytes()?, is_valid: flags & VALID != 0 })
     }
 
-    /// So many of them; room is made only for as many as the bytes that came can hold.
+    /// Reads `count` entries. Preallocates only as many as the remaining bytes could hold.
     pub fn list<T>(
         &mut self,
         count: u32,

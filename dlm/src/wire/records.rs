@@ -1,11 +1,11 @@
-//! One record a message.
+//! The encoding of each message as one record.
 //!
 //! ```text
 //!  0      1       2      3             4           8
 //!  | kind | flags | mode | name length | lockspace | by kind, in this order, then the name:
 //!
 //!   1 Lookup, 2 Ask       tag, [holds], [scoped]              flags 1 tries, 2 holds, 4 reads, 8 scoped
-//!   3 Forward             tag, [holds], [scoped], from (u32), life          flags as Ask
+//!   3 Forward             tag, [holds], [scoped], from (u32), incarnation          flags as Ask
 //!   4 Yours               floor
 //!   5 Queued              tag
 //!   6 Granted             tag, lock, token, [value], [scope]  flags 1 value, 2 the value is valid, 4 a scope
@@ -18,7 +18,7 @@
 //!  13 Release             floor
 //!  14 Released            -
 //!  15, 16, 31 to 34       lists: see bulk.rs
-//!  17 to 22               about deadlocks: see search.rs      no name
+//!  17 to 22               deadlock detection: see deadlock.rs no name
 //!  23 Fetch               lock, number
 //!  24 Fetched             number, [32 bytes]                  flags as Drop
 //!  25 Purge               [holder]                            no name; flags 1 of one holder
@@ -27,9 +27,9 @@
 //!  28 Took, 29 Confirmed, 30 Taken       -
 //!  35 Settled             -                                   no name
 //!
-//!  name           its bytes, and 32 more that say where below it if the highest bit of the length is set
+//!  name           its bytes, then a 32-byte path digest if the top bit of the length is set
 //!  scoped         lock, holder, transaction, flags (u32), scope
-//!  scope          0; 1, bits; 2, first, last, and the same desired
+//!  scope          0; 1, bits; 2, first, last, desired first, desired last
 //!  value          serial, 32 bytes
 //! ```
 
@@ -80,7 +80,7 @@ const BYTES_VALID: u8 = 4;
 const KEEPS_SCOPE: u8 = 8;
 const OF_ONE: u8 = 1;
 
-/// Refusals by their numbers; what a peer says in words of its own is told in ours.
+/// Refusals by wire code. A refusal's text is not sent, so a fixed local text replaces it.
 const REFUSALS: [Refusal; 11] = [
     Refusal::Again,
     Refusal::TimedOut,
@@ -95,7 +95,7 @@ const REFUSALS: [Refusal; 11] = [
     Refusal::Limit("of the master of the resource"),
 ];
 
-/// Only the kind of a refusal travels.
+/// The wire code of a refusal's variant.
 fn number(why: Refusal) -> u8 {
     let same = |known: &Refusal| std::mem::discriminant(known) == std::mem::discriminant(&why);
     REFUSALS.iter().position(same).unwrap_or_default() as u8
@@ -218,10 +218,10 @@ fn put_drop(writer: &mut Writer<'_>, drop: &Drop) {
     writer.name(&drop.key);
 }
 
-/// The next record.
+/// Decodes the next record.
 ///
 /// # Errors
-/// [`Error::Wire`], or that of a name.
+/// [`Error::Wire`] or [`Error::NameLength`].
 pub fn take(reader: &mut Reader<'_>) -> Result<Message, Error> {
     let (kind, flags, mode_number, length) = (reader.u8()?, reader.u8()?, reader.u8()?, reader.u8()?);
     let lockspace = reader.u32()?;

@@ -1,4 +1,4 @@
-//! The records about deadlocks.
+//! The records of deadlock detection.
 //!
 //! ```text
 //!  0      1         4      8
@@ -12,7 +12,7 @@
 //!  22 Victim             lock, wait
 //!
 //!  edge     waiter | lock | wait | blocker | held
-//!  waiter, blocker: 0 asker, 1 holder: node (u32), key as in a list; 2 owner: node (u32), holder; 3 transaction (u64)
+//!  waiter, blocker: 0 requester, 1 holder: node (u32), key as in a list; 2 owner: node (u32), holder; 3 transaction (u64)
 //!  held     0 grant: lock, token; 1 wait: its number
 //! ```
 
@@ -31,7 +31,7 @@ const CONFIRM: u8 = 20;
 const STILL_WAITS: u8 = 21;
 pub const VICTIM: u8 = 22;
 
-/// Adds the record of what is said.
+/// Appends the record of a deadlock message.
 pub fn put(writer: &mut Writer<'_>, said: &Search) {
     match said {
         Search::Wanted => {
@@ -70,10 +70,10 @@ fn put_actor(writer: &mut Writer<'_>, actor: &Actor) {
     };
 }
 
-/// What a record of this kind says.
+/// Decodes the body of a record of this kind.
 ///
 /// # Errors
-/// [`Error::Wire`], or that of a name.
+/// [`Error::Wire`] or [`Error::NameLength`].
 pub fn take(reader: &mut Reader<'_>, kind: u8) -> Result<Search, Error> {
     Ok(match kind {
         WANTED => Search::Wanted,

@@ -1,4 +1,4 @@
-//! The decoder against everything that there is and much that there is not.
+//! Round trips of every message, and the decoder on malformed input.
 
 use super::*;
 use crate::event::{Actor, LockId, Lockspace, Owner, Refusal, Transaction};
@@ -122,7 +122,7 @@ fn reports() -> impl Strategy<Value = Report> {
     )
 }
 
-/// What is said when a daemon follows another one.
+/// The messages of a daemon restart.
 fn restarts() -> impl Strategy<Value = Message> {
     let lock = option::of((1_u64..).prop_map(LockId));
     let restored = (keys(), lock, values()).prop_map(|(key, lock, value)| Restored { key, lock, value });
@@ -137,7 +137,7 @@ fn restarts() -> impl Strategy<Value = Message> {
     ]
 }
 
-/// What is said when a tree goes to another master.
+/// The messages of remastering.
 fn moves() -> impl Strategy<Value = Message> {
     let lists = (
         vec((nodes(), copies()), 0..4),
@@ -283,7 +283,7 @@ proptest! {
         let place = at.index(bytes.len());
         bytes[place] = byte;
         if let Ok(read) = messages(&bytes.clone().into()) {
-            // Whatever was read can be written.
+            // Any decoded message must encode without a panic.
             read.iter().for_each(|message| put(message, &mut Vec::new()));
         }
         bytes.truncate(cut.index(bytes.len()));
@@ -327,7 +327,7 @@ fn counts_that_no_bytes_stand_behind_cost_no_memory() {
     assert!(messages(&bytes.into()).is_err());
 }
 
-/// Lock managers of one version understand each other, whichever build they are of.
+/// Pins the encoding, so that all builds with one protocol version interoperate.
 #[test]
 fn another_wire_has_another_version() {
     let (mut runner, mut hash) = (TestRunner::deterministic(), Sha256::new());

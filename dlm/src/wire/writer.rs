@@ -1,18 +1,18 @@
-//! Adds numbers, names, modes and scopes to the end of a batch.
+//! Appends integers, names, modes and scopes to a batch.
 
 use crate::key::{Branch, Key};
 use crate::mode::Mode;
 use crate::policy::Scope;
 use crate::resource::Value;
 
-/// The bit in a name's length that says: where below it follows.
+/// The bit in a name's length that says that a path digest follows.
 pub const BELOW: u8 = 0x80;
-/// Flag of a value: it is there.
+/// Value flag: a value block is present.
 pub const VALUE: u8 = 1;
-/// Flag of a value: it is valid.
+/// Value flag: the value block is valid.
 pub const VALID: u8 = 2;
 
-/// The batch.
+/// Appends to a batch's buffer.
 pub struct Writer<'a> {
     out: &'a mut Vec<u8>,
 }
@@ -77,7 +77,7 @@ impl<'a> Writer<'a> {
         self
     }
 
-    /// The count of what follows, then each.
+    /// Writes a count and then each entry.
     pub fn list<T>(&mut self, all: &[T], one: impl Fn(&mut Self, &T)) -> &mut Self {
         self.u32(all.len() as u32);
         all.iter().for_each(|each| one(self, each));
@@ -90,7 +90,7 @@ fn length(key: &Key) -> u8 {
     key.name.as_bytes().len() as u8 | below
 }
 
-/// The flags of a value.
+/// The `VALUE` and `VALID` flags for a value block.
 pub fn value_flags(value: &Value) -> u8 {
     let there = if *value == Value::NEW { 0 } else { VALUE };
     there | if value.is_valid { VALID } else { 0 }
