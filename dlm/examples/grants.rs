@@ -1,7 +1,5 @@
-//! How many locks one thread grants (and takes back) in a second: uncontended requests over 100,000 names; in a table alone, and in a node that has
-//! the tokens.
-//!
-//! Invariant: a line counts grants, each with its unlock.
+//! Measures uncontended lock and unlock pairs per second on one thread, over 100,000 names: in a bare table, and in a node with
+//! the locks cached.
 
 use base::{Epoch, Incarnation, NodeId, Time};
 use dlm::node::{self, Member, MemberState, Node};
@@ -23,7 +21,7 @@ fn request(tag: u64, name: Name, mode: Mode, scope: Scope) -> Request {
     Request { tag, owner, transaction, lockspace, parent, name, mode, scope, flags, deadline }
 }
 
-/// Two nodes; the first, whose users ask, has tokens for `held` names and more.
+/// Runs a one-node cluster that cycles through `names` names, with `held` locks held at a time.
 fn run_node(what: &str, held: usize, names: u64) {
     let config = node::Config {
         node: NodeId(1),
@@ -45,7 +43,7 @@ fn run_node(what: &str, held: usize, names: u64) {
     let mut begin = Instant::now();
     for tag in 0..GRANTS + names {
         if tag == names {
-            // Each name has been asked for once: from now on the tokens are here.
+            // Warm-up is over: every name is now cached.
             begin = Instant::now();
         }
         if locks.len() == held {
@@ -69,7 +67,7 @@ fn run_node(what: &str, held: usize, names: u64) {
     println!("{what:<28} {:>6.2} million grants/s", GRANTS as f64 / seconds / 1e6);
 }
 
-/// Grants `GRANTS` locks of which `held` exist at once, and gives them back.
+/// Grants and releases `GRANTS` locks in a bare table, with `held` held at a time.
 fn run(what: &str, held: usize, scope: Scope) {
     let mut table = Table::new(Config::default()).expect("the default configuration is sound");
     let names = self::names();
@@ -85,7 +83,7 @@ fn run(what: &str, held: usize, scope: Scope) {
             table.handle(Time(tag), Event::Unlock(unlock), &mut effects);
             assert!(matches!(effects[..], [Effect::Done { .. }]));
         }
-        // A walk that meets no name again while it is held.
+        // This stride never revisits a name that is still held.
         let name = names[(tag * 7_919 % NAMES) as usize];
         effects.clear();
         table.handle(Time(tag), Event::Request(request(tag, name, Mode::EX, scope)), &mut effects);

@@ -112,7 +112,7 @@ impl Holds {
         Some(Place { shard: number, id, lock: hold.lock, token: hold.token })
     }
 
-    /// Adds a newly granted lock, in use by the caller. `is_single`: do not cache it on release.
+    /// Adds a newly granted lock, in use by the caller. `is_uncached`: do not cache it on release.
     pub fn granted(&self, key: Key, lock: LockId, mode: Mode, token: u64, is_single: bool) -> Place {
         let hash = self.hasher.hash_one(key);
         let (number, shard) = self.shard(hash);

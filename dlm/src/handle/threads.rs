@@ -89,7 +89,7 @@ impl Threads {
         tag
     }
 
-    /// Registers a request and returns its tag. `is_single`: do not cache the lock on release.
+    /// Registers a request and returns its tag. `is_uncached`: do not cache the lock on release.
     pub fn request(&self, key: Key, is_single: bool) -> u64 {
         self.begin(About::Request { key, is_single })
     }

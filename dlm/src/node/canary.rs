@@ -41,7 +41,7 @@ pub enum Canary {
 }
 
 impl Canary {
-    /// True if `song` is the injected bug.
+    /// True if `bug` is the injected bug.
     #[cfg(test)]
     pub(super) fn sings(self, song: Canary) -> bool {
         self == song

@@ -1,4 +1,4 @@
-//! Lock managers of several nodes in one process, with real endpoints between them: what threads and tasks that lock see.
+//! Tests of the in-process API, with several nodes in one process on real fabric endpoints.
 
 pub mod nodes;
 mod shares;
@@ -52,7 +52,7 @@ async fn what_was_let_go_is_had_again_until_somebody_wants_it() {
     drop(lock);
     let again = one.lock(space(), name("kept"), Mode::PR, Flags::NONE).await.unwrap();
     assert_eq!((again.token(), again.mode()), (token, Mode::PR));
-    // It is used as PR: another reader is let in beside it, a writer is not.
+    // The cached EX lock is in use as PR, so another reader is granted but a writer is not.
     let beside = two.lock(space(), name("kept"), Mode::PR, Flags::NONE).await.unwrap();
     assert!(beside.token() > token);
     let refused = two.lock(space(), name("kept"), Mode::EX, Flags::NOQUEUE).await;
@@ -67,13 +67,13 @@ async fn what_was_let_go_is_had_again_until_somebody_wants_it() {
     assert!(writer.token() > token && writer.is_wanted().is_none());
 }
 
-/// Frames that all nodes have sent on links that they dialled: calls, and what keeps their slots.
+/// The frames that all nodes have sent on outbound links: calls and their slot upkeep.
 fn asked(nodes: &Nodes) -> u64 {
     let peers = nodes.endpoints.iter().flat_map(|endpoint| endpoint.status().peers);
     peers.flat_map(|peer| peer.links).map(|link| link.traffic.frames_sent).sum()
 }
 
-/// "I wait", "you may have it" and "I want it again" were three messages, each answered.
+/// Regression: `Queued`, `Granted` and the next `Callback` each took an RPC of their own.
 #[tokio::test]
 async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
     const STRETCHES: u32 = 2_000;
@@ -104,7 +104,7 @@ async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
     for handle in &nodes.handles {
         drop(handle.lock(space(), name("hot"), Mode::EX, Flags::NONE).await.unwrap());
     }
-    // The first to have had enough leaves the other one with a lock that nobody wants.
+    // When the first task finishes, the other waits forever for a callback, so take whichever ends first.
     let [first, second] = [0, 1].map(|node| tokio::spawn(to_and_fro(nodes.clone(), node)));
     let frames = tokio::select! {
         done = first => done.unwrap(),
@@ -128,7 +128,7 @@ async fn without_a_lease_waits_end_in_time_and_tries_at_once() {
     let writer = wait(one, Mode::EX, Duration::from_millis(200));
     assert_eq!(held.wanted().await, Mode::EX);
     one.lease(false);
-    // Behind the writer, and what comes without a lease.
+    // One request queues behind the writer; the next two arrive without a lease.
     let reader = wait(one, Mode::PR, Duration::from_secs(60));
     let late = one.lock(space(), name("new"), Mode::EX, Flags::NONE).within(Duration::from_millis(50)).await;
     assert_eq!(late.unwrap_err(), Refusal::TimedOut);
@@ -165,10 +165,10 @@ async fn who_does_not_wait_any_more_is_in_nobodys_way() {
     let held = one.lock(space(), name("x"), Mode::EX, Flags::NONE).await.unwrap();
     let late = two.lock(space(), name("x"), Mode::EX, Flags::NONE).within(Duration::from_millis(30)).await;
     assert_eq!(late.unwrap_err(), Refusal::TimedOut);
-    // Asked for, and not wanted any more.
+    // Submit a request and drop it at once.
     assert!(two.lock(space(), name("x"), Mode::EX, Flags::NONE).now_or_never().is_none());
     drop(held);
-    // Nobody waits: the third one has it at once.
+    // No request is left in the queue to block this one.
     let third = one.lock(space(), name("x"), Mode::EX, Flags::NONE).await.unwrap();
     assert_eq!(third.mode(), Mode::EX);
 }
@@ -182,10 +182,10 @@ async fn without_a_lease_nothing_is_granted_and_with_it_all_is() {
     let mine = one.lock(space(), name("x"), Mode::EX, Flags::VALBLK);
     let theirs = two.lock(space(), name("x"), Mode::PR, Flags::NONE);
     let (mut mine, mut theirs) = (Box::pin(mine), Box::pin(theirs));
-    // With a lease this one is granted before the call returns: the node is the master and nobody else has anything.
+    // With the lease this would be granted synchronously: the node is the master and there are no other holders.
     assert!((&mut mine).now_or_never().is_none(), "this node has no lease");
     assert!((&mut theirs).now_or_never().is_none());
-    // What is asked for locks goes before what is asked for lists: when node 1 has answered this, it has heard the other too.
+    // Lock traffic has priority over listings, so node 1 has received the request by the time it replies here.
     assert_eq!(two.list_elsewhere().await.silent, []);
     assert!((&mut theirs).now_or_never().is_none(), "the master has no lease");
     one.lease(true);
@@ -193,7 +193,7 @@ async fn without_a_lease_nothing_is_granted_and_with_it_all_is() {
     assert_eq!(theirs.await.unwrap().mode(), Mode::PR);
 }
 
-/// It may be another node's by now, and this process does not know.
+/// Without the lease, another node may have been granted the cached lock unnoticed.
 #[tokio::test]
 async fn without_a_lease_nobody_has_what_was_let_go_and_kept() {
     let nodes = Nodes::start(2).await;
@@ -213,7 +213,7 @@ async fn the_locks_of_a_dead_node_are_given_on_and_its_trees_are_rebuilt() {
     let nodes = Nodes::start(3).await;
     let [one, two, three] = &nodes.handles[..] else { panic!("three nodes") };
     let dead = three.lock(space(), name("dead"), Mode::EX, Flags::VALBLK).await.unwrap();
-    // Somebody keeps the resource alive.
+    // An NL lock keeps the resource alive.
     let _null = one.lock(space(), name("dead"), Mode::NL, Flags::NONE).await.unwrap();
     // Mastered by node 3, held by node 1.
     drop(three.lock(space(), name("shared"), Mode::PR, Flags::NONE).await.unwrap());

@@ -1,4 +1,4 @@
-//! Programs and a lock manager without a cluster, over the local socket.
+//! Tests of the local socket protocol against a standalone lock manager.
 
 use dlm::client::status;
 use dlm::client::wire::{
@@ -183,7 +183,7 @@ fn a_persistent_lock_outlives_its_program_and_can_be_adopted_or_purged() {
     let (waits, _) = bob.request("purged", Mode::PR, Flags::NONE);
     drop(ann);
     let (tag, _) = bob.request("adopted", Mode::EX, Flags::ORPHAN);
-    // Bob may come before the server has seen Ann's end.
+    // Bob's request may arrive before the server has seen Ann disconnect.
     let mut end = bob.completion(tag);
     while end.status == status::NOT_THERE {
         let (tag, _) = bob.request("adopted", Mode::EX, Flags::ORPHAN);
@@ -202,7 +202,7 @@ fn a_program_can_let_go_of_all_it_has() {
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     ann.lock("r", Mode::EX);
     let pid = std::process::id();
-    // The credentials of the socket say who Ann is; that is also Bob.
+    // Both connections have this process's pid, from the socket credentials.
     ann.call(What::Purge(Purge { node: 0, pid })).unwrap();
     bob.lock("r", Mode::EX);
 }
@@ -221,7 +221,7 @@ fn lockspaces_do_not_share_names_and_are_released_when_empty_or_by_force() {
     assert_eq!(bob.call(What::Lock(lock)), Err(status::INVALID));
 }
 
-/// All places were free for all: one user took them.
+/// Regression: without a per-user limit, one user could take every connection.
 #[test]
 fn one_user_cannot_take_all_connections() {
     use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
@@ -229,7 +229,7 @@ fn one_user_cannot_take_all_connections() {
         println!("skipped: two users are needed");
         return;
     }
-    // Both ends of each connection are ours.
+    // This process holds both ends of each connection, so raise the descriptor limit.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let node = Node::start();
@@ -267,7 +267,7 @@ fn lists_show_holders_and_waiters_and_circles() {
     assert_eq!((rows[1].lkid, rows[1].granted, rows[1].wanted), (lkid, None, Some(Mode::PR as u32)));
     let waits = bob.0.calls.call(91, What::Waits(())).unwrap().waits;
     assert_eq!(waits.len(), 1);
-    // It waits for its own program's lock: a circle of one.
+    // The process waits for its own lock: a cycle of one.
     assert_eq!((waits[0].circle, waits[0].waiter.as_ref().unwrap().lkid), (1, lkid));
 }
 
@@ -292,7 +292,7 @@ fn one_of_two_transactions_that_wait_for_each_other_is_told() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever comes after the hello: the server closes that connection, or refuses, and serves the next one.
+    /// After arbitrary bytes, the server closes or refuses that connection and serves the next one.
     #[test]
     fn garbage_harms_nobody_else(bytes in prop::collection::vec(any::<u8>(), 1..300), hello in any::<bool>()) {
         static NODE: std::sync::OnceLock<Node> = std::sync::OnceLock::new();

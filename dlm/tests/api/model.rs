@@ -1,6 +1,7 @@
-//! The table against a slow model that is obviously right, over random histories.
+//! Model-based tests: the table against a slow reference model, over random histories.
 //!
-//! Invariant: after every event both have told the same, and have the same locks; and what must hold of any lock manager holds.
+//! Invariant: after every event both have emitted the same completions and hold the same locks, and the general lock manager
+//! invariants hold.
 
 mod history;
 mod laws;
@@ -17,7 +18,7 @@ proptest! {
         Runner::new().run(&steps)?;
     }
 
-    /// Few names, few modes, no flags that pass the queue: long queues, many conversions.
+    /// Few names and no flags that bypass the queue, which gives long queues and many conversions.
     #[test]
     fn crowded_resources_do_what_the_model_does(steps in prop::collection::vec(step(), 40..160)) {
         let steps: Vec<Step> = steps.into_iter().map(Step::crowded).collect();

@@ -1,4 +1,5 @@
-//! Stories about a few nodes: each message is delivered, kept back or lost by hand, so that one moment can be shown that chance seldom meets.
+//! Scripted multi-node tests. Each message is delivered or dropped explicitly, to reach interleavings that random runs rarely
+//! hit.
 
 use base::{Epoch, Incarnation, NodeId, Time};
 use dlm::node::{Config, Effect, Event, Member, MemberState, Node, Remaster};
@@ -56,7 +57,7 @@ impl Nodes {
         self.deliver(|_, _| true);
     }
 
-    /// A view in which one is STALLED.
+    /// Gives the other nodes a view in which one node is STALLED.
     fn stalls(&mut self, epoch: u64, stalled: u32) {
         let state = |node: NodeId| match node.0 == stalled {
             true => MemberState::Stalled,
@@ -83,7 +84,7 @@ impl Nodes {
         }
     }
 
-    /// Delivers what `arrives` says, until nothing more is on its way; the rest is lost.
+    /// Delivers the messages that `arrives` accepts and drops the rest, until none is in flight.
     fn deliver(&mut self, arrives: impl Fn(NodeId, &Message) -> bool) {
         while let Some((to, envelope)) = self.wire.pop_front() {
             if arrives(to, &envelope.message) {
@@ -111,7 +112,7 @@ impl Nodes {
         self.show(NodeId(node), Event::User(Asked::Convert(convert)));
     }
 
-    /// Why what a node asked last was refused.
+    /// The last refusal on a node.
     fn refusal(&self, node: u32) -> Option<Refusal> {
         let refusals = self.told.iter().rev().filter(|(at, _)| at.0 == node);
         refusals
@@ -128,12 +129,12 @@ impl Nodes {
     }
 }
 
-/// A name whose directory is node 3, so that node 3, asking first, is its master.
+/// A name whose directory is node 3, so that node 3 masters it if it requests first.
 fn name_of_node_3() -> Name {
     name_of_node(3)
 }
 
-/// A name whose directory is this node.
+/// A name whose directory is `node`.
 fn name_of_node(node: u32) -> Name {
     let cluster = Nodes::new(3);
     let names = (0..100).map(|number| Name::new(format!("n{number}").as_bytes()).unwrap());
@@ -157,14 +158,14 @@ fn a_conversion_that_a_dead_master_has_granted_is_not_taken_back() {
     cluster.ask(2, name, Mode::CW, bits);
     cluster.deliver(|_, _| true);
     assert!(cluster.grant(2).is_none(), "PR is in its way");
-    // The master grants both; what it says to node 1 is lost with it.
+    // The master grants both, but its `Granted` to node 1 is lost when it dies.
     cluster.convert(1, lock, Mode::CW);
     cluster.deliver(|to, message| !(to == NodeId(1) && matches!(message, Message::Granted { .. })));
     assert_eq!(cluster.grant(2).map(|grant| grant.mode), Some(Mode::CW));
     assert_eq!(cluster.grant(1).map(|grant| grant.mode), Some(Mode::PR));
     cluster.nodes.remove(&NodeId(3));
     cluster.view(2, &[3]);
-    // In its old mode it would be in node 2's way: so it must have had the new one.
+    // The old mode would conflict with node 2's grant, so the conversion must have been granted.
     let grant = cluster.grant(1).expect("it was told so before");
     assert_eq!((grant.mode, grant.lock), (Mode::CW, lock));
     assert!(grant.token > cluster.grant(2).unwrap().token);
@@ -189,7 +190,7 @@ fn a_conversion_that_nobody_can_have_granted_is_asked_for_again() {
     assert_eq!(cluster.grant(1).map(|grant| grant.mode), Some(Mode::CW));
 }
 
-/// Nodes 1 to 3 of which node 3 has gone silent: it holds `name` in EX, and node 2 is its master.
+/// Three nodes. Node 3 holds `name` in EX and is about to go silent; node 2 is the master.
 fn silent_holder() -> (Nodes, Name) {
     let name = name_of_node(2);
     let mut cluster = Nodes::new(3);
@@ -204,19 +205,19 @@ fn is_heard(to: NodeId, _: &Message) -> bool {
     to != NodeId(3)
 }
 
-/// *A try that never ends.* The master asked a holder whose daemon was stopped whether it uses what it has, and waited for the answer.
+/// Regression: a trylock never completed, because the master waited for a stopped holder's reply to its callback.
 #[test]
 fn a_try_does_not_wait_for_a_holder_that_is_stalled() {
     let (mut cluster, name) = silent_holder();
     cluster.ask_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
     cluster.deliver(is_heard);
     assert_eq!(cluster.refusal(1), None, "nobody knows yet that node 3 is silent");
-    // The view says so.
+    // Now a view marks node 3 as STALLED.
     cluster.stalls(2, 3);
     cluster.deliver(is_heard);
     assert_eq!(cluster.refusal(1), Some(Refusal::Again));
     cluster.told.clear();
-    // From now on it is known beforehand; who goes with what it has is not kept waiting, and who waits, waits.
+    // From now on conflicting trylocks fail at once, compatible ones succeed, and ordinary requests wait.
     cluster.ask_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
     cluster.deliver(is_heard);
     assert_eq!(cluster.refusal(1), Some(Refusal::Again));
@@ -242,7 +243,7 @@ fn a_try_does_not_wait_for_a_master_or_directory_that_is_stalled() {
     assert_eq!(cluster.refusal(2), Some(Refusal::Again));
 }
 
-/// A node that is silent and that no view calls STALLED: the clock ends the try, and what it leaves behind is in nobody's way.
+/// If a silent node is never marked STALLED, the trylock times out and leaves no request that blocks others.
 #[test]
 fn a_try_ends_by_the_clock_though_no_view_explains_it() {
     let bits = Scope::Bits(1);
@@ -264,7 +265,7 @@ fn a_try_ends_by_the_clock_though_no_view_explains_it() {
         assert_eq!(cluster.refusal(1), Some(Refusal::Again), "{scope:?}");
         cluster.deliver(is_heard);
         if scope == Scope::Plain {
-            // The ask for EX was taken back: NL is granted without an answer of node 3.
+            // The EX request was withdrawn, so NL is granted without a reply from node 3.
             cluster.ask(1, name, Mode::NL, Scope::Plain);
             cluster.deliver(is_heard);
             assert_eq!(cluster.grant(1).map(|grant| grant.mode), Some(Mode::NL));
@@ -272,7 +273,7 @@ fn a_try_ends_by_the_clock_though_no_view_explains_it() {
     }
 }
 
-/// A null lock is shown to the table only when a token is there: its deadline holds before that, too, and without a lease.
+/// An NL request stays parked until the master replies. Its deadline must apply meanwhile, with or without a lease.
 #[test]
 fn what_the_table_has_not_seen_ends_at_its_deadline() {
     for has_lease in [true, false] {
@@ -292,7 +293,8 @@ fn what_the_table_has_not_seen_ends_at_its_deadline() {
     }
 }
 
-/// *A wait that left its ask behind.* A tick looked at the tokens only if it ended waits itself; this one had ended before, while the node had no lease.
+/// Regression: a wait that expired without the lease left its request at the master, because a tick reconciled cached locks only
+/// if it ended waits itself.
 #[test]
 fn what_a_wait_without_a_lease_had_asked_for_is_taken_back_when_the_lease_is_there() {
     let name = name_of_node(2);
@@ -310,7 +312,7 @@ fn what_a_wait_without_a_lease_had_asked_for_is_taken_back_when_the_lease_is_the
     assert!(cluster.nodes[&NodeId(1)].next_deadline().is_some_and(|due| due <= Time(cluster.now)));
     cluster.show(NodeId(1), Event::Tick);
     cluster.deliver(|_, _| true);
-    // Nobody waits for EX any more: a reader stands behind nobody.
+    // The EX request is gone, so a reader is not queued behind it.
     cluster.ask(3, name, Mode::PR, Scope::Plain);
     cluster.deliver(|_, _| true);
     assert_eq!(cluster.grant(3).map(|grant| grant.mode), Some(Mode::PR));

@@ -1,4 +1,4 @@
-//! Programs on lock managers of several nodes in one process: what their sockets tell them.
+//! Tests of socket clients on several nodes in one process.
 
 use crate::cluster::nodes;
 
@@ -9,7 +9,7 @@ use dlm::node::MemberState;
 use dlm::{Flags, Handle, Mode, Refusal};
 use nodes::{Nodes, member};
 
-/// A program on a node; it is served in a task of the runtime.
+/// A client of one node, whose server runs as a task of the runtime.
 struct Program(dlm::client::Connection);
 
 impl Program {
@@ -29,13 +29,13 @@ impl Program {
         Program(dlm::client::Connection::connect(&socket).unwrap())
     }
 
-    /// The status with which a lockspace is opened.
+    /// Opens a lockspace and returns the status.
     fn open(&mut self, name: &str, create: bool, exclusive: bool) -> u32 {
         let open = Open { name: name.into(), create, exclusive, mode: 0o600, ..Open::default() };
         self.status(What::Open(open))
     }
 
-    /// The status with which a call is answered.
+    /// Makes a call and returns its reply's status.
     fn status(&mut self, what: What) -> u32 {
         let tag = self.0.calls.next_tag();
         match self.0.calls.call(tag, what) {
@@ -57,7 +57,7 @@ impl Program {
         self.call(What::Lock(lock))
     }
 
-    /// Waits until one of its locks is in somebody's way.
+    /// Waits for a blocking callback and returns its lock id.
     fn is_called(&mut self) -> u32 {
         loop {
             let notice = self.0.notices.wait().unwrap().expect("the server lives");
@@ -67,7 +67,7 @@ impl Program {
         }
     }
 
-    /// The status with which something ends.
+    /// Waits for a call's completion and returns its status.
     fn ends(&mut self, tag: u64) -> u32 {
         loop {
             let notice = self.0.notices.wait().unwrap().expect("the server lives");
@@ -92,7 +92,7 @@ fn resources_below_others_are_shared_between_nodes() {
     });
     let (tag, _) = ann.request("file", Mode::EX, Flags::NONE, parents[0], 0);
     assert_eq!(ann.ends(tag), status::OK);
-    // The same child, of the same name elsewhere; and another one below the same parent.
+    // The same child conflicts. The same name as a root, and a sibling, do not.
     let (taken, _) = bob.request("file", Mode::EX, Flags::NOQUEUE, parents[1], 0);
     assert_eq!(bob.ends(taken), status::of(Refusal::Again));
     for (name, parent) in [("file", 0), ("other", parents[1])] {
@@ -136,17 +136,17 @@ fn a_lockspace_is_on_all_nodes_until_the_last_one_has_left_it() {
     assert_eq!(connect(1).open("x", false, false), status::NOT_THERE);
     assert_eq!(ann.open("x", true, true), status::OK);
     assert_eq!(connect(0).open("x", true, true), status::EXISTS);
-    // Who is in it keeps it, after it was released where it was made.
+    // A client keeps the lockspace alive after its creator has released it.
     let mut bob = connect(1);
     assert_eq!(bob.open("x", false, false), status::OK);
     assert_eq!(release(&mut ann), status::OK);
     assert_eq!(connect(2).open("x", false, false), status::OK);
     bob.0.close();
-    // The last one's leave is on its way.
+    // The last member leaves asynchronously.
     while connect(2).open("x", false, false) != status::NOT_THERE {
         std::thread::yield_now();
     }
-    // It can be made anew, by each node and by all at once: they come one after another.
+    // All nodes can recreate it concurrently, since the record lock serializes them.
     let mut makers = [0, 1, 2].map(connect);
     std::thread::scope(|scope| {
         let made = makers.each_mut().map(|maker| scope.spawn(|| maker.open("x", true, true)));
@@ -166,7 +166,7 @@ fn a_lockspace_is_known_after_the_death_of_its_master_and_gone_after_that_of_who
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (nodes, dir) = (runtime.block_on(Nodes::start(3)), tempfile::tempdir().unwrap());
     let connect = |at: usize| Program::connect(&runtime, &nodes.handles[at], dir.path());
-    // Node 3 comes first, so it masters the records; it alone makes the second.
+    // Node 3 comes first, so it masters the records. It is the only member of the second lockspace.
     assert_eq!(connect(2).open("shared", true, false), status::OK);
     assert_eq!(connect(2).open("own", true, false), status::OK);
     assert_eq!(connect(0).open("shared", true, false), status::OK);
@@ -184,7 +184,7 @@ fn a_circle_over_two_nodes_that_nobody_breaks_is_seen_from_each_of_three() {
     let (nodes, dir) = (runtime.block_on(Nodes::start(3)), tempfile::tempdir().unwrap());
     let [mut ann, mut bob, mut eve] =
         [0, 1, 2].map(|at| Program::start(&runtime, &nodes.handles[at], dir.path()));
-    // Without transactions the lock managers know of no circle: each lock could be another thread's.
+    // Without transactions the detector sees no deadlock, since each lock could belong to another thread.
     let hold = |program: &mut Program, name| {
         let (tag, lkid) = program.request(name, Mode::EX, Flags::NONE, 0, 0);
         assert_eq!(program.ends(tag), status::OK);
@@ -201,7 +201,7 @@ fn a_circle_over_two_nodes_that_nobody_breaks_is_seen_from_each_of_three() {
         told
     };
     let (waits, _) = ann.request("b", Mode::EX, Flags::NONE, 0, 0);
-    // Whoever is called has been told by way of the master: all that waits does so by now.
+    // The callback came through the master, so every wait is queued by now.
     assert_eq!(bob.is_called(), other);
     assert_eq!(circles(&mut eve), []);
     bob.request("a", Mode::PR, Flags::NONE, 0, 0);

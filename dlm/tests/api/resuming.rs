@@ -1,4 +1,4 @@
-//! Programs over the end of their lock manager and the beginning of the next one, on the local socket.
+//! Tests of socket clients across a restart of the daemon.
 
 use dlm::client::Connection;
 use dlm::client::status;
@@ -8,7 +8,7 @@ use dlm::{Error, Flags, Handle, Mode};
 use std::path::{Path, PathBuf};
 use tokio::runtime::Runtime;
 
-/// A lock manager without a cluster, which can end as one that is killed.
+/// A standalone lock manager that can be stopped as if it were killed.
 struct Node {
     dir: tempfile::TempDir,
     run: Option<Runtime>,
@@ -54,7 +54,7 @@ impl Node {
         self.run = Some(run);
     }
 
-    /// It ends, and leaves its book as it is at this moment.
+    /// Stops the daemon, keeping a copy of its recovery store as of this moment.
     fn ends(&mut self) {
         let before = self.folder();
         self.runs += 1;
@@ -128,7 +128,7 @@ fn what_programs_hold_and_wait_for_outlives_the_daemon() {
     let below = one.end_of(below);
     assert_eq!((held.status, below.status), (status::OK, status::OK));
     assert_eq!(one.convert(held.lkid, Mode::PW, &[7; 32]).status, status::OK);
-    // Whoever waits does not keep the value: a lock does.
+    // Only a granted lock keeps the value block alive; a waiting one does not.
     assert_eq!(two.lock("a", Mode::NL, Flags::NONE).status, status::OK);
     let waits = two.ask("a", Mode::EX, 0, Flags::VALBLK);
     for _ in 0..2 {
@@ -149,7 +149,7 @@ fn what_programs_hold_and_wait_for_outlives_the_daemon() {
     assert!(end.token > held.token, "tokens grow over runs");
 }
 
-/// A counter as programs keep it: a null lock all the time, EX for a moment.
+/// The usual counter pattern: hold NL permanently and convert to EX briefly.
 #[test]
 fn a_value_that_nobody_holds_for_writing_outlives_the_daemon() {
     let mut node = Node::start();
@@ -166,7 +166,7 @@ fn a_value_that_nobody_holds_for_writing_outlives_the_daemon() {
         node.ends();
         node.begin();
     }
-    // Read again, and not written: it is still what this run has been told.
+    // A value that this run only read must survive the next restart too.
     let had = one.lock("counter", Mode::EX, Flags::VALBLK);
     assert_eq!((had.flags, had.value), (0, vec![3; 32]));
     assert_eq!(one.unlock(had.lkid), status::UNLOCKED);
@@ -176,7 +176,7 @@ fn a_value_that_nobody_holds_for_writing_outlives_the_daemon() {
     assert_eq!((had.flags, had.value), (0, vec![3; 32]));
     let read = one.convert(below.lkid, Mode::PR, &[0; 32]);
     assert_eq!((read.flags, read.value), (0, vec![9; 32]));
-    // Nobody has anything of this one.
+    // A value on which no lock is held at the restart.
     let mut two = node.open("s");
     let left = two.lock("left", Mode::EX, Flags::VALBLK);
     assert_eq!(two.convert(left.lkid, Mode::CR, &[5; 32]).status, status::OK);
@@ -195,12 +195,12 @@ fn who_does_not_come_back_loses_what_it_had_and_nobody_waits_for_ever() {
     let (mut gone, mut stays) = (Program::of(gone, OPEN_SPACE), node.open(OPEN_SPACE));
     assert_eq!(gone.lock("a", Mode::EX, Flags::NONE).status, status::OK);
     node.ends();
-    // It was never one that comes back: nobody waits for it.
+    // The client is not resumable, so the daemon does not wait for it.
     let begun = std::time::Instant::now();
     node.begin();
     assert_eq!(stays.lock("a", Mode::EX, Flags::NONE).status, status::OK);
     assert!(begun.elapsed() < std::time::Duration::from_secs(4), "{:?}", begun.elapsed());
-    // This one would come back, and ends meanwhile: it is waited for, for the grace time.
+    // A resumable client that exits during the restart is awaited for the whole grace period.
     let mut other = node.open(OPEN_SPACE);
     assert_eq!(other.lock("b", Mode::EX, Flags::NONE).status, status::OK);
     node.ends();
@@ -218,7 +218,7 @@ fn an_orphan_and_a_lockspace_outlive_the_daemon() {
     one.0.close();
     node.ends();
     node.begin();
-    // (It is there: it is not made anew.)
+    // Open without `create`: the lockspace must still exist.
     let mut other = Program(Connection::keep(&node.socket()).unwrap());
     assert!(other.call(What::Open(Open { name: "s".into(), ..Open::default() })).is_ok());
     assert_eq!(other.lock("left", Mode::EX, Flags::NOQUEUE).status, status::AGAIN);
@@ -237,14 +237,14 @@ fn an_orphan_and_a_lockspace_outlive_the_daemon() {
     );
 }
 
-/// The program had its lock, and the next run gave it to somebody else.
+/// Regression: a client whose record was not saved kept its lock, and the next run granted it to another.
 #[test]
 fn who_cannot_be_written_down_is_not_let_in_if_its_locks_are_to_outlive_the_daemon() {
     let node = Node::start();
     let own = node.folder().join("1");
     let (keeps, away) = (|| Program(Connection::keep(&node.socket()).unwrap()), node.folder().join("away"));
     let open = |create| What::Open(Open { name: "s".into(), create, mode: 0o600, ..Open::default() });
-    // As a full disk, also for root.
+    // Moving the directory makes writes fail as on a full disk, even for root.
     std::fs::rename(&own, &away).unwrap();
     let mut program = keeps();
     assert_eq!(program.call(open(true)), Err(status::NOT_KEPT));
@@ -256,7 +256,7 @@ fn who_cannot_be_written_down_is_not_let_in_if_its_locks_are_to_outlive_the_daem
     assert_eq!(program.lock("a", Mode::EX, Flags::NONE).status, status::OK);
 }
 
-/// Two locks had one number: when one went, the other one was forgotten by the book.
+/// Regression: two locks shared an id, so releasing one removed the other from the recovery store.
 #[test]
 fn the_number_of_an_orphan_is_nobody_elses_in_the_next_run() {
     let mut node = Node::start();

@@ -1,6 +1,6 @@
-//! Whole nodes in a simulated cluster: delays, deaths, cuts, returns, views that arrive at different times.
+//! A cluster simulation of scoped locks, child locks and orphans, with delays, crashes, partitions, rejoins and skewed views.
 //!
-//! Invariant: the same seed gives the same run. After every step the oracle looks at all that any user has been told.
+//! Invariant: the same seed gives the same run. The oracle checks every effect delivered to a user.
 
 mod oracle;
 mod users;
@@ -9,7 +9,7 @@ mod world;
 
 use world::{Plan, World};
 
-/// Runs `seeds` from `first` on, or a third of them outside the long run; the seed of a failure is in its message.
+/// Runs `seeds` seeds from `first`, or a third of them outside the long run. A failure reports its seed.
 fn run(first: u64, seeds: u64, plan: Plan) {
     let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { seeds } else { seeds / 3 };
     let mut counted = [0; 8];

@@ -1,4 +1,4 @@
-//! Stories about one table: each test is one thing that a user of locks relies on.
+//! Tests of a single table. Each checks one guarantee that lock users rely on.
 
 mod scopes;
 
@@ -119,7 +119,7 @@ fn what_a_writer_wrote_is_what_the_next_one_reads() {
     bench.unlock(&reader, Flags::NONE, None);
     bench.unlock(&keeper, Flags::NONE, None);
     assert_eq!(bench.table.resource_count(), 0);
-    // A new resource of that name knows nothing of the old one.
+    // A new resource of the same name starts with a zero value block.
     assert_eq!(bench.lock(3, "r", Mode::PR).value, Some(([0; 32], 0)));
 }
 
@@ -155,7 +155,7 @@ fn a_lock_that_guards_storage_is_given_on_only_after_the_fence_or_the_lease() {
         let until = Time(bench.now + 1_000);
         let effects = bench.tell(Event::Gone(Gone::Down { node, until }));
         assert_eq!(granted(&effects), None);
-        // The dead holder has no say any more.
+        // The dead holder can no longer unlock.
         assert_eq!(refused(&bench.unlock(&holder, Flags::NONE, None)), Some(Refusal::NoLock));
         let event = if fenced { Event::Gone(Gone::Fenced(node)) } else { Event::Tick };
         if !fenced {
@@ -176,14 +176,15 @@ fn a_resource_stays_while_something_is_below_it() {
     assert_eq!(refused(&bench.unlock(&root, Flags::NONE, None)), Some(Refusal::HasChildren));
     assert!(matches!(bench.unlock(&root, Flags::FORCEUNLOCK, None)[..], [Effect::Done { .. }]));
     assert_eq!(bench.table.resource_count(), 2);
-    // The same name elsewhere is another resource.
+    // The same name as a root is a different resource.
     let other = bench.lock(2, "child", Mode::EX);
     bench.unlock(&child, Flags::NONE, None);
     bench.unlock(&other, Flags::NONE, None);
     assert_eq!(bench.table.resource_count(), 0);
 }
 
-/// A panic that the simulation has found: the index of the child is smaller than its parent's, and takes the parent with it.
+/// Regression, found by the simulator: purging panicked when a child had a smaller index than the parent that was dropped with
+/// it.
 #[test]
 fn a_parent_goes_with_its_child_whatever_their_places() {
     let mut bench = Bench::new();
@@ -256,7 +257,7 @@ fn a_wait_ends_at_its_deadline_though_nothing_may_be_granted() {
     assert_eq!(bench.table.next_expiry(), Some(Time(100)));
     let expired = bench.tell(Event::Expire);
     assert_eq!((refused(&expired), granted(&expired)), (Some(Refusal::TimedOut), None));
-    // Whoever stood behind it is served as soon as that is allowed.
+    // The request behind it is granted by the next tick.
     assert_eq!(bench.table.next_expiry(), None);
     assert!(bench.table.next_deadline().is_some_and(|due| due <= Time(bench.now)));
     assert_eq!(granted(&bench.tell(Event::Tick)).map(|grant| grant.mode), Some(Mode::PR));
@@ -293,7 +294,7 @@ fn a_deadlock_over_two_resources_has_one_victim_and_is_gone_with_it() {
     let verdict = Event::Victim { lock: victim.lock, wait: victim.wait, why: Refusal::Deadlock };
     let effects = bench.tell(verdict);
     assert_eq!(refused(&effects), Some(Refusal::Deadlock));
-    // A verdict that comes twice, or late, harms nobody.
+    // A duplicate or late `Victim` has no effect.
     assert!(bench.tell(verdict).is_empty());
     assert!(cycles(&sightings(&bench)).is_empty());
     assert_eq!(granted(&bench.unlock(&two, Flags::NONE, None)).unwrap().owner, one.owner);
@@ -310,7 +311,7 @@ fn who_asks_to_be_left_out_of_deadlocks_is() {
     let edges = bench.table.edges(Time(u64::MAX));
     assert!(edges.iter().all(|edge| edge.waiter == Actor::Owner(owner(4))));
     assert!(edges.iter().all(|edge| matches!(edge.held, Held::Wait(_))));
-    // A wait that has just begun is not yet suspicious.
+    // A wait that has just begun has no edges yet.
     assert!(bench.table.edges(Time(bench.now)).is_empty());
 }
 
@@ -330,7 +331,7 @@ fn an_orphan_is_adopted_on_its_node_or_goes() {
     assert_eq!(bench.table.lock_count(), 0);
 }
 
-/// *An orphan that somebody waits for.* Whoever adopted it was not told, and kept it. (Its owner was, and has gone.)
+/// Regression: the adopter of a contended orphan got no blocking callback, because it had gone to the previous owner.
 #[test]
 fn who_adopts_an_orphan_hears_who_waits_for_it() {
     let mut bench = Bench::new();
@@ -342,8 +343,8 @@ fn who_adopts_an_orphan_hears_who_waits_for_it() {
     assert!(adopted.iter().any(is_call), "{adopted:?}");
 }
 
-/// *A value that is known again after a loss.* A new master finds out what the value is; the resource, that had to tell of an earlier loss, stayed when
-/// everybody had left, with that value and as if nothing had been written elsewhere since.
+/// Regression: after a new master restored a valid value block, the resource was still kept for the earlier loss. It outlived its
+/// last lock and later served a stale value.
 #[test]
 fn a_resource_whose_value_is_known_again_goes_with_its_last_lock() {
     let mut bench = Bench::new();
@@ -365,7 +366,7 @@ fn a_resource_whose_value_is_known_again_goes_with_its_last_lock() {
 fn a_node_goes_with_all_its_holders_before_anybody_is_granted_anything() {
     let mut bench = Bench::new();
     let one = bench.lock(11, "a", Mode::EX);
-    // Another holder of the same node waits first, somebody else second.
+    // Another owner on the same node is queued first, and a different node second.
     bench.ask(21, "a", Mode::EX, Flags::NONE);
     bench.ask(2, "a", Mode::EX, Flags::NONE);
     let down = Gone::Down { node: one.owner.node, until: Time(0) };

@@ -1,30 +1,32 @@
-//! What a deadlock is, as the users see it: who wants what another one has, who wants what ... and so round.
+//! The deadlock oracle: wait-for cycles computed from the users' own state.
 //!
-//! Invariant: nothing counts but what users have, want, and when they asked; so a circle here is a deadlock whatever the nodes think.
+//! Invariant: it uses only what users hold and request, and when, so its cycles are deadlocks whatever the nodes believe.
 
 use super::users::{Doing, Habit, User};
 use super::world::{LEASE, OVERTAKES, PATIENCE};
 use base::Time;
 
-/// Within this it is broken, if nothing else goes wrong: the lease of the dead, who may be among those waited for; patience of who waits, and of a
-/// search that began a moment too early; messages that are sent again.
+/// The time within which a deadlock must be broken, without further faults. It covers a dead holder's lease, the deadlock
+/// timeouts of the waiter and of a search that started too early, and retransmissions.
 pub const BOUND: u64 = LEASE + LEASE / 10 + 3 * PATIENCE + OVERTAKES;
 
-/// True if `waiter` cannot go on before `other` does something, whatever the order in which they are served.
+/// True if a lock of `other` blocks `waiter`, regardless of queue order.
 fn holds_up(waiter: &User, other: &User) -> bool {
     let (Some(key), Some(wanted)) = (waiter.key, waiter.wanted) else { return false };
     other.has(&key).is_some_and(|mode| !mode.goes_with(wanted))
 }
 
-/// True if `other` may be ahead of `waiter`.
+/// True if `other` may be queued ahead of `waiter`.
 fn may_be_ahead(waiter: &User, other: &User) -> bool {
-    // A node that must give its token back asks for it again, behind all others who have asked: however long its own users have waited for each other.
+    // A node that had to release its cached lock requests it again behind all other nodes, however long its own users have
+    // waited.
     let is_elsewhere = other.owner.node != waiter.owner.node;
     let is_earlier = other.doing == Doing::Converting || other.since.0 < waiter.since.0 + OVERTAKES;
     other.key == waiter.key && (is_elsewhere || is_earlier)
 }
 
-/// Notes for each user since when it has been in a circle, and whether it may have been. (A circle arises when somebody begins to wait in it.)
+/// Records for each user since when it is in a cycle, and whether it may have been in one. A cycle forms when one of its users
+/// starts to wait.
 pub fn note(now: Time, habit: Habit, users: &mut [&mut User]) {
     for at in 0..users.len() {
         if users[at].in_circle.is_some() && !reaches(users, at, at, false) {
@@ -43,7 +45,7 @@ pub fn note(now: Time, habit: Habit, users: &mut [&mut User]) {
     }
 }
 
-/// Those who wait for a user that waits for them.
+/// The users in a cycle with user `one`.
 fn circle_of(users: &[&mut User], one: usize, ahead: bool) -> Vec<usize> {
     let all = reached(users, one, ahead);
     let in_it = |at: &usize| *at == one || reaches(users, *at, one, ahead);
@@ -54,7 +56,7 @@ fn reaches(users: &[&mut User], start: usize, end: usize, ahead: bool) -> bool {
     reached(users, start, ahead).contains(&end)
 }
 
-/// Whom one waits for, and whom they wait for, and so on.
+/// The users that `start` waits for, transitively.
 fn reached(users: &[&mut User], start: usize, ahead: bool) -> Vec<usize> {
     let mut seen = Vec::new();
     let mut next = vec![start];

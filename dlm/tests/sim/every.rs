@@ -1,13 +1,13 @@
-//! Every interleaving of a small scene: three production nodes, one resource, users who convert, one node that dies at any moment.
+//! Explores every interleaving of a small scenario: three real nodes, one resource, converting users, and one node that may die
+//! at any step.
 //!
-//! A state is the three nodes, what is on its way (in order between each two), what each user has been told. From each state every
-//! event that may be next is tried; states are told apart by a fingerprint of all that is in them. (stateright wants states that are `Hash`
-//! and `Eq`; the core is neither, and need not be.)
+//! A state consists of the three nodes, the messages in flight (FIFO per pair) and each user's progress. Every enabled event is
+//! tried from each state, and states are deduplicated by fingerprint. The stateright crate would need `Hash` and `Eq` states,
+//! which the core does not otherwise need.
 //!
-//! What a dead node has said arrives, or does not: whatever has not arrived at a survivor before the view in which that node is dead is lost
-//! there.
+//! A dead node's messages may or may not arrive: a survivor loses those that it has not received before the view with the death.
 //!
-//! Invariant: no state is left out, but by equal fingerprints of 128 bits.
+//! Invariant: a state is skipped only on a collision of 128-bit fingerprints.
 
 mod acts;
 
@@ -23,16 +23,16 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What a user does in turn: the mode that it wants next; `None`: it unlocks.
+/// A user's operations in order: the next mode to request, or `None` to unlock.
 type Script = &'static [Option<Mode>];
 
-/// A scene.
+/// The roles of the three nodes, and their users' scripts.
 #[derive(Clone, Copy)]
 struct Scene {
     name: &'static str,
     master: usize,
     directory: usize,
-    /// What has been done before, and what is done in any order, by the one user of each node.
+    /// Each node's user runs `before` as setup; the `then` scripts are interleaved.
     before: [Script; 3],
     then: [Script; 3],
     dies: usize,
@@ -46,27 +46,27 @@ struct Actor {
     waits: bool,
     lock: Option<LockId>,
     mode: Option<Mode>,
-    /// What it may rely on: while it converts, what both modes allow.
+    /// The mode that the user may rely on: during a conversion, the meet of both.
     relies_on: Option<Mode>,
     wanted: Option<Mode>,
     tag: u64,
-    /// The last view that it was shown.
+    /// The last view that the node applied.
     view: u64,
 }
 
-/// Messages on their way, each with its number.
+/// Messages in flight, each with its fingerprint.
 type Way = VecDeque<(Rc<Envelope>, u128)>;
 
 #[derive(Clone)]
 struct World {
     actors: [Actor; 3],
-    /// From, to.
+    /// Indexed by sender, then receiver.
     ways: [[Way; 3]; 3],
     dead: Option<usize>,
     tokens: [u64; 6],
 }
 
-/// What may happen next.
+/// An enabled transition.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Acts(usize),
@@ -112,7 +112,7 @@ impl World {
         (0..3).for_each(|node| world.view(node).unwrap());
         let key = world.key(scene.directory);
         world.settle(&key);
-        // The master first.
+        // The intended master must lock first.
         for node in [scene.master, 0, 1, 2] {
             if world.actors[node].tag > 0 {
                 continue;
@@ -141,7 +141,7 @@ impl World {
         }
     }
 
-    /// All that may happen next; `dies`: who may die.
+    /// All enabled steps. `dies` is the node that may die.
     fn steps(&self, dies: usize) -> Vec<Step> {
         let mut steps = Vec::new();
         for node in (0..3).filter(|node| self.dead != Some(*node)) {
@@ -276,7 +276,7 @@ impl World {
         }
     }
 
-    /// Nobody else who lives relies on what goes not with it; its token is the largest of those that do not go with it.
+    /// Checks a grant: no live user relies on a conflicting mode, and its fencing token exceeds those of all conflicting grants.
     fn granted(&mut self, node: usize, mode: Mode, token: u64) -> Result<(), String> {
         let others = (0..3).filter(|other| *other != node && self.is_there(*other));
         for other in others {
@@ -298,7 +298,7 @@ impl World {
         Ok(())
     }
 
-    /// A dead node's user counts until somebody knows that it is dead.
+    /// A dead node's user counts as a holder until a survivor learns of the death.
     fn is_there(&self, node: usize) -> bool {
         self.dead != Some(node) || self.actors.iter().all(|actor| actor.view < 2)
     }
@@ -311,7 +311,7 @@ impl World {
         if all.len() == masters.len() { Ok(()) } else { Err(format!("two masters in one era: {masters:?}")) }
     }
 
-    /// Nothing can happen any more: everybody who lives has done all that it wanted.
+    /// Checks a final state: every live user has finished its script.
     fn at_rest(&self) -> Result<(), String> {
         let mut living = self.actors.iter().enumerate().filter(|(node, _)| self.dead != Some(*node));
         match living.find(|(_, actor)| actor.waits || !actor.script.is_empty()) {
@@ -336,7 +336,7 @@ impl World {
     }
 }
 
-/// Goes through all states of a scene; how many there are.
+/// Explores all states of a scenario and returns their number.
 fn explore(scene: &Scene) -> Result<usize, String> {
     let (first, key) = World::new(scene);
     let mut seen: HashSet<u128> = HashSet::from([first.fingerprint()]);

@@ -1,9 +1,9 @@
-//! Whole nodes in a simulated cluster: delays, losses, pauses, wrong clocks, cuts (also one-way), deaths, returns, views that arrive at different times
-//! and twice.
+//! A deterministic cluster simulation with delays, losses, pauses, clock drift, partitions (also one-way), crashes, rejoins, and
+//! skewed or duplicate views.
 //!
-//! Invariant: the same seed gives the same run. After every step the oracles look at all that any user has been told.
+//! Invariant: the same seed gives the same run. The oracles check every effect delivered to a user.
 //!
-//! A failure prints its seed. `DLM_SEED=N` runs that seed alone, with its history; `DLM_SEEDS=N` runs so many of each test.
+//! A failure prints its seed. `DLM_SEED=N` runs that seed alone, with its history; `DLM_SEEDS=N` runs N seeds per test.
 
 mod circles;
 mod every;
@@ -19,7 +19,7 @@ use seeds::number;
 use users::Habit;
 use world::{Plan, Weather, World};
 
-/// Runs a seed; again with its history, if it fails.
+/// Runs a seed. On failure, reruns it to print its history.
 fn judge(seed: u64, plan: Plan) -> World {
     let mut world = World::new(seed, plan, false);
     if world.run().is_err() {
@@ -30,7 +30,7 @@ fn judge(seed: u64, plan: Plan) -> World {
     world
 }
 
-/// Runs the seeds of a test and sees that there was something to see.
+/// Runs a test's seeds and checks that they covered enough.
 fn judge_all(few: u64, plan: Plan) {
     let (mut grants, mut values, mut victims, mut declared, mut count) = (0, 0, 0, 0, 0);
     for seed in seeds::sweep("DLM", 0, few) {
@@ -101,7 +101,7 @@ fn deadlocks_over_nodes_are_broken_in_storms() {
     judge_all(20, Plan { habit: Habit::Several, ..plan });
 }
 
-/// As many nodes as asked for (`DLM_NODES`, otherwise few), two of which die; how long it took, and what it cost.
+/// `DLM_NODES` nodes (by default 40, or 200 in the long run), of which two die. Prints the time and the message count.
 #[test]
 fn a_large_cluster_survives_two_deaths() {
     let long = std::env::var_os("SSI_TEST_LONG").is_some();
@@ -120,9 +120,9 @@ fn a_large_cluster_survives_two_deaths() {
     assert!(grants > u64::from(nodes) * 10, "the storm leaves nothing to check");
 }
 
-/// The first seed, from `first` on, in which the oracles see the bug, or the core itself does.
+/// The first seed from `first` on in which an oracle or an assertion of the core catches the bug.
 fn caught(canary: Canary, plan: Plan, first: u64) -> (u64, String) {
-    // However many seeds are run: each bug is looked for until it is heard.
+    // Independent of the sweep size: search until the bug is caught.
     for seed in first..3_000 {
         let run = || World::new(seed, Plan { canary, ..plan }, false).run();
         let end = std::panic::catch_unwind(run);

@@ -1,6 +1,6 @@
-//! What no user may ever see.
+//! The safety oracle: checks every grant and refusal that users receive.
 //!
-//! Invariant: the oracle knows only what users ask and are told, who is dead, and who is fenced; nothing of how it came about.
+//! Invariant: it sees only users' requests and effects, and which nodes are dead or fenced, never protocol state.
 
 use super::users::{Doing, GUARDED, User, bytes};
 use crate::mode::{ValueMove, value_move};
@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     mode: Mode,
-    /// What it may rely on while it converts.
+    /// The mode that the holder may rely on during a conversion.
     relies_on: Mode,
-    /// A dead node's hold: until when it counts.
+    /// For a dead node's lock: until when it still counts as held.
     until: Option<Time>,
 }
 
@@ -21,7 +21,7 @@ struct Hold {
 struct Truth {
     value: u64,
     is_lost: bool,
-    /// Nobody had a lock for a moment: the resource may have been forgotten with its value.
+    /// The resource had no locks at some point, so it may have been dropped with its value.
     may_be_new: bool,
 }
 
@@ -30,9 +30,9 @@ pub struct Oracle {
     holds: BTreeMap<Key, BTreeMap<Owner, Hold>>,
     tokens: BTreeMap<(Key, Mode), u64>,
     values: BTreeMap<Key, Truth>,
-    /// Nodes that are declared DOWN, and until when what they hold counts.
+    /// Nodes declared DOWN, and until when their locks count as held.
     dead: BTreeMap<NodeId, Time>,
-    /// Who says that it is master, in which era, and of what.
+    /// For each tree, the nodes that claim to master it, with their eras.
     masters: BTreeMap<Key, BTreeMap<NodeId, Epoch>>,
     trees: BTreeMap<NodeId, BTreeSet<Key>>,
     pub grants: u64,
@@ -40,10 +40,10 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// A user does something: from now on it relies on less.
+    /// Records a user's operation. A conversion or unlock lowers the mode that it relies on immediately.
     pub fn asks(&mut self, key: Key, owner: Owner, event: &Event, value: u64) {
         let Some(hold) = self.holds.entry(key).or_default().get_mut(&owner) else { return };
-        // What is written on a node that is DOWN nobody hears of.
+        // A write on a DOWN node never reaches the others.
         let is_heard = hold.until.is_none();
         match event {
             Event::Convert(convert) => {
@@ -64,19 +64,19 @@ impl Oracle {
         }
     }
 
-    /// Nobody alive has anything: what was written may be forgotten with the resource.
+    /// Once no live owner has a lock, the resource and its value block may be dropped.
     fn forget(&mut self, key: Key) {
         if self.holds[&key].values().all(|hold| hold.until.is_some()) {
             self.values.entry(key).or_default().may_be_new = true;
         }
     }
 
-    /// A refusal: a victim must have been in a circle of waits.
+    /// Checks a refusal. A deadlock victim must have been in a wait-for cycle.
     pub fn refused(&mut self, key: Key, user: &User, why: Refusal, mode: Option<Mode>) -> Result<(), String> {
         let is_new = user.doing == Doing::Requesting;
         if let Some(hold) = self.holds.entry(key).or_default().get_mut(&user.owner) {
             hold.relies_on = hold.mode;
-            // Of a node that is DOWN the mode is kept that may still be at work, whatever its users have asked for since.
+            // For a DOWN node the oracle keeps the mode that may still be in use, whatever its users requested since.
             if mode != Some(hold.mode) && !is_new && hold.until.is_none() {
                 return Err(format!("{user:?} has {mode:?} and {hold:?} after {why}"));
             }
@@ -113,7 +113,7 @@ impl Oracle {
         self.check_value(key, grant)
     }
 
-    /// What a writer wrote is read, or the reader is told. (Below CW a writer may be beside.)
+    /// A reader must get the last value written, or VALNOTVALID. Reads below CW may race with a writer and are not checked.
     fn check_value(&mut self, key: Key, grant: &Grant) -> Result<(), String> {
         let Some((value, _)) = grant.value else { return Ok(()) };
         if grant.status.value_not_valid || grant.mode < Mode::CW {
@@ -133,7 +133,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node's lock manager has ended, and its users live on: what they do counts as done, or as not, whichever leaves them less.
+    /// A node's daemon exited while its users live on. Each pending conversion resolves to the weaker outcome.
     pub fn interrupted(&mut self, node: NodeId) {
         self.masters_nothing(node);
         for holds in self.holds.values_mut() {
@@ -143,7 +143,7 @@ impl Oracle {
         }
     }
 
-    /// A node's users are gone; what guards storage counts until `until`.
+    /// Records a node's death. Its guarded locks count as held until `until`.
     pub fn node_gone(&mut self, node: NodeId, until: Time) {
         self.masters_nothing(node);
         self.dead.insert(node, until);
@@ -174,12 +174,12 @@ impl Oracle {
         self.dead.remove(&node);
     }
 
-    /// A user's process has ended.
+    /// Records that a user's process exited.
     pub fn user_gone(&mut self, owner: Owner) {
         let had: Vec<(Key, Mode)> = self
             .holds
             .iter_mut()
-            // What it wrote with its last word may still be carried out.
+            // Its last conversion may still be carried out, so use the mode that it relied on.
             .filter_map(|(key, holds)| holds.remove(&owner).map(|hold| (*key, hold.relies_on)))
             .collect();
         for (key, mode) in had {
@@ -190,7 +190,7 @@ impl Oracle {
         }
     }
 
-    /// What a node says that it is master of: nobody else of its era says so.
+    /// Checks that no other node in the same era claims the trees that `node` masters.
     pub fn masters(
         &mut self,
         node: NodeId,
@@ -213,7 +213,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A life has ended, or all are looked at anew: it is master of nothing.
+    /// Forgets a node's claims to be master, when its incarnation ends or all claims are resampled.
     pub fn masters_nothing(&mut self, node: NodeId) {
         for key in self.trees.remove(&node).unwrap_or_default() {
             self.masters.get_mut(&key).and_then(|masters| masters.remove(&node));

@@ -1,6 +1,6 @@
-//! Bugs that others had, as scenes in which every message is delivered by hand; each must end well here.
+//! Scripted regression scenarios, mostly for bugs known from other lock managers. Every message is delivered explicitly.
 //!
-//! Invariant: a scene shows one bug, and a canary that has it fails it where there is one.
+//! Each scenario covers one bug, and must fail with the matching canary if there is one.
 
 mod calls;
 mod moves;
@@ -20,9 +20,8 @@ use base::{Incarnation, NodeId};
 use stage::{ONE, Stage, THREE, TWO};
 use std::time::Duration;
 
-/// *A conversion in flight while its master dies.* A PR holder converts to CW; the old master had granted it and was dead before its answer
-/// arrived, or had not yet: the rebuilt tree had PR on one node beside CW on another. Here the token goes down to what both modes
-/// have in common before it is asked for anew, so what survivors know goes together whatever the dead master did.
+/// The master dies during a PR to CW conversion that it may or may not have granted. The known bug rebuilds PR on one node beside
+/// CW on another. Here the cached lock first drops to the meet of both modes, so the survivors are compatible either way.
 #[test]
 fn a_conversion_between_pr_and_cw_in_flight_while_the_master_dies() {
     for answered in [false, true] {
@@ -52,9 +51,8 @@ fn a_conversion_between_pr_and_cw_in_flight_while_the_master_dies() {
     }
 }
 
-/// *A stale resend flag loses an unlock.* A lock was marked "send again" when its master died, and the mark was still there when it was
-/// unlocked: the resend came after the unlock and the lock stood for ever. Here what is asked again is what is under way at that moment; a
-/// grant for something nobody waits for is given back.
+/// The known bug: a resend flag, set when the master died, replays a request after its unlock and leaks the lock. Here only
+/// outstanding requests are resent, and an unexpected grant is released.
 #[test]
 fn an_unlock_while_the_master_dies_is_not_lost() {
     for unlocks_before_the_view in [false, true] {
@@ -81,9 +79,8 @@ fn an_unlock_while_the_master_dies_is_not_lost() {
     }
 }
 
-/// *A master chosen in an aborted recovery.* A recovery began, chose a master and was overtaken by the next death; its choice arrived late and
-/// was believed. Here node 3 dies; node 1, that owns its partitions, finishes only while that view is the last, and what it said in it
-/// is of an era in which its partition has moved again.
+/// The known bug: a master chosen by an aborted recovery is accepted after the next failure. Here a partition owner finishes
+/// recovery only in the latest view, and its messages are ignored once the partition has moved again.
 #[test]
 fn a_master_chosen_in_an_aborted_recovery_is_none() {
     let mut stage = Stage::new(Canary::None);
@@ -94,11 +91,11 @@ fn a_master_chosen_in_an_aborted_recovery_is_none() {
     stage.agree();
     stage.view(ONE);
     stage.view(TWO);
-    // Reports of the first recovery are on their way; the one to the owner is late.
+    // Deliver only the last report of the first recovery to the partition owner.
     let owner = stage.nodes[&ONE].directory_of(&key).unwrap();
     let other = if owner == ONE { TWO } else { ONE };
     stage.deliver(other, owner);
-    // The owner has finished, and says so; before that arrives it is dead.
+    // The owner finishes and sends `Recovered`, but dies before that arrives.
     stage.dies(owner, true);
     stage.agree();
     stage.view(other);
@@ -114,8 +111,7 @@ fn a_master_chosen_in_an_aborted_recovery_is_none() {
     assert!(stage.grant(next).is_some(), "node {other} does not serve what it owns");
 }
 
-/// *A length from the wire.* The name's length was taken from the message and used to copy. Here a name is made by one function, which refuses
-/// what does not fit, and nothing else can hold bytes of a name.
+/// The known bug: a name length from the wire is used unchecked in a copy. Here one constructor checks the length of every name.
 #[test]
 fn a_name_longer_than_names_are_is_no_name() {
     assert!(Name::new(&[b'x'; crate::NAME_BYTES_MAX]).is_ok());
@@ -124,8 +120,8 @@ fn a_name_longer_than_names_are_is_no_name() {
     }
 }
 
-/// *A stale value block after a reset.* A resource was made anew and its value was that of an earlier one of the same name, on the same
-/// master. Here a resource begins with zeros; a value that was lost with its writer is marked.
+/// The known bug: a recreated resource inherits the value block of an earlier one with the same name. Here a resource starts with
+/// zeros, and a value lost with its writer is marked invalid.
 #[test]
 fn a_resource_that_begins_anew_has_no_old_value() {
     let mut stage = Stage::new(Canary::None);
@@ -138,11 +134,11 @@ fn a_resource_that_begins_anew_has_no_old_value() {
     stage.unlock(THREE, again.lock, 0);
     let writer = stage.lock(TWO, key, Mode::EX);
     assert_eq!(writer.value.map(|(value, _)| value), Some(bytes(9)));
-    // The writer's process ends: what it would have written is lost.
+    // The writer's process exits, so the value block becomes invalid.
     stage.show(TWO, Event::User(UserEvent::Gone(Gone::Holder(Stage::owner(TWO)))));
     let reader = stage.lock(THREE, key, Mode::PR);
     assert!(reader.status.value_not_valid, "{reader:?}");
-    // Everybody dies but one that never had it: the resource begins anew.
+    // All nodes that had a lock die, so the resource is recreated.
     stage.dies(TWO, false);
     stage.dies(THREE, false);
     stage.agree();
@@ -153,8 +149,8 @@ fn a_resource_that_begins_anew_has_no_old_value() {
     assert!(last.status.value_not_valid || value == Some(bytes(0)), "{last:?}");
 }
 
-/// *A try that reads an old value.* A node had CR, and waited for PR while another one had PW and wrote. Somebody who only tried was not to wait
-/// for that; so he was shown to the node's table, which knew an earlier value and granted it. (This lock manager had that bug.)
+/// Regression in this lock manager: a node held CR and waited for PR while a remote PW holder wrote. A trylock bypassed that wait
+/// and was granted by the local table with a stale value.
 #[test]
 fn a_try_beside_a_writer_reads_no_old_value() {
     let mut stage = Stage::new(Canary::None);
@@ -171,7 +167,7 @@ fn a_try_beside_a_writer_reads_no_old_value() {
     stage.settle();
     let value = stage.grant(tries).and_then(|grant| grant.value).map(|(value, _)| value);
     assert!(value.is_none_or(|value| value == bytes(9)), "{value:?} is not what was written");
-    // Who reads nothing may go down at once, whatever waits.
+    // A down-conversion reads nothing, so it is granted at once despite the waiter.
     let goes_down = stage.convert_by(reads.owner, reads.lock, Mode::NL, Flags::VALBLK | Flags::NOQUEUE, 0);
     assert!(stage.grant(goes_down).is_some());
 }
@@ -182,7 +178,7 @@ fn wait(waiter: u64, blocker: u64) -> Edge {
     Edge { waiter: actor(waiter), lock: LockId(waiter), wait: waiter, blocker: actor(blocker), held }
 }
 
-/// The messages about deadlocks that the detector, node 1, sends when it is told these edges, and then these once more.
+/// The deadlock messages that node 1, the detector, sends when it receives the edges `first` and then `again`.
 fn searched(canary: Canary, first: &[Edge], again: &[Edge]) -> Vec<Search> {
     let mut stage = Stage::new(canary);
     let era = stage.nodes[&ONE].era();
@@ -205,7 +201,7 @@ fn searched(canary: Canary, first: &[Edge], again: &[Edge]) -> Vec<Search> {
     said
 }
 
-/// *A victim of a circle that never was.* Edges from different moments made a circle; one of them had ended meanwhile.
+/// The known bug: edges sampled at different times form a phantom cycle, although one of them has ended.
 #[test]
 fn a_circle_of_which_an_edge_has_ended_has_no_victim() {
     let is_victim = |search: &Search| matches!(search, Search::Victim { .. });

@@ -1,6 +1,6 @@
-//! The users of a node: each asks for locks, holds them, converts them, gives them back, and so on.
+//! Simulated lock users, which request, hold, convert and release locks at random.
 //!
-//! Invariant: a user has one thing under way at a time, besides a cancel of it.
+//! Invariant: a user has one pending operation at a time, plus possibly its cancel.
 
 use crate::mode::{ValueMove, value_move};
 use crate::{
@@ -12,19 +12,19 @@ use base::{NodeId, Prng, Time};
 /// The lockspace whose locks guard storage.
 pub const GUARDED: Lockspace = Lockspace(2);
 
-/// Tags of declarations are larger.
+/// The tags of reclaims start here.
 pub const DECLARED: u64 = 1 << 63;
 
-/// How users behave.
+/// The users' locking pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Habit {
-    /// One lock at a time, in any mode, converted now and then.
+    /// One lock at a time, in any mode, with occasional conversions.
     One,
-    /// The same in PR and CW only, neither of which is more than the other.
+    /// One lock at a time, in PR and CW only, neither of which covers the other.
     Swaps,
-    /// Up to three locks in EX, in any order; nobody waits with a deadline.
+    /// Up to three EX locks in any order, without deadlines.
     Exclusive,
-    /// Up to three locks in any order and mode, converted now and then.
+    /// Up to three locks in any order and mode, with occasional conversions.
     Several,
 }
 
@@ -36,30 +36,29 @@ pub enum Doing {
     Unlocking,
 }
 
-/// A lock that a user has.
+/// A lock that a user holds.
 #[derive(Clone, Copy, Debug)]
 pub struct Held {
     pub key: Key,
     pub lock: LockId,
     pub mode: Mode,
-    /// The value block, if it surely is that.
+    /// The value block, if the user knows its current contents.
     pub value: Option<[u8; 32]>,
-    /// The token of the last grant.
+    /// The fencing token of the last grant.
     pub token: u64,
 }
 
-/// What something that a user is told means to it.
+/// What an effect means for a user.
 #[derive(Clone, Copy, Debug)]
 pub enum Heard {
-    /// It goes on as before.
+    /// The pending operation is unaffected.
     Aside,
-    /// One of the locks that it declared is known again.
+    /// One of its locks was reclaimed.
     Declared,
-    /// It has what it asked for.
     Granted(Grant),
-    /// It has not, and has this mode.
+    /// Refused, leaving the lock in this mode.
     Refused(Refusal, Option<Mode>),
-    /// What it had is gone.
+    /// The unlock completed.
     Left,
 }
 
@@ -69,31 +68,31 @@ pub struct User {
     pub transaction: Transaction,
     habit: Habit,
     keys: u64,
-    /// A moment of its patience, nanoseconds.
+    /// The unit of the user's timeouts, in nanoseconds.
     pub moment: u64,
     pub doing: Doing,
     pub held: Vec<Held>,
-    /// What it does that to, and which mode it wants.
+    /// The resource of the pending operation.
     pub key: Option<Key>,
     pub wanted: Option<Mode>,
     pub tag: u64,
-    /// It does not wait.
+    /// The pending operation is a trylock.
     pub tries: bool,
-    /// When it asked.
+    /// When the pending operation began.
     pub since: Time,
-    /// The lock that waits.
+    /// The id of the queued lock.
     pub queued: Option<LockId>,
-    /// The cancel that is under way.
+    /// The tag of the pending cancel.
     pub cancels: Option<u64>,
-    /// It lets everything go before it asks for more.
+    /// The user releases all its locks before it requests more.
     gives_up: bool,
-    /// Its wait is in a circle of waits since then; or was, or may have been, in one.
+    /// Since when the wait is in a cycle. `was_in_cycle`: it was, or may have been, in one.
     pub in_circle: Option<Time>,
     pub was_in_circle: bool,
 }
 
 impl Habit {
-    /// Locks of one user at most.
+    /// Maximum locks per user.
     fn locks_max(self) -> usize {
         if matches!(self, Habit::One | Habit::Swaps) { 1 } else { 3 }
     }
@@ -122,17 +121,17 @@ impl User {
         }
     }
 
-    /// True if it waits for an answer that may take long.
+    /// True if a request or conversion is pending.
     pub fn waits(&self) -> bool {
         matches!(self.doing, Doing::Requesting | Doing::Converting)
     }
 
-    /// The mode of a key that it has.
+    /// The mode in which the user holds `key`.
     pub fn has(&self, key: &Key) -> Option<Mode> {
         self.held.iter().find(|held| held.key == *key).map(|held| held.mode)
     }
 
-    /// The next thing that it does. `clock`: its node's. `last`: it begins nothing new.
+    /// The user's next operation. `clock` is its node's time. With `last` it only releases.
     pub fn step(&mut self, prng: &mut Prng, now: Time, clock: Time, tag: u64, last: bool) -> Option<Event> {
         if self.doing != Doing::Nothing {
             return None;
@@ -156,7 +155,7 @@ impl User {
         Some(self.request(prng, clock, tag))
     }
 
-    /// Somebody waits for it: it lets go, and begins anew.
+    /// Makes a deadlock victim release all its locks and start over.
     pub fn is_victim(&mut self) {
         self.gives_up = true;
     }
@@ -246,17 +245,17 @@ impl User {
         })
     }
 
-    /// Takes back what waits.
+    /// Cancels the queued request.
     pub fn cancel(&mut self, tag: u64) -> Option<Event> {
         let lock = self.queued.filter(|_| self.waits() && self.cancels.is_none())?;
         self.cancels = Some(tag);
         Some(Event::Cancel { tag, owner: self.owner, lock })
     }
 
-    /// It is told something.
+    /// Handles an effect.
     ///
     /// # Errors
-    /// That answers nothing which it has under way.
+    /// The effect matches no pending operation.
     pub fn hears(&mut self, told: &Effect) -> Result<Heard, String> {
         match *told {
             Effect::Granted(grant) if grant.tag >= DECLARED => {
@@ -282,7 +281,7 @@ impl User {
         })
     }
 
-    /// What it asked for is granted.
+    /// Records the grant of the pending operation.
     pub fn granted(&mut self, grant: &Grant) {
         let key = self.key.unwrap();
         let before = self.held.iter().find(|held| held.key == key).map(|held| (held.mode, held.value));
@@ -298,14 +297,14 @@ impl User {
         (self.doing, self.queued) = (Doing::Nothing, None);
     }
 
-    /// Its node's lock manager has ended: it relies on what is left of what it did, and does it no more.
+    /// The daemon exited: abandons the pending operation and keeps only the mode that is safe either way.
     pub fn interrupted(&mut self) {
         let (key, wanted) = (self.key, self.wanted);
         if self.doing == Doing::Converting {
             for held in self.held.iter_mut().filter(|held| Some(held.key) == key) {
                 let new = wanted.map_or(held.mode, |wanted| held.mode.meet(wanted));
                 let writes = value_move(Some(held.mode), new) == ValueMove::Write;
-                // Whether it was carried out or not: it is the value now, as nobody else can have written since.
+                // Carried out or not, the conversion's value is now current: no other owner can have written since.
                 if writes && self.habit == Habit::One && Some(new) == wanted {
                     held.value = Some(bytes(self.tag));
                 }
@@ -319,7 +318,7 @@ impl User {
         (self.doing, self.queued, self.cancels) = (Doing::Nothing, None, None);
     }
 
-    /// What it has, for a new run.
+    /// The events that reclaim the user's locks from a restarted daemon.
     pub fn declares(&self) -> Vec<Event> {
         let declare = |held: &Held| {
             let (owner, transaction) = (self.owner, self.transaction);
@@ -340,14 +339,14 @@ impl User {
         self.held.iter().map(declare).collect()
     }
 
-    /// One of these is known again.
+    /// Records the new id of a reclaimed lock.
     fn declared(&mut self, grant: &Grant) {
         let is_it = |held: &&mut Held| DECLARED + held.token == grant.tag && held.mode == grant.mode;
         let held = self.held.iter_mut().find(is_it).expect("what is declared is what is granted");
         held.lock = grant.lock;
     }
 
-    /// What it did is over, and it has this mode of the key.
+    /// Ends the pending operation, leaving the lock in `mode`.
     pub fn has_left(&mut self, mode: Option<Mode>) {
         let key = self.key.unwrap();
         match mode {

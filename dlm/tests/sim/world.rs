@@ -1,6 +1,7 @@
-//! The world: machines, the network between them, their users, their deaths.
+//! The simulated cluster: machines, network, users and faults.
 //!
-//! Invariant: the same seed gives the same run, told or not. Views arrive at each node in their order. All chance comes from the seed.
+//! Invariant: the same seed gives the same run, with or without a history. Views reach each node in order. All randomness comes
+//! from the seed.
 
 mod faults;
 mod machine;
@@ -20,42 +21,42 @@ use machine::Machine;
 use network::Network;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How long the dead may touch storage after they were declared DOWN. Nodes reckon with more: their clocks drift.
+/// How long a node may access storage after it was declared DOWN. Nodes allow more, for clock drift.
 pub const LEASE: u64 = 20_000;
-/// Until when users begin anything new, and faults happen.
+/// New operations and faults start only before this time.
 const BUSY: u64 = 60_000;
-/// After that nothing may go on.
+/// The cluster must be quiescent by this time.
 const REST_BY: u64 = 1_000_000;
-/// A wait that lasts longer is looked at for deadlocks.
+/// How long a wait lasts before it triggers a deadlock search.
 pub const PATIENCE: u64 = 3_000;
-/// Who asks so much later than another one may all the same be ahead of it in a queue.
+/// A request issued up to this much later than another may still be queued ahead of it.
 pub const OVERTAKES: u64 = 16_000;
-/// Happenings of one node at most.
+/// Maximum simulation steps per node.
 const STEPS_MAX: u64 = 200_000;
 const HISTORY_LINES: usize = 2000;
 
-/// What may happen.
+/// The kinds of fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weather {
-    /// Crashes and cuts.
+    /// Crashes and partitions.
     Deaths,
-    /// All there is.
+    /// Every kind.
     Storm,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub nodes: u32,
-    /// Users of a node.
+    /// Users per node.
     pub users: u64,
     pub faults: u32,
-    /// Daemons that end and are there again, among the same users.
+    /// The number of daemon restarts, which the users survive.
     pub restarts: u32,
     pub weather: Weather,
     pub habit: Habit,
-    /// Resources.
+    /// The number of resources.
     pub keys: u64,
-    /// Tokens and trees that a node keeps unused.
+    /// Maximum idle cached locks, and empty trees, per node.
     pub idle_max: usize,
     pub canary: Canary,
 }
@@ -105,7 +106,7 @@ pub enum Happening {
     Declared(NodeId),
     Fenced(NodeId),
     Returns(NodeId),
-    /// A new run of a daemon; then its users declare; then that is over.
+    /// A daemon restarts. Its users' reclaims and the end of the grace period follow.
     Resumes(NodeId, Incarnation),
     UserDeclares {
         node: NodeId,
@@ -129,14 +130,14 @@ pub struct World {
     oracle: Oracle,
     last_tag: u64,
     last_holder: u64,
-    /// When something last went wrong, or changed.
+    /// The time of the last fault or view change.
     disturbed: Time,
     users_acted: bool,
     oldest_circle: Option<Time>,
-    /// Messages between nodes.
+    /// The number of messages between nodes.
     pub messages: u64,
     pub victims: u64,
-    /// Locks that a new run has been told of.
+    /// The number of reclaimed locks.
     pub declared: u64,
     steps: u64,
     history: Option<VecDeque<String>>,
@@ -193,7 +194,7 @@ impl World {
         self.agenda.insert((when, self.order), happening);
     }
 
-    /// Until everything is at rest.
+    /// Runs until the cluster is quiescent.
     pub fn run(&mut self) -> Result<(), String> {
         while let Some(((when, _), happening)) = self.agenda.pop_first() {
             if when.0 > REST_BY {
@@ -210,7 +211,7 @@ impl World {
         self.at_rest()
     }
 
-    /// Nobody waits, nothing is on its way; timers may run.
+    /// Checks that no user waits and no message is in flight. Timers may remain.
     fn at_rest(&self) -> Result<(), String> {
         if self.agenda.values().any(|happening| !matches!(happening, Happening::Tick(..))) {
             return Err("no rest".to_owned());
@@ -275,7 +276,7 @@ impl World {
         }
     }
 
-    /// What happens to a paused machine is kept for it; a message that never arrives is not.
+    /// Queues an event if its machine is paused. Drops a message that the network loses.
     fn unless_paused(&mut self, happening: Happening) -> Option<Happening> {
         let node = match &happening {
             Happening::Arrives { to, envelope, .. } => {
@@ -299,7 +300,7 @@ impl World {
         }
     }
 
-    /// Not for an earlier life, and not for the deaf. Now and then it comes twice.
+    /// Delivers a view, sometimes twice, unless it is for an earlier incarnation or the node receives nothing.
     fn view(&mut self, to: NodeId, epoch: Epoch, members: Vec<Member>) -> Result<(), String> {
         let machine = self.machines.get_mut(&to).unwrap();
         let is_in_it = members.iter().any(|member| member.node == to && member.life == machine.life);
@@ -337,7 +338,7 @@ impl World {
             let patience = self.prng.below(6_000);
             self.later(patience, Happening::UserCancels { node, tag });
         }
-        // Before it is shown: what closes a circle may be refused at once.
+        // Update the oracle first, since a request that closes a cycle may be refused at once.
         self.circles()?;
         self.show(node, Event::User(event))
     }
@@ -376,7 +377,7 @@ impl World {
 
     fn send(&mut self, from: NodeId, to: NodeId, envelope: Envelope) {
         self.messages += 1;
-        // The fabric speaks to the life that the sender knows of.
+        // The fabric addresses the incarnation that the sender knows.
         let Some(to_life) = self.machines.get(&from).and_then(|sender| sender.node.life_of(to)) else {
             return;
         };

@@ -38,7 +38,7 @@ impl Nodes {
         Nodes::with_lease(n, Duration::from_secs(1)).await
     }
 
-    /// What the dead may still touch is given on after `lease`.
+    /// A dead node's guarded locks are regranted after `lease`.
     pub async fn with_lease(n: u32, lease: Duration) -> Nodes {
         let key = ClusterKey::from_bytes([7; 32]);
         let (mut handles, mut endpoints) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! Locks about a part of a resource, below another one, and over shared storage, as daemons of two nodes have them.
+//! Tests of scoped locks, child locks and guarded locks across nodes.
 
 use super::nodes::{Nodes, member};
 use super::{name, space};
@@ -11,7 +11,7 @@ fn two(nodes: &Nodes) -> (&Handle, &Handle) {
     (&nodes.handles[0], &nodes.handles[1])
 }
 
-/// Of a node that may have died.
+/// How long a DOWN node may still access storage.
 const LEASE: Duration = Duration::from_millis(500);
 
 #[tokio::test]
@@ -26,7 +26,7 @@ async fn aspects_of_one_resource_are_had_by_two_nodes() {
     let second = ask(two, 0b0100, Flags::NONE).await.unwrap();
     assert_eq!((first.scope(), second.scope()), (Scope::Bits(0b0011), Scope::Bits(0b0100)));
     assert_eq!(ask(two, 0b0010, Flags::NOQUEUE).await.unwrap_err(), Refusal::Again);
-    // Called back, the first one gives what is wanted, and keeps the rest.
+    // On the callback, the first holder gives up the requested bit and keeps the other.
     let (third, ()) = tokio::join!(ask(two, 0b0010, Flags::NONE), async {
         assert_eq!(first.wanted().await, Mode::EX);
         first.narrow(Scope::Bits(0b0001)).await.unwrap();
@@ -51,7 +51,7 @@ async fn ranges_of_one_resource_grow_to_where_another_node_begins() {
     let over = two.lock(space(), name("file"), Mode::PW, Flags::NOQUEUE).scope(range(500, 1_500)).await;
     assert_eq!(over.unwrap_err(), Refusal::Again);
     assert_eq!(theirs.scope(), range(1_000, 1_999));
-    // Another kind of scope, or none, is another policy.
+    // A resource cannot mix policies.
     let other = one.lock(space(), name("file"), Mode::PR, Flags::NOQUEUE).scope(Scope::Bits(1)).await;
     assert!(matches!(other.unwrap_err(), Refusal::Invalid(_)));
 }
@@ -72,7 +72,7 @@ async fn a_resource_below_another_is_one_on_both_nodes_and_not_that_below_a_thir
     let elsewhere = two.lock(space(), name("leaf"), Mode::EX, Flags::NOQUEUE).below(&other).await.unwrap();
     drop((not_below, elsewhere, leaf));
     let now = two.lock(space(), name("leaf"), Mode::PR, Flags::NONE).below(&theirs).await.unwrap();
-    // What is below is let go with its user: the parents are as free as before.
+    // Child locks are released on drop rather than cached, so they leave their parents free.
     let deeper = two.lock(space(), name("deeper"), Mode::EX, Flags::NONE).below(&now).await.unwrap();
     assert_eq!(deeper.mode(), Mode::EX);
 }
@@ -83,7 +83,7 @@ async fn what_guards_storage_is_given_on_only_when_the_dead_can_touch_nothing() 
     let (one, two) = two(&nodes);
     let refused = one.lock(space(), name("x"), Mode::EX, Flags::GUARD).await;
     assert!(matches!(refused.unwrap_err(), Refusal::Invalid(_)), "a plain lockspace guards nothing");
-    // Node 1 is there first, so node 2's death costs it no master.
+    // Node 1 locks first and becomes the master, so the master survives node 2's death.
     for space in [space(), space().guarding()] {
         drop(one.lock(space, name("x"), Mode::CR, Flags::NONE).await.unwrap());
         std::mem::forget(two.lock(space, name("x"), Mode::EX, Flags::NONE).await.unwrap());
@@ -117,13 +117,13 @@ async fn what_guards_storage_is_given_on_at_once_when_the_dead_are_fenced() {
     assert!(waiting.await.is_ok());
 }
 
-/// One victim is enough: with its lock gone the others go on.
+/// One victim suffices: once its lock is released, the other conversion is granted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_nodes_that_both_convert_what_they_share_one_gives_way() {
     let nodes = Nodes::start(3).await;
     for round in 0..3 {
         let (barrier, mut holders) = (std::sync::Arc::new(tokio::sync::Barrier::new(2)), Vec::new());
-        // Sometimes one of them is the master, sometimes neither.
+        // Vary whether one of the two nodes is the master.
         let name = name(&format!("both {round}"));
         drop(nodes.handles[round % 3].lock(space(), name, Mode::NL, Flags::NONE).await.unwrap());
         for node in [1, 2] {

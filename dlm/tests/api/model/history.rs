@@ -1,6 +1,6 @@
-//! Random histories: steps, and the runner that shows them to the table and to the model.
+//! Random histories, and the runner that applies them to the table and the model.
 //!
-//! Invariant: a step names locks by the number of the request that made them, so the same step means the same to both.
+//! Invariant: a step identifies a lock by the tag of the request that created it, so it means the same to both.
 
 use crate::model::laws::Laws;
 use crate::model::spec::{Outcome, Spec, Told};
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a loss is told of.
+/// How long an empty resource remembers an invalid value block.
 pub const LOSS_KEPT: u64 = 30;
 
 #[derive(Clone, Debug)]
@@ -89,7 +89,7 @@ pub fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Step {
-    /// The same on one name of each kind, without flags that pass others.
+    /// This step restricted to one name per policy, without flags that bypass the queue.
     pub fn crowded(self) -> Step {
         match self {
             Step::Request { owner, name, mode, at, .. } => {
@@ -120,14 +120,14 @@ fn scope(name: u8, at: (u8, u8, u8)) -> Scope {
     }
 }
 
-/// Shows each step to both, and compares.
+/// Applies each step to the table and the model, and compares the results.
 pub struct Runner {
     table: Table,
     spec: Spec,
     laws: Laws,
     now: u64,
     tag: u64,
-    /// By the tag of the request.
+    /// The table's lock ids, by request tag.
     ids: BTreeMap<u64, LockId>,
 }
 
@@ -164,7 +164,7 @@ impl Runner {
         Ok(())
     }
 
-    /// The event of a step, and the lock that it names.
+    /// The event of a step, and the model's key of the lock that it refers to.
     fn event(&self, step: &Step) -> Option<(Option<u64>, Event)> {
         let tag = self.tag;
         let deadline = |flags: u32, patience: u8| {
@@ -194,7 +194,7 @@ impl Runner {
             ),
             Step::Convert { owner: by, lock, mode, flags, value, patience } => {
                 let key = pick(lock)?;
-                // Now and then somebody else's lock.
+                // Occasionally convert another owner's lock.
                 let owner = if *patience == 1 { owner(*by) } else { owner_of(key) };
                 (
                     Some(key),

@@ -1,6 +1,6 @@
-//! What must hold of any lock manager, whatever the model says.
+//! Invariants of any lock manager, independent of the model.
 //!
-//! Invariant: each law is checked after each event, on the table's own list of locks and on all that it has ever told.
+//! Each is checked after every event, against the table's locks and all effects so far.
 
 use dlm::{Effect, LockId, Mode, ModeSet, Scope, Table};
 use proptest::prelude::*;

@@ -1,6 +1,6 @@
-//! The model: a flat list of locks, everything found by looking at all of them, all rules written down as they are said.
+//! The reference model: a flat list of locks, with linear searches and each rule written as it is specified.
 //!
-//! Invariant: it is allowed to be slow and not allowed to be clever.
+//! It may be slow, but must not be clever.
 
 mod verbs;
 
@@ -29,7 +29,7 @@ pub struct Pending {
     pub scope: Scope,
     pub flags: Flags,
     pub deadline: Option<u64>,
-    /// Smaller is ahead.
+    /// Queue position; smaller is nearer the head.
     pub place: i64,
 }
 
@@ -127,7 +127,7 @@ impl Spec {
         self.blocks.entry(name.as_bytes().to_vec()).or_insert(new)
     }
 
-    /// Everybody else on the same resource.
+    /// The other locks on the same resource.
     fn others(&self, key: u64) -> impl Iterator<Item = &SpecLock> {
         let name = self.lock(key).unwrap().name;
         self.locks.iter().filter(move |lock| lock.key != key && lock.name == name)
@@ -244,7 +244,7 @@ impl Spec {
         }
     }
 
-    /// As long as somebody can be granted: the first of them.
+    /// Repeatedly grants the first grantable request, until there is none.
     fn serve(&mut self) {
         loop {
             let mut pending: Vec<_> =

@@ -1,6 +1,6 @@
-//! What no user may ever see.
+//! The safety oracle: checks every grant that users receive.
 //!
-//! Invariant: the oracle knows only what users ask and are told, who is dead, and who is fenced; nothing of how it came about.
+//! Invariant: it sees only users' requests and effects, and which nodes are dead or fenced, never protocol state.
 
 use crate::shapes::users::{GUARDED, bytes};
 use crate::shapes::values::{Truth, Truths};
@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 struct Hold {
     mode: Mode,
     scope: Scope,
-    /// What it may rely on while it converts.
+    /// The mode that the holder may rely on during a conversion.
     relies_on: Mode,
-    /// A dead node's hold: until when it counts.
+    /// For a dead node's lock: until when it still counts as held.
     until: Option<Time>,
 }
 
@@ -24,9 +24,9 @@ pub struct Oracle {
     holds: BTreeMap<Key, BTreeMap<Owner, Hold>>,
     tokens: BTreeMap<(Key, Mode), u64>,
     values: Truths,
-    /// When the one thing began that each has under way.
+    /// The start time of each owner's pending operation.
     began: BTreeMap<Owner, Time>,
-    /// Nodes that are declared DOWN, and until when what they hold counts.
+    /// Nodes declared DOWN, and until when their locks count as held.
     dead: BTreeMap<NodeId, Time>,
     pub grants: u64,
     scoped_tokens: BTreeMap<Key, Vec<(Mode, Scope, u64)>>,
@@ -38,7 +38,7 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// A user does something: from now on it relies on less.
+    /// Records a user's operation. A conversion or unlock lowers the mode that it relies on immediately.
     pub fn asks(&mut self, now: Time, key: Key, owner: Owner, event: &Event, value: u64) {
         self.began.insert(owner, now);
         let Some(hold) = self.holds.entry(key).or_default().get_mut(&owner) else { return };
@@ -61,7 +61,7 @@ impl Oracle {
         }
     }
 
-    /// A user has vanished, or its orphan: what it had goes, or stays without it.
+    /// A user exited or its orphan was purged. The lock is dropped unless it `stays` as an orphan.
     pub fn vanishes(&mut self, now: Time, key: Key, owner: Owner, stays: bool) {
         let holds = self.holds.entry(key).or_default();
         let Some(hold) = holds.get_mut(&owner) else { return };
@@ -75,7 +75,7 @@ impl Oracle {
         self.values.change(now, key, |truth| truth.is_lost |= writes);
     }
 
-    /// An orphan has got another owner.
+    /// Transfers an orphan to its new owner.
     pub fn adopted(&mut self, key: Key, from: Owner, to: Owner) {
         let holds = self.holds.entry(key).or_default();
         if let Some(hold) = holds.remove(&from) {
@@ -83,7 +83,7 @@ impl Oracle {
         }
     }
 
-    /// Nobody alive has anything: what was written may be forgotten with the resource.
+    /// Once no live owner has a lock, the resource and its value block may be dropped.
     fn forget(&mut self, now: Time, key: Key) {
         if self.holds[&key].values().all(|hold| hold.until.is_some()) {
             self.values.change(now, key, |truth| truth.may_be_new = true);
@@ -99,7 +99,7 @@ impl Oracle {
     pub fn granted(&mut self, now: Time, key: Key, grant: &Grant) -> Result<(), String> {
         let until = self.dead.get(&grant.owner.node).copied();
         if until.is_some_and(|until| key.lockspace != GUARDED || until <= now) {
-            // A cut-off node that goes on granting to its own users: it has ended itself before it was declared DOWN.
+            // A partitioned node that still grants locally. A real one would have stopped itself before it was declared DOWN.
             return Ok(());
         }
         self.grants += 1;
@@ -127,7 +127,7 @@ impl Oracle {
         self.check_value(now, key, grant)
     }
 
-    /// Storage remembers for each range the largest token of each mode.
+    /// Checks fencing tokens as storage would: against the largest seen for each range and mode.
     fn check_scoped_token(&mut self, key: Key, grant: &Grant) -> Result<(), String> {
         self.scoped_grants += 1;
         if let Scope::Extent { span, desired } = grant.scope {
@@ -145,7 +145,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// What a writer wrote is read, or the reader is told. Below CW a writer may be beside: it is what was there at some moment since it was asked for.
+    /// A reader must get the last value written, or VALNOTVALID. Below CW, any value that was current since the request is
+    /// correct.
     fn check_value(&mut self, now: Time, key: Key, grant: &Grant) -> Result<(), String> {
         let Some((value, _)) = grant.value else { return Ok(()) };
         if grant.status.value_not_valid {
@@ -172,7 +173,7 @@ impl Oracle {
         Err(format!("{key:?}: {grant:?} reads another value than {truth:?}, held {holds:?}"))
     }
 
-    /// A node's users are gone; what guards storage counts until `until`.
+    /// Records a node's death. Its guarded locks count as held until `until`.
     pub fn node_gone(&mut self, now: Time, node: NodeId, until: Time) {
         self.dead.insert(node, until);
         for (key, holds) in &mut self.holds {

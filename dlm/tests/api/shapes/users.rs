@@ -1,6 +1,6 @@
-//! The users of a node: each asks for one lock, holds it, converts it, gives it back, and so on.
+//! Simulated lock users, which request, hold, convert and release locks at random.
 //!
-//! Invariant: a user has one thing under way at a time.
+//! Invariant: a user has one pending operation at a time.
 
 use base::{NodeId, Prng, Time};
 use dlm::{
@@ -11,7 +11,7 @@ use dlm::{
 /// The lockspace whose locks guard storage.
 pub const GUARDED: Lockspace = Lockspace(2);
 const KEYS: u64 = 6;
-/// Storeys of a tree besides the lowest.
+/// Maximum number of ancestor locks.
 const STOREYS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -32,15 +32,15 @@ pub struct User {
     pub mode: Option<Mode>,
     pub scope: Option<Scope>,
     pub tag: u64,
-    /// Its lock outlives it.
+    /// The current lock is PERSISTENT.
     pub is_lasting: bool,
-    /// It asks for an orphan.
+    /// The pending request adopts an orphan.
     pub adopts: bool,
-    /// What it has above what it deals with now: the last is the parent.
+    /// The ancestors of the current lock; the last is its parent.
     pub above: Vec<(Key, LockId, Mode, Scope)>,
 }
 
-/// A lock whose user is gone.
+/// A PERSISTENT lock whose user has exited.
 #[derive(Clone, Copy, Debug)]
 pub struct Orphan {
     pub owner: Owner,
@@ -66,7 +66,7 @@ impl User {
         }
     }
 
-    /// The next thing that it does. `value`: what it would write.
+    /// The user's next operation. `value` is the value block to write.
     pub fn step(&mut self, prng: &mut Prng, now: Time, tag: u64, value: u64, last: bool) -> Option<Event> {
         match self.doing {
             Doing::Nothing if !last => Some(self.request(prng, now, tag)),
@@ -122,7 +122,7 @@ impl User {
         })
     }
 
-    /// Another user in its place; what it leaves behind, if its lock stays.
+    /// Replaces the user with a new one, and returns the orphan that it leaves, if any.
     pub fn vanish(&mut self, holder: u64) -> Option<Orphan> {
         let held = self.lock.zip(self.mode).zip(self.key);
         let stays = self.is_lasting && matches!(self.doing, Doing::Holding | Doing::Converting);
@@ -131,7 +131,7 @@ impl User {
         held.filter(|_| stays).map(|((lock, mode), key)| Orphan { owner, key, mode, lock })
     }
 
-    /// Asks for what somebody left behind.
+    /// Requests the adoption of an orphan.
     pub fn adopt(&mut self, tag: u64, orphan: &Orphan) -> Event {
         let Key { lockspace, name, .. } = orphan.key;
         (self.doing, self.key, self.tag) = (Doing::Requesting, Some(orphan.key), tag);
@@ -150,7 +150,7 @@ impl User {
         })
     }
 
-    /// Done with this one: it deals with the one above again.
+    /// Ends the current lock and makes its parent the current one.
     pub fn goes_up(&mut self) {
         (self.doing, self.lock, self.is_lasting) = (Doing::Nothing, None, false);
         if let Some((key, lock, mode, scope)) = self.above.pop() {
@@ -184,7 +184,7 @@ impl User {
     }
 }
 
-/// Ranges are short and many, and desire more than they need.
+/// A random scope. Ranges are short, and desire more than they require.
 fn some_scope(policy: Policy, prng: &mut Prng) -> Scope {
     if policy == Policy::Bits {
         return Scope::Bits(1 + prng.below(15));
@@ -195,7 +195,7 @@ fn some_scope(policy: Policy, prng: &mut Prng) -> Scope {
     Scope::Extent { span, desired }
 }
 
-/// Part of a scope.
+/// A random subset of a scope.
 fn part_of(scope: Scope, prng: &mut Prng) -> Scope {
     match scope {
         Scope::Plain => Scope::Plain,

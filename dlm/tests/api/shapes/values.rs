@@ -1,6 +1,6 @@
-//! What each value block is, and has been: so that a reader beside a writer can be judged.
+//! The history of each value block, to check reads that are concurrent with a writer.
 //!
-//! Invariant: what was true keeps the time at which it ended.
+//! Invariant: each past value is stored with the time at which it was replaced.
 
 use crate::shapes::users::bytes;
 use base::Time;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub struct Truth {
     pub value: u64,
     pub is_lost: bool,
-    /// Nobody had a lock for a moment: the resource may have been forgotten with its value.
+    /// The resource had no locks at some point, so it may have been dropped with its value.
     pub may_be_new: bool,
 }
 
@@ -28,7 +28,7 @@ pub struct Truths {
 }
 
 impl Truths {
-    /// What is true now; of a resource nobody has seen: that it may be new.
+    /// The current expected value. An unseen resource may be new.
     pub fn at(&self, key: Key) -> Truth {
         let unseen = Truth { may_be_new: true, ..Truth::default() };
         self.present.get(&key).copied().unwrap_or(unseen)
@@ -41,7 +41,7 @@ impl Truths {
         self.present.insert(key, truth);
     }
 
-    /// True if that was the value at some moment since `start`.
+    /// True if `value` was current at some time since `start`.
     pub fn was(&self, start: Time, key: Key, value: [u8; 32]) -> bool {
         let past = self.past.get(&key).into_iter().flatten().rev();
         let mut seen = past.take_while(|(ended, _)| *ended >= start);

@@ -1,6 +1,6 @@
-//! The world: nodes, the network between them, their users, their deaths; one clock.
+//! The simulated cluster: nodes, network, users and faults, on one clock.
 //!
-//! Invariant: messages of one node to another arrive in their order; views arrive at each node in theirs. All chance comes from the seed.
+//! Invariant: messages between two nodes arrive in order, and so do each node's views. All randomness comes from the seed.
 
 mod lives;
 mod orphans;
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 const USERS: u64 = 3;
 const LEASE: u64 = 20_000;
-/// Until when users begin anything new, and faults happen.
+/// New operations and faults start only before this time.
 const BUSY: u64 = 60_000;
 const STEPS_MAX: usize = 400_000;
 
@@ -23,9 +23,9 @@ const STEPS_MAX: usize = 400_000;
 pub struct Plan {
     pub nodes: u32,
     pub faults: u32,
-    /// How often a node is STALLED: it does nothing for a while, nobody declares it DOWN, and it goes on in the same life.
+    /// The number of stalls, in which a node pauses without being declared DOWN and resumes in the same incarnation.
     pub stalls: u32,
-    /// Tokens and trees that a node keeps unused.
+    /// Maximum idle cached locks, and empty trees, per node.
     pub idle_max: usize,
 }
 
@@ -49,7 +49,7 @@ enum Happening {
         node: NodeId,
         user: usize,
     },
-    /// A user's process ends.
+    /// A user's process exits.
     Vanishes {
         node: NodeId,
         user: usize,
@@ -75,11 +75,11 @@ struct Machine {
     life: Incarnation,
     users: Vec<User>,
     orphans: Vec<Orphan>,
-    /// Runs; a machine that is cut off runs too.
+    /// The node is running, even if it is partitioned.
     runs: bool,
     is_cut: bool,
     last_tick: Option<Time>,
-    /// What has come since it is STALLED.
+    /// While the node is stalled: the events that have arrived for it.
     stalled: Option<VecDeque<Happening>>,
 }
 
@@ -136,7 +136,8 @@ impl World {
         world
     }
 
-    /// What the oracle has looked at: grants, those below roots, with scopes, ranges that grew, values, those beside writers; adoptions, moves of trees.
+    /// Coverage counts: grants, child grants, scoped grants, grown ranges, values read, reads beside writers, adoptions,
+    /// remasterings.
     pub fn counted(&self) -> [u64; 8] {
         let seen = &self.oracle;
         let grants = [seen.grants, seen.grants_below_roots];
@@ -221,7 +222,7 @@ impl World {
                 self.show(to, Event::Message(*envelope))
             }
             Happening::View { to, epoch, members } => {
-                // Not for an earlier life.
+                // Ignore a view meant for an earlier incarnation.
                 let life = self.machines.get(&to).map(|machine| machine.life);
                 if members.iter().any(|member| member.node == to && Some(member.life) == life) {
                     self.show(to, Event::View { epoch, members })?;

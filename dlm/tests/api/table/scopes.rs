@@ -1,4 +1,4 @@
-//! Locks on a part of a resource.
+//! Tests of IBITS and EXTENT locks in a single table.
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn a_range_grows_where_nobody_else_is_interested() {
             _ => None,
         })
         .collect();
-    // The first stops where the second waits, the second where the first is.
+    // The first grows up to the second's request, and the second down to the first's grant.
     assert_eq!(spans, [Span { first: 0, last: 299 }, Span { first: 300, last: u64::MAX }]);
 }
 

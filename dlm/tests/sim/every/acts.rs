@@ -1,6 +1,6 @@
-//! The scenes whose every interleaving is tried.
+//! The scenarios of the exhaustive explorer.
 //!
-//! Invariant: without the death each ends with nobody waiting.
+//! Invariant: without the death, each ends with no user waiting.
 
 use super::Scene;
 use crate::Mode;
@@ -36,7 +36,7 @@ pub const SCENES: &[Scene] = &[
     },
 ];
 
-/// With SSI_TEST_LONG only: minutes.
+/// Run only with SSI_TEST_LONG, as they take minutes.
 pub const LONG_SCENES: &[Scene] = &[
     Scene {
         name: "PR to CW and CW to PR in turn; the master dies",

@@ -1,16 +1,16 @@
-//! Nodes that were called back, and asks that are taken back: stories of bugs that this lock manager had.
+//! Regression scenarios for withdrawn callbacks and cancelled requests.
 //!
-//! Invariant: whoever has gone stands in nobody's way, wherever his word has come to.
+//! Invariant: a request that has ended blocks no other, however far it had propagated.
 
 use super::*;
 use crate::sim::users::GUARDED;
 
-/// Another user of a node than the one of [`Stage::owner`].
+/// A second user on a node, besides the default owner.
 fn second(node: NodeId) -> Owner {
     Owner { node, holder: 100 + u64::from(node.0) }
 }
 
-/// How somebody goes who waits.
+/// How a waiting user leaves.
 #[derive(Clone, Copy, Debug)]
 enum Goes {
     Cancels,
@@ -18,7 +18,8 @@ enum Goes {
     ItsNodeDies,
 }
 
-/// Node 2 has PR and is called back, because node 1 wants EX. Then node 1's user goes. True if a new reader of node 2 need not wait any more.
+/// Node 2 holds PR and gets a callback for node 1's EX request, whose user then leaves. Returns true if a new reader on node 2 is
+/// granted.
 fn new_readers_go_on(canary: Canary, goes: Goes) -> bool {
     let mut stage = Stage::new(canary);
     let (key, first) = stage.tree(THREE, THREE);
@@ -47,8 +48,8 @@ fn new_readers_go_on(canary: Canary, goes: Goes) -> bool {
     stage.grant(reader).is_some()
 }
 
-/// *A call that outlives its asker.* A node that was called back let nobody in before its users had left, although whoever had wanted the lock
-/// had gone long ago; in a circle with such a wait somebody was a victim. Here the master takes the call back.
+/// Regression: a callback outlived its request, so the holder's node kept blocking new requests, which could cause a false
+/// deadlock victim. The master now withdraws the callback.
 #[test]
 fn a_call_is_taken_back_when_its_asker_goes() {
     for goes in [Goes::Cancels, Goes::ItsProcessEnds, Goes::ItsNodeDies] {
@@ -57,8 +58,8 @@ fn a_call_is_taken_back_when_its_asker_goes() {
     }
 }
 
-/// *A call of a dead master.* Who wanted the lock was on the master's node, and is gone with it. Nobody took the call back, and the node gave its
-/// token up for ever: its ward stood in the way of new users, and no search for deadlocks saw why.
+/// Regression: the requester died together with the master, so its callback was never withdrawn. The holder's proxy lock blocked
+/// new requests forever, invisibly to the deadlock detector.
 #[test]
 fn a_call_ends_with_its_master() {
     let mut stage = Stage::new(Canary::None);
@@ -77,7 +78,7 @@ fn a_call_ends_with_its_master() {
     assert!(stage.grant(reader).is_some(), "nobody is left who wants EX");
 }
 
-/// Two nodes want more than node 2 leaves them; the one who wants most goes. What the other one wants is still called for, and no more.
+/// Two nodes wait for node 2's lock, and the one with the stronger request cancels. The callback then covers only the weaker one.
 #[test]
 fn a_call_becomes_less_when_the_strongest_asker_goes() {
     let mut stage = Stage::new(Canary::None);
@@ -103,7 +104,7 @@ fn a_call_becomes_less_when_the_strongest_asker_goes() {
     assert!(stage.grant(weak).is_some() && stage.grant(not_beside_cw).is_none());
 }
 
-/// The call is taken back while what it called for is on its way to the master: nothing is lost by either.
+/// The withdrawal of a callback crosses the release that it caused. No lock or value may be lost.
 #[test]
 fn a_call_that_is_taken_back_crosses_what_it_called_for() {
     let mut stage = Stage::new(Canary::None);
@@ -114,7 +115,7 @@ fn a_call_that_is_taken_back_crosses_what_it_called_for() {
     stage.settle();
     stage.cancel(Stage::owner(ONE), stage.waiting(writer));
     stage.settle_but(&[(THREE, TWO)]);
-    // The call has come and is taken back; node 2 has not heard of the second, and gives way.
+    // Node 2 has received the callback but not its withdrawal, and releases.
     stage.unlock(TWO, held.lock, 7);
     stage.settle();
     let next = stage.lock(THREE, key, Mode::EX);
@@ -126,8 +127,8 @@ fn a_call_that_is_taken_back_crosses_what_it_called_for() {
     assert_eq!(stage.grant(again).and_then(|grant| grant.value).map(|(value, _)| value), Some(bytes(8)));
 }
 
-/// *An ask in a mode that nobody wants any more.* A node asked for CW, for a user who went; the next one of its users wanted PR, and the node
-/// waited on for CW, which is not more and not less. Behind a reader elsewhere that was for ever.
+/// Regression: a node requested CW for a user that left, and kept waiting for CW although its next user wanted PR, which CW does
+/// not cover. Behind a remote reader it waited forever.
 #[test]
 fn an_ask_for_something_else_than_users_want_is_taken_back() {
     let mut stage = Stage::new(Canary::None);
@@ -142,9 +143,8 @@ fn an_ask_for_something_else_than_users_want_is_taken_back() {
     assert!(stage.grant(reader).is_some(), "PR goes beside PR");
 }
 
-/// *An ask that a lease holds back, taken back.* While a dead node may still touch storage, asks for what it may have had wait at the master,
-/// outside its table. One that was taken back meanwhile was not found there; when the lease was over it entered the table, stood there for ever,
-/// and its node, which waits for an answer before it does anything else, kept what others had called for.
+/// Regression: a cancel missed a request that the master had deferred for a dead node's lease, outside its table. The request was
+/// queued after the lease and stayed forever. Its node, still awaiting a reply, ignored callbacks.
 #[test]
 fn an_ask_that_a_lease_holds_back_can_be_taken_back() {
     let mut stage = Stage::new(Canary::None);
@@ -152,7 +152,7 @@ fn an_ask_that_a_lease_holds_back_can_be_taken_back() {
     afterwards.dies(ONE, false);
     afterwards.agree();
     afterwards.view(THREE);
-    // Of a partition that goes from node 1 to node 3, the master, when node 1 dies.
+    // Pick a key whose partition moves from node 1 to the master, node 3, when node 1 dies.
     let (key, mine) = stage.tree_in(GUARDED, THREE, |stage, key| {
         let owner = |stage: &Stage| stage.nodes[&THREE].directory_of(key);
         owner(stage) == Some(ONE) && owner(&afterwards) == Some(THREE)
@@ -179,8 +179,8 @@ fn an_ask_that_a_lease_holds_back_can_be_taken_back() {
     );
 }
 
-/// *An old ask that comes twice.* Around a change of view an ask may reach its master by two ways. When it came the second time, after its node's next one,
-/// the master took that for the older and forgot it, and its node waited for ever.
+/// Regression: around a view change a request can reach its master twice. A duplicate that arrived after the node's next request
+/// replaced that one, and the node waited forever.
 #[test]
 fn an_old_ask_that_comes_again_takes_nothing_away() {
     let mut stage = Stage::new(Canary::None);

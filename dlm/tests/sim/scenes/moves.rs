@@ -1,12 +1,12 @@
-//! Trees that go to another node while something else happens: stories of bugs that this lock manager had.
+//! Regression scenarios for remastering that races with other events.
 //!
-//! Invariant: a move that is broken off leaves everything as it would have been without.
+//! Invariant: an aborted move leaves the same state as no move.
 
 use super::*;
 use crate::node::Remaster;
 use crate::sim::users::GUARDED;
 
-/// A stage on which a tree goes to whoever asks for it a few times, and nobody keeps what he does not use.
+/// A cluster that remasters after a few requests and caches no idle locks.
 fn restless() -> Stage {
     Stage::with(Canary::None, |config| {
         config.tokens_idle_max = 0;
@@ -15,13 +15,13 @@ fn restless() -> Stage {
     })
 }
 
-/// True if node 3 has told node 1 that a tree goes, and that is on its way.
+/// True if a `Moving` from node 3 to node 1 is in flight.
 fn is_moving(stage: &Stage) -> bool {
     let said = stage.ways.get(&(THREE, ONE)).into_iter().flatten();
     said.into_iter().any(|envelope| matches!(envelope.message, Message::Moving { .. }))
 }
 
-/// Node 2 reads again and again what node 3 is master of, until the tree is to go there.
+/// Node 2 repeatedly locks a tree that node 3 masters, until a move starts.
 fn begin_to_move(stage: &mut Stage, key: Key) {
     for _ in 0..20 {
         let tag = stage.request(TWO, key, Mode::CR);
@@ -36,7 +36,7 @@ fn begin_to_move(stage: &mut Stage, key: Key) {
     panic!("the tree stays");
 }
 
-/// The node to which the tree was to go is dead, and everybody knows.
+/// Kills the move's target and delivers the new view.
 fn the_move_is_broken_off(stage: &mut Stage) {
     stage.dies(TWO, false);
     stage.agree();
@@ -44,9 +44,8 @@ fn the_move_is_broken_off(stage: &mut Stage) {
     stage.settle();
 }
 
-/// *A write that a broken move lost.* A node gave back what it did not need, with the value that it had written, and asked for more. Both came while the
-/// tree was on its way: what was given back was put aside, the ask waited elsewhere. When the move was broken off the ask was answered first,
-/// with the value as it had been.
+/// Regression: during a move, a node down-converted with a written value and then requested a stronger mode. Both were deferred.
+/// After the abort the request was served first, with the old value.
 #[test]
 fn what_was_written_before_a_broken_move_is_read_after_it() {
     let mut stage = restless();
@@ -54,7 +53,7 @@ fn what_was_written_before_a_broken_move_is_read_after_it() {
     stage.unlock(THREE, first.lock, 0);
     let writer = stage.lock(ONE, key, Mode::PW);
     begin_to_move(&mut stage, key);
-    // It writes 7 on its way down, and wants all.
+    // Write 7 in a down-conversion, then request EX.
     stage.convert(ONE, writer.lock, Mode::CR, 7);
     let wants_all = stage.convert(ONE, writer.lock, Mode::EX, 0);
     stage.settle_but(&[(THREE, ONE)]);
@@ -64,8 +63,8 @@ fn what_was_written_before_a_broken_move_is_read_after_it() {
     assert_eq!(grant.value.map(|(value, _)| value), Some(bytes(7)));
 }
 
-/// *A call that a broken move forgot.* While a tree moves its holders have no master, and who has called them calls no more than once: the one who
-/// waited would have waited until they left by themselves, behind all who came after him.
+/// Regression: holders have no master during a move, and a callback is sent only once. After an abort the waiter starved behind
+/// later requests.
 #[test]
 fn a_call_outlives_a_broken_move() {
     let mut stage = restless();
@@ -84,9 +83,8 @@ fn a_call_outlives_a_broken_move() {
     assert!(stage.grant(writer).is_some() && stage.grant(after).is_none());
 }
 
-/// *Storage that a dead node got with a tree.* A tree had just come to a node; its users had it at once, and the node died before it had told anybody.
-/// Nobody alive knew of a lock on it, and it was given on while the dead might still write. Here it waits for their lease, like others that died
-/// with their master.
+/// Regression: a node took over a guarded tree, granted a lock, and died before any other node knew. The lock was regranted while
+/// the dead node could still write. It now waits for the lease, like other locks lost with their master.
 #[test]
 fn what_a_dead_node_got_with_a_tree_is_held_over() {
     let mut stage = restless();

@@ -1,12 +1,12 @@
-//! Locks with scopes that wait for each other on two nodes.
+//! Deadlocks between scoped locks on two nodes.
 //!
-//! Invariant: what their masters know is enough to find it; one is refused, and the other goes on.
+//! Invariant: the masters' edges suffice to find the cycle. One request is refused and the other proceeds.
 
 use super::*;
 use crate::Refusal;
 
 impl Stage {
-    /// A request about part of a resource.
+    /// Requests a scoped lock.
     fn request_part(&mut self, node: NodeId, key: Key, mode: Mode, scope: Scope) -> u64 {
         self.last_tag += 1;
         let (tag, owner, transaction) = (self.last_tag, Self::owner(node), Transaction(0));
@@ -39,7 +39,7 @@ impl Stage {
     }
 }
 
-/// Two users want in opposite order what the other one has.
+/// Two users each request the resource that the other holds.
 fn crossed(scope: Scope) {
     let mut stage = Stage::new(Canary::None);
     let named = |name: &str| Key::new(Lockspace(1), Name::new(name.as_bytes()).unwrap());
@@ -54,13 +54,13 @@ fn crossed(scope: Scope) {
     for _ in 0..3 {
         stage.lets_time_pass(crate::Config::default().patience);
     }
-    // The youngest: the one with the largest owner.
+    // The victim is the youngest: the one with the largest owner id.
     assert_eq!(waits.map(|tag| stage.refusal(tag)), [None, Some(Refusal::Deadlock)]);
     let lock = stage.grant(second).unwrap().lock;
     stage.unlock(THREE, lock, 0);
     stage.settle();
     assert!(stage.grant(waits[0]).is_some(), "{kept:?} is not alone any more");
-    // What is over is not looked for again.
+    // A resolved deadlock causes no further effects.
     let told = stage.told.len();
     stage.lets_time_pass(crate::Config::default().patience * 3);
     assert_eq!(stage.told.len(), told);

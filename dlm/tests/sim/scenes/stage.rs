@@ -1,6 +1,6 @@
-//! The stage of a scene: three nodes, and messages that are delivered by hand.
+//! A three-node cluster for scripted scenarios, with explicit message delivery.
 //!
-//! Invariant: what is not delivered stays on its way, in its order.
+//! Invariant: undelivered messages stay in flight, in order.
 
 use crate::node::{Canary, Config, Effect, Event, Member, MemberState, Remaster};
 use crate::sim::users::{GUARDED, bytes};
@@ -12,10 +12,10 @@ use base::{Epoch, Incarnation, NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Three nodes, and what is on its way between them.
+/// Three nodes and the messages in flight between them.
 pub struct Stage {
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Who has died, and whether that is all that is known of them: they are DOWN, and not FENCED.
+    /// The dead nodes. Views show them as DOWN if `is_unfenced` is set, else as FENCED.
     down: BTreeSet<NodeId>,
     pub is_unfenced: bool,
     pub ways: BTreeMap<(NodeId, NodeId), VecDeque<Envelope>>,
@@ -34,7 +34,7 @@ impl Stage {
         Stage::with(canary, |_| {})
     }
 
-    /// With other settings of its nodes.
+    /// As `new`, with `set` adjusting each node's settings.
     pub fn with(canary: Canary, set: impl Fn(&mut Config)) -> Stage {
         let node = |number: u32| {
             let mut config = Config {
@@ -68,12 +68,12 @@ impl Stage {
         stage
     }
 
-    /// The next view: who is down, is down.
+    /// Advances the epoch, so that the next views include the deaths so far.
     pub fn agree(&mut self) {
         self.epoch += 1;
     }
 
-    /// A node learns the present view.
+    /// Applies the current view on one node.
     pub fn view(&mut self, node: NodeId) {
         let member = |number| {
             let node = NodeId(number);
@@ -88,7 +88,7 @@ impl Stage {
         self.show(node, Event::View { epoch: Epoch(self.epoch), members });
     }
 
-    /// A node ends; what it has said already is still on its way, if `is_heard`.
+    /// Kills a node. Its sent messages stay in flight if `is_heard`.
     pub fn dies(&mut self, node: NodeId, is_heard: bool) {
         self.down.insert(node);
         self.ways.retain(|(from, to), _| *to != node && (is_heard || *from != node));
@@ -111,7 +111,7 @@ impl Stage {
         }
     }
 
-    /// Delivers the next message on one way.
+    /// Delivers the next message from `from` to `to`.
     pub fn deliver(&mut self, from: NodeId, to: NodeId) -> bool {
         let Some(envelope) = self.ways.get_mut(&(from, to)).and_then(VecDeque::pop_front) else {
             return false;
@@ -120,12 +120,12 @@ impl Stage {
         true
     }
 
-    /// Delivers everything, until nothing is on its way.
+    /// Delivers messages until none is in flight.
     pub fn settle(&mut self) {
         self.settle_but(&[]);
     }
 
-    /// Delivers everything, or until something is so.
+    /// Delivers messages until `is_so` holds or none is in flight.
     pub fn settle_until(&mut self, is_so: impl Fn(&Stage) -> bool) {
         while !is_so(self) {
             let full = self.ways.iter().find(|(_, queue)| !queue.is_empty());
@@ -134,7 +134,7 @@ impl Stage {
         }
     }
 
-    /// Delivers everything except on some ways.
+    /// Delivers all messages except those on the `held` channels.
     pub fn settle_but(&mut self, held: &[(NodeId, NodeId)]) {
         loop {
             let open = |(way, queue): (&(NodeId, NodeId), &VecDeque<Envelope>)| {
@@ -153,7 +153,7 @@ impl Stage {
         self.request_with(Self::owner(node), key, mode, Flags::VALBLK)
     }
 
-    /// A request of one of several users of a node, who does not want to know the value.
+    /// Requests a lock for a specific owner, without reading the value block.
     pub fn request_by(&mut self, owner: Owner, key: Key, mode: Mode) -> u64 {
         self.request_with(owner, key, mode, Flags::NONE)
     }
@@ -182,7 +182,7 @@ impl Stage {
         self.convert_by(Self::owner(node), lock, mode, Flags::VALBLK, value)
     }
 
-    /// A conversion of one of several users of a node.
+    /// Converts a lock of a specific owner.
     pub fn convert_by(&mut self, owner: Owner, lock: LockId, mode: Mode, flags: Flags, value: u64) -> u64 {
         self.last_tag += 1;
         self.show(
@@ -210,7 +210,7 @@ impl Stage {
         );
     }
 
-    /// Takes back what waits.
+    /// Cancels a lock's pending request.
     pub fn cancel(&mut self, owner: Owner, lock: LockId) {
         self.last_tag += 1;
         let tag = self.last_tag;
@@ -225,7 +225,7 @@ impl Stage {
         self.settle();
     }
 
-    /// The lock of a request that waits.
+    /// The lock id of a queued request.
     pub fn waiting(&self, tag: u64) -> LockId {
         let queued = self.told.iter().find_map(|told| match told {
             Told::Queued { tag: of, lock, .. } if *of == tag => Some(*lock),
@@ -234,7 +234,7 @@ impl Stage {
         queued.expect("it waits")
     }
 
-    /// The grant that answered a tag.
+    /// The grant for a tag, if there is one.
     pub fn grant(&self, tag: u64) -> Option<Grant> {
         self.told.iter().find_map(|told| match told {
             Told::Granted(grant) if grant.tag == tag => Some(*grant),
@@ -242,21 +242,21 @@ impl Stage {
         })
     }
 
-    /// A lock, granted now.
+    /// Requests a lock and expects it to be granted.
     pub fn lock(&mut self, node: NodeId, key: Key, mode: Mode) -> Grant {
         let tag = self.request(node, key, mode);
         self.settle();
         self.grant(tag).expect("nothing is in its way")
     }
 
-    /// A tree whose master is `master` and whose directory is `directory`.
+    /// Creates a tree with the given master and directory node.
     pub fn tree(&mut self, master: NodeId, directory: NodeId) -> (Key, Grant) {
         self.tree_in(Lockspace(1), master, |stage, key| {
             stage.nodes[&ONE].directory_of(key) == Some(directory)
         })
     }
 
-    /// A tree whose master is `master`, and of which something is true.
+    /// Creates a tree mastered by `master`, with a key that satisfies `is_it`.
     pub fn tree_in(
         &mut self,
         lockspace: Lockspace,

@@ -1,13 +1,13 @@
-//! What goes wrong, and how membership shows it.
+//! Fault injection, and the membership views that result.
 //!
 //! ```text
-//!  crash ----------------------------------------> DOWN ------> (FENCED) ----> UP in a new life
-//!    \--> UP in a new life (it was quicker than the detector)
-//!  cut off, deaf or mute ---> its lease ends ----> DOWN ...     until then it runs, and grants to its own users
-//!  paused (STALLED) --------> goes on
+//!  crash ----------------------------------------> DOWN ------> (FENCED) ----> UP in a new incarnation
+//!    \--> UP in a new incarnation (before the failure was detected)
+//!  partition, one- or two-way --> lease expires --> DOWN ...    until then it runs, and grants to its own users
+//!  paused (STALLED) --------> resumes
 //! ```
 //!
-//! Invariant: nobody is declared DOWN who still runs: its lease ends first.
+//! Invariant: no running node is declared DOWN; its lease expires first.
 
 use super::{BUSY, Happening, LEASE, Weather, World};
 use crate::node::{Member, MemberState};
@@ -15,22 +15,22 @@ use crate::sim::users::User;
 use crate::{Event as UserEvent, Gone, Owner};
 use base::{Incarnation, NodeId, Time};
 
-/// A fault.
+/// A fault on one node.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
-    /// It ends at once.
+    /// The node stops at once.
     Crash,
-    /// It ends, and is back before anybody has noticed.
+    /// The node stops, and restarts before the failure is detected.
     Restart,
-    /// It hears nothing, or is not heard, or both.
+    /// A partition that drops incoming messages, outgoing ones, or both.
     Cut { is_deaf: bool, is_mute: bool },
-    /// It does nothing for a while. Membership calls it STALLED.
+    /// The node pauses for a while. Membership may mark it STALLED.
     Pause,
-    /// One way between two nodes loses all for a while; the fabric sends it again.
+    /// One direction between two nodes loses all packets for a while; the fabric retransmits them.
     Loss { to: NodeId },
-    /// One user's process ends.
+    /// One user's process exits.
     UserDies { user: usize },
-    /// Its daemon ends, and is there again among the same users.
+    /// The daemon restarts while its users keep running.
     Daemon,
 }
 
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// Something goes wrong; not if too few would be left.
+    /// Injects a fault, unless too few healthy nodes would remain.
     pub(super) fn fault(&mut self, node: NodeId, fault: Fault) -> Result<(), String> {
         let is_healthy = |machine: &super::Machine| machine.runs && !machine.is_deaf && !machine.is_mute;
         let healthy = self.machines.values().filter(|machine| is_healthy(machine)).count();
@@ -110,7 +110,7 @@ impl World {
         self.later(declared, Happening::Declared(node));
     }
 
-    /// This life of the node is over; others do not know it yet.
+    /// Stops the node's current incarnation. The others do not know yet.
     pub(super) fn ends(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).unwrap();
         machine.runs = false;
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// The view says so of a node that lives.
+    /// Publishes a new state for a live node.
     fn calls(&mut self, node: NodeId, state: MemberState) {
         let life = self.machines[&node].life;
         let member = self.members.get_mut(&node).filter(|member| member.life == life && member.state.lives());
@@ -159,7 +159,7 @@ impl World {
             return Ok(());
         }
         if !self.machines[&node].may_act() {
-            // The shell lets nothing in before.
+            // The runtime defers all events until reclaiming is over.
             self.later(100, Happening::Fault { node, fault: Fault::UserDies { user } });
             return Ok(());
         }
@@ -169,7 +169,7 @@ impl World {
         self.show(node, crate::node::Event::User(UserEvent::Gone(Gone::Holder(owner))))
     }
 
-    /// A user's process is gone, and another one is in its place.
+    /// Replaces a user with a new one, and returns the old owner.
     pub(super) fn user_leaves(&mut self, node: NodeId, user: usize) -> Owner {
         self.last_holder += 1;
         let (habit, keys, number) = (self.plan.habit, self.plan.keys, self.last_holder);
@@ -204,7 +204,7 @@ impl World {
         self.agree();
     }
 
-    /// A later life of the node: the earlier one can do nothing any more.
+    /// Starts the node's next incarnation, which implies that the previous one is fenced.
     pub(super) fn returns(&mut self, node: NodeId) {
         self.oracle.node_gone(node, self.now);
         self.oracle.fenced(node);
@@ -214,7 +214,7 @@ impl World {
         self.agree();
     }
 
-    /// A new view, told to everybody who is in it, at different times.
+    /// Publishes a new view, which reaches each live member after a random delay.
     pub(super) fn agree(&mut self) {
         self.epoch = self.epoch.next();
         self.disturbed = self.now;

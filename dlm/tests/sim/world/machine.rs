@@ -1,6 +1,6 @@
-//! A machine: one life of a node, its clock, its users.
+//! A simulated machine: one node incarnation with its clock and users.
 //!
-//! Invariant: what happens to a paused machine waits in `held`, in its order.
+//! Invariant: events for a paused machine wait in `held`, in order.
 
 use super::{Happening, LEASE, PATIENCE, World};
 use crate::node::{Config, Member, MemberState, Remaster};
@@ -10,14 +10,14 @@ use base::{Epoch, Incarnation, NodeId, Prng, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// How wrong clocks go at most, in millionths.
+/// Maximum clock drift, in parts per million.
 pub const DRIFT_MAX: u64 = 10_000;
 
-/// A clock that began anywhere, and goes too fast or too slow.
+/// A clock with a random offset and drift.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     offset: u64,
-    /// Millionths of a second that pass in a second.
+    /// The clock's rate, in millionths of real time.
     rate: u64,
 }
 
@@ -30,7 +30,7 @@ impl Clock {
         Time(self.offset + (u128::from(now.0) * u128::from(self.rate) / 1_000_000) as u64)
     }
 
-    /// The first moment at which it shows at least `shown`.
+    /// A simulation time by which this clock reads at least `shown`.
     pub fn moment(&self, shown: Time) -> Time {
         let length = u128::from(shown.0.saturating_sub(self.offset));
         Time((length * 1_000_000 / u128::from(self.rate)) as u64 + 2)
@@ -43,28 +43,28 @@ pub struct Machine {
     pub clock: Clock,
     pub users: Vec<User>,
     pub runs: bool,
-    /// Nothing reaches it; nothing of it is heard.
+    /// The two directions of a partition.
     pub is_deaf: bool,
     pub is_mute: bool,
     pub is_paused: bool,
     pub held: VecDeque<Happening>,
     pub next_tick: Option<Time>,
     pub epoch: Epoch,
-    /// Its users had locks under an earlier run.
+    /// The daemon restarted, and its users hold locks from the previous run.
     pub resumes: bool,
-    /// What is written down for the next run.
+    /// The value journal, kept for the next run.
     pub notes: BTreeMap<Key, [u8; 32]>,
 }
 
 impl Machine {
-    /// True if a user may begin something: after a restart the shell lets nobody in before the life has settled.
+    /// True if users may start operations. After a restart the runtime admits none until reclaiming is over.
     pub fn may_act(&self) -> bool {
         !self.resumes || self.node.is_settled()
     }
 }
 
 impl World {
-    /// A lock manager that knows nothing yet.
+    /// A fresh lock manager core.
     pub(super) fn core(&self, node: NodeId, life: Incarnation) -> Node {
         let (patience, try_within) =
             (Duration::from_nanos(PATIENCE), Duration::from_nanos(super::told::TRY_WITHIN));
@@ -88,7 +88,7 @@ impl World {
         core
     }
 
-    /// A node in a new life, with new users.
+    /// Starts a node in a new incarnation, with new users.
     pub(super) fn start(&mut self, node: NodeId, life: Incarnation) {
         let core = self.core(node, life);
         let (habit, keys, first) = (self.plan.habit, self.plan.keys, self.last_holder + 1);

@@ -1,7 +1,7 @@
-//! The network, as the fabric gives it to the lock manager: between two lives each message arrives once, in its order, however late.
+//! The network as the lock manager sees it: between two incarnations each message arrives once and in order, after any delay.
 //!
-//! A lost packet is one that is late, and all behind it are late too (the fabric sends it again). Only the end of a life, or a cut that lasts
-//! until its end, loses messages: then the last ones, from some moment on. What is sent to a life does not reach the next one.
+//! A lost packet is retransmitted, so it only delays its message and those behind it. Only the end of an incarnation, or a
+//! partition that lasts until then, loses messages, and always a suffix. A message to one incarnation never reaches the next.
 
 use base::{Incarnation, NodeId, Prng, Time};
 use std::collections::BTreeMap;
@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct Network {
     last_arrival: BTreeMap<(NodeId, NodeId), Time>,
-    /// What a life that has ended says arrives before this, and then no more.
+    /// Messages from an ended incarnation arrive only before this time.
     silent_from: BTreeMap<(NodeId, Incarnation, NodeId), Time>,
 }
 
 impl Network {
-    /// When a message that is sent now arrives.
+    /// The arrival time of a message sent now.
     pub fn arrival(&mut self, prng: &mut Prng, now: Time, from: NodeId, to: NodeId) -> Time {
         let delay = 1 + if prng.one_in(20) { prng.below(2_000) } else { prng.below(60) };
         let last = self.last_arrival.get(&(from, to)).copied().unwrap_or_default();
@@ -23,13 +23,13 @@ impl Network {
         when
     }
 
-    /// From now on nothing that is sent on this way arrives before `until`.
+    /// Delays all further messages from `from` to `to` until `until`.
     pub fn stall(&mut self, from: NodeId, to: NodeId, until: Time) {
         let last = self.last_arrival.entry((from, to)).or_default();
         *last = until.max(*last);
     }
 
-    /// A life is not heard any more: of what it has said, each node gets a beginning.
+    /// Cuts off an incarnation. Each node receives some prefix of its messages in flight.
     pub fn silence(&mut self, prng: &mut Prng, now: Time, from: (NodeId, Incarnation), nodes: u32) {
         for to in (1..=nodes).map(NodeId) {
             let still = if prng.one_in(2) { prng.below(100) } else { 0 };

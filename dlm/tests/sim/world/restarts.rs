@@ -1,18 +1,18 @@
-//! A daemon ends and is there again: its users live on and declare what they hold.
+//! Daemon restarts, in which the users keep running and reclaim their locks.
 //!
 //! ```text
-//!  ends ------> (some users die) ------> a new run, and a view ------> each user declares, or has died ------> all is declared
-//!                                          \--> it may end again at any of these moments
+//!  exits -----> (some users die) -----> a new run, and a view -----> each user reclaims, or has died -----> reclaiming ends
+//!                                         \--> the daemon may exit again at any of these steps
 //! ```
 //!
-//! Invariant: nothing of the old run reaches the new one but what its users know, and what it has written down.
+//! Invariant: the new run learns only what the users know and what the value journal holds.
 
 use super::{BUSY, Happening, World};
 use crate::Event as UserEvent;
 use crate::node::{Event, Member, MemberState};
 use base::{Incarnation, NodeId};
 
-/// Users declare within so long, or not at all.
+/// The grace period for reclaims.
 const GRACE: u64 = 3_000;
 
 impl World {
@@ -24,7 +24,7 @@ impl World {
         }
     }
 
-    /// The daemon of a node ends.
+    /// Stops a node's daemon and schedules its restart.
     pub(super) fn daemon_ends(&mut self, node: NodeId) {
         self.ends(node);
         self.oracle.interrupted(node);
@@ -34,7 +34,7 @@ impl World {
         let life = machine.life;
         let again = 1 + self.prng.below(1_000);
         match self.prng.one_in(8) {
-            // The node follows its daemon.
+            // Sometimes the whole node goes down with its daemon.
             true => self.later(again, Happening::Declared(node)),
             false => self.later(again, Happening::Resumes(node, life)),
         }
@@ -45,7 +45,7 @@ impl World {
         }
     }
 
-    /// A new run begins, and its users hear of it.
+    /// Starts the daemon's next run and schedules its users' reclaims.
     pub(super) fn resumes(&mut self, node: NodeId, life: Incarnation) {
         let next = Incarnation(life.0 + 1);
         let mut core = self.core(node, next);

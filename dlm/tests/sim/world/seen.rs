@@ -1,11 +1,11 @@
-//! What can be seen of a world from outside.
+//! Statistics and debug output of a simulation.
 
 use super::World;
 use crate::Key;
 use base::Time;
 
 impl World {
-    /// Grants and values that the oracle has looked at.
+    /// The numbers of grants and value reads that the oracle has checked.
     pub fn counted(&self) -> (u64, u64) {
         (self.oracle.grants, self.oracle.values_read)
     }
@@ -14,7 +14,7 @@ impl World {
         self.now
     }
 
-    /// What happened last, and who has and wants what.
+    /// The recent event log, and each user's held and requested locks.
     pub fn history(&self) -> String {
         let users =
             self.machines.values().flat_map(|machine| machine.users.iter().map(move |user| (machine, user)));

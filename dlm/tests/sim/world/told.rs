@@ -1,6 +1,6 @@
-//! What users are told, and what the oracles say to it.
+//! Delivers effects to users and checks them with the oracles.
 //!
-//! Invariant: each answer is that to what the user does, or to its cancel.
+//! Invariant: each completion matches the user's pending operation or its cancel.
 
 use super::machine::DRIFT_MAX;
 use super::{Happening, World, circles};
@@ -9,7 +9,7 @@ use crate::sim::users::{Heard, User};
 use crate::{Effect as Told, Key, Refusal};
 use base::NodeId;
 
-/// A try is answered within this.
+/// A trylock must complete within this time.
 pub const TRY_WITHIN: u64 = 4_000;
 
 impl World {
@@ -47,7 +47,7 @@ impl World {
             }
             Heard::Granted(_) | Heard::Refused(..) | Heard::Left => {}
         }
-        // Its clock may be slow, and rings a little late; and its node may have been paused.
+        // Allow for a slow clock and a slightly late timer. A pause of the node counts as a disturbance.
         let bound = TRY_WITHIN + TRY_WITHIN * 2 * DRIFT_MAX / 1_000_000 + 4;
         if user.tries && self.now.0 > user.since.max(self.disturbed).0 + bound {
             return Err(format!("a try has lasted until {:?}: {user:?}", self.now));
@@ -75,7 +75,7 @@ impl World {
         verdict
     }
 
-    /// Circles of waits: who is in one, and that none lasts.
+    /// Updates the deadlock oracle, and fails if a cycle has lasted too long.
     pub(super) fn circles(&mut self) -> Result<(), String> {
         if std::mem::take(&mut self.users_acted) {
             let running = self.machines.values_mut().filter(|machine| machine.runs);

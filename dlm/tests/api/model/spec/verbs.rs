@@ -1,6 +1,4 @@
-//! The model's verbs: what each event does.
-//!
-//! Invariant: each is one rule after the other, as the README says them.
+//! The model's operations: what each event does, one documented rule after another.
 
 use super::{Outcome, Pending, Spec, SpecLock, meets};
 use crate::model::history::LOSS_KEPT;
@@ -90,7 +88,7 @@ impl Spec {
             .filter(|lock| lock.granted == Some(request.mode) && lock.scope.holds(request.scope))
             .map(|lock| lock.key)
             .collect();
-        // Which of several: any; histories in which it matters are not made.
+        // Any matching orphan will do; the generated histories do not depend on the choice.
         let key = *fits.first().ok_or(Refusal::Again)?;
         let is_valid = self.block(&request.name).is_valid;
         let lock = self.at(key);
@@ -155,7 +153,7 @@ impl Spec {
         Ok(())
     }
 
-    /// A conversion ahead waits for what one behind has, and the one behind waits for the one ahead, or for what it has.
+    /// True if a conversion ahead is blocked by the grant of one behind, which in turn waits for the first or for its grant.
     fn would_deadlock(&self, key: u64, wish: &Pending) -> bool {
         let me = self.lock(key).unwrap();
         self.others(key).any(|other| {
@@ -268,7 +266,7 @@ impl Spec {
         }
     }
 
-    /// Whatever is due, the earliest first.
+    /// Fires all due timers, earliest first.
     pub(super) fn tick(&mut self) {
         loop {
             let waits =

@@ -1,6 +1,6 @@
-//! Lives of nodes: they begin, they end, and all are told.
+//! Starting and killing node incarnations, and publishing the resulting views.
 //!
-//! Invariant: a later life begins only after the earlier one is over.
+//! Invariant: a new incarnation starts only after the previous one has ended.
 
 use super::{Happening, LEASE, Machine, USERS, World};
 use crate::shapes::users::{GUARDED, User};
@@ -48,7 +48,7 @@ impl World {
         }
     }
 
-    /// A new view, told to everybody who runs and is in it, at different times.
+    /// Publishes a new view, which reaches each live member after a random delay.
     pub(super) fn agree(&mut self) {
         self.epoch = self.epoch.next();
         let members: Vec<Member> = self.members.values().copied().collect();

@@ -1,4 +1,4 @@
-//! Users whose processes end, and what they leave behind.
+//! User exits, and the orphans that they leave.
 
 use super::{Happening, World};
 use crate::shapes::users::Doing;
@@ -7,7 +7,7 @@ use dlm::node::Event;
 use dlm::{LockId, Owner};
 
 impl World {
-    /// A user's process ends.
+    /// A user's process exits.
     pub(super) fn vanishes(&mut self, node: NodeId, user: usize) -> Result<(), String> {
         self.last_tag += 1;
         let running = self.machines.get_mut(&node).filter(|machine| machine.runs && !machine.is_cut);
@@ -32,7 +32,7 @@ impl World {
         Ok(())
     }
 
-    /// Somebody, anywhere, has an orphan taken away that nobody has adopted.
+    /// Purges an unadopted orphan from a random node.
     pub(super) fn purges(&mut self, owner: Owner) -> Result<(), String> {
         let running = self.machines.iter().filter(|(_, machine)| machine.runs && !machine.is_cut);
         let nodes: Vec<NodeId> = running.map(|(node, _)| *node).collect();
@@ -49,7 +49,7 @@ impl World {
     pub(super) fn orphan_purged(&mut self, node: NodeId, owner: Owner, lock: LockId) {
         let Some(machine) = self.machines.get_mut(&node) else { return };
         if let Some(at) = machine.orphans.iter().position(|o| o.owner == owner && o.lock == lock) {
-            // A conversion that ends with its user says so with the same words: the lock is still there then.
+            // `Purged` also reports the aborted conversion of an exiting user, whose lock remains.
             if machine.node.users().place_of(lock).is_none() {
                 let orphan = machine.orphans.remove(at);
                 self.oracle.vanishes(self.now, orphan.key, owner, false);

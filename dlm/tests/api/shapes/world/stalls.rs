@@ -1,13 +1,13 @@
-//! Nodes that are STALLED: they do nothing for a while, nobody declares them DOWN, and they go on in the same life.
+//! Stalls: a node pauses without being declared DOWN, and resumes in the same incarnation.
 //!
-//! Invariant: what comes meanwhile is seen afterwards, in its order.
+//! Invariant: events that arrive during a stall are handled afterwards, in order.
 
 use super::{Happening, World};
 use base::NodeId;
 use std::collections::VecDeque;
 
 impl Happening {
-    /// The node that must be awake for it.
+    /// The node that must be running to handle this event.
     pub(super) fn needs(&self) -> Option<NodeId> {
         match self {
             Happening::Arrives { to, .. } | Happening::View { to, .. } => Some(*to),
