@@ -1,6 +1,6 @@
-//! `libdlm.so.3`: all of `libdlm_lt.so.3`, and the functions for programs with threads.
+//! `libdlm.so.3`: all of `libdlm_lt.so.3`, plus the functions for threaded programs.
 //!
-//! Invariant: with a thread of ours, callbacks are called there and nowhere else.
+//! Invariant: once a callback thread is started, callbacks run only on it.
 
 #![allow(unsafe_code)]
 
@@ -12,12 +12,12 @@ use libdlm_lt::{
 use std::ffi::CStr;
 use std::ptr::null_mut;
 
-/// In the flags of a lock: it is there already, and gets another mode.
+/// Lock flag: convert an existing lock.
 const LKF_CONVERT: c_int = 0x4;
-/// The status of a lock that is gone, as it should be.
+/// The status of a successful unlock.
 const EUNLOCK: c_int = 0x1_0002;
 
-/// The dynamic loader calls it before the program can call the library.
+/// A constructor, which the dynamic loader runs before the program can call the library.
 #[used]
 // SAFETY: the section holds pointers to C functions, which may ignore their arguments.
 #[unsafe(link_section = ".init_array")]
@@ -32,25 +32,25 @@ fn outcome(result: Result<(), c_int>) -> c_int {
     result.map_or_else(fail, |()| 0)
 }
 
-/// Has a thread call the callbacks of the default lockspace.
+/// Starts the callback thread of the default lockspace.
 ///
 /// # Safety
-/// The callbacks that the program gives can be called in another thread.
+/// The program's callbacks must be safe to call from another thread.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_pthread_init() -> c_int {
     outcome(default_space().and_then(|space| space.start_thread()))
 }
 
-/// Has a thread call the callbacks of a lockspace.
+/// Starts the callback thread of a lockspace.
 ///
 /// # Safety
-/// The callbacks that the program gives can be called in another thread. What is no handle is refused.
+/// The program's callbacks must be safe to call from another thread. An invalid handle is refused.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_pthread_init(ls: Handle) -> c_int {
     outcome(find(ls).and_then(|space| space.start_thread()))
 }
 
-/// Ends the default lockspace's thread, and closes that lockspace.
+/// Stops the default lockspace's callback thread and closes that lockspace.
 ///
 /// # Safety
 /// Always safe.
@@ -62,7 +62,7 @@ pub unsafe extern "C" fn dlm_pthread_cleanup() -> c_int {
     0
 }
 
-/// Locks or converts in the default lockspace and waits; `lockid` receives the lock, or names the one to convert.
+/// Locks or converts in the default lockspace and waits. `lockid` receives the lock id, or names the lock to convert.
 ///
 /// # Safety
 /// `resource` is a C string; `lockid` is valid.
@@ -74,7 +74,7 @@ pub unsafe extern "C" fn lock_resource(
     lockid: *mut c_int,
 ) -> c_int {
     if open_default().is_none() {
-        // SAFETY: as dlm_pthread_init(3) has it; the program gives no callbacks here.
+        // SAFETY: the contract of dlm_pthread_init(3) holds, as this call registers no callbacks.
         let started = unsafe { dlm_pthread_init() };
         if started != 0 {
             return started;
@@ -84,7 +84,7 @@ pub unsafe extern "C" fn lock_resource(
         return fail(EINVAL);
     }
     let mut block = Lksb { status: 0, lkid: 0, flags: 0, value: null_mut() };
-    // SAFETY: both are not null, so they are what the caller promised.
+    // SAFETY: both pointers are non-null, so the caller guarantees that they are valid.
     let name = unsafe {
         if flags & LKF_CONVERT != 0 {
             block.lkid = (*lockid).cast_unsigned();
@@ -94,13 +94,13 @@ pub unsafe extern "C" fn lock_resource(
     let Ok(length) = u32::try_from(name.len()) else { return fail(EINVAL) };
     let (mode, flags) = (mode.cast_unsigned(), flags.cast_unsigned());
     let name = name.as_ptr().cast();
-    // SAFETY: the block lives until this returns, which is after the completion; the name has that length.
+    // SAFETY: the status block outlives the call, which waits for the completion; `name` has `length` bytes.
     let asked =
         unsafe { dlm_lock_wait(mode, &raw mut block, flags, name, length, 0, null_mut(), None, null_mut()) };
     if asked != 0 {
         return asked;
     }
-    // SAFETY: as above.
+    // SAFETY: `lockid` is non-null, so the caller guarantees that it is valid.
     unsafe { lockid.write(block.lkid.cast_signed()) };
     set_errno(block.status);
     if block.status == 0 { 0 } else { -1 }
@@ -116,7 +116,7 @@ pub unsafe extern "C" fn unlock_resource(lockid: c_int) -> c_int {
         return fail(ENOTCONN);
     }
     let mut block = Lksb { status: 0, lkid: 0, flags: 0, value: null_mut() };
-    // SAFETY: the block lives until this returns, which is after the completion.
+    // SAFETY: the status block outlives the call, which waits for the completion.
     let asked = unsafe { dlm_unlock_wait(lockid.cast_unsigned(), 0, &raw mut block) };
     if asked != 0 {
         return asked;

@@ -1,4 +1,4 @@
-//! A program made with Debian's header and linked to Debian's library runs with ours in its place; so does Debian's own `dlm_tool`.
+//! ABI tests: a program built against Debian's header and library, and Debian's `dlm_tool`, run with our libraries substituted.
 
 use dlm::Handle;
 use dlm::client::SOCKET_VARIABLE;
@@ -10,13 +10,13 @@ use std::sync::{Arc, OnceLock};
 
 const HEADER: &str = "/usr/include/libdlm.h";
 
-/// The compiled programs, and our libraries under the names that programs look for.
+/// The compiled test programs, and our libraries under their sonames.
 struct Bench {
     dir: tempfile::TempDir,
 }
 
 impl Bench {
-    /// `None`, with the reason said, if something is missing here.
+    /// Returns `None`, and prints why, if the header or the compiler is missing.
     fn get() -> Option<&'static Bench> {
         static BENCH: OnceLock<Option<Bench>> = OnceLock::new();
         BENCH.get_or_init(Bench::make).as_ref()
@@ -84,7 +84,7 @@ fn built(name: &str) -> PathBuf {
     library
 }
 
-/// A lock manager without a cluster, in a thread that ends with the test.
+/// A standalone lock manager, on a thread that stops on drop.
 struct Node {
     _dir: tempfile::TempDir,
     socket: PathBuf,
@@ -121,7 +121,7 @@ impl Drop for Node {
     }
 }
 
-/// A process that is gone with the test.
+/// A child process that is killed on drop.
 struct Killed(Child);
 
 impl Drop for Killed {
@@ -165,7 +165,7 @@ fn the_next_holder_learns_that_the_last_one_died() {
     assert_eq!(said.next().unwrap().unwrap(), "held");
     let mut heir = bench.program("light", "inherit", &node);
     let mut heir = Killed(heir.stderr(Stdio::piped()).spawn().unwrap());
-    // The heir waits by now, or the holder would not have been called.
+    // The holder's blocking callback proves that the second program is waiting.
     assert_eq!(said.next().unwrap().unwrap(), "called");
     holder.0.kill().unwrap();
     let mut why = String::new();
@@ -173,7 +173,8 @@ fn the_next_holder_learns_that_the_last_one_died() {
     assert!(heir.0.wait().unwrap().success(), "{why}");
 }
 
-/// Debian's program, installed or unpacked below cargo's target (its package begins a daemon), and where the library lies that it needs besides.
+/// Finds Debian's `dlm_tool` and its library directory. It is installed, or unpacked under cargo's target because its package
+/// starts a daemon.
 fn dlm_tool() -> Option<(PathBuf, PathBuf)> {
     let test = std::env::current_exe().unwrap();
     let target = test.ancestors().find(|path| path.join("CACHEDIR.TAG").exists())?;
@@ -203,7 +204,7 @@ fn dlm_tool_joins_and_leaves_a_lockspace() {
     assert!(both.status.success(), "{}", errors(&both));
 }
 
-/// The functions of a shared library, by name.
+/// The sorted exported symbols of a shared library.
 fn functions(library: &Path) -> Option<Vec<String>> {
     let listed = Command::new("nm").args(["-D", "--defined-only"]).arg(library).output().ok()?;
     let text = String::from_utf8(listed.stdout).ok()?;

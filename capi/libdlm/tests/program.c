@@ -1,4 +1,4 @@
-/* A program for Debian's <libdlm.h>, which knows nothing of us. Each argument names what it shall do; it ends with 0 if all was as it should be. */
+/* A test program that uses only Debian's <libdlm.h>. The argument selects a scenario; it exits with 0 on success. */
 
 #include <errno.h>
 #include <poll.h>
@@ -12,7 +12,7 @@
 
 #define MUST(what) do { if (!(what)) { fprintf(stderr, "%s:%d: %s (errno %d)\n", __FILE__, __LINE__, #what, errno); exit(1); } } while (0)
 #define FAILS(number, what) do { errno = 0; MUST((what) == -1); MUST(errno == (number)); } while (0)
-/* A waiting call that ends with this status: only the light library makes it the result. */
+/* Checks a _wait call that completes with this status. Only libdlm_lt also reports it in the return value. */
 #ifdef _REENTRANT
 #define ENDS(number, lksb, what) MUST((what) == 0 && (lksb).sb_status == (number))
 #else
@@ -45,7 +45,7 @@ static struct lock *fresh(void)
 	return lock;
 }
 
-/* Dispatches until the number at `count` is `wanted`. */
+/* Dispatches until *count reaches `wanted`. */
 static void until_at(int line, int fd, int *count, int wanted)
 {
 	struct pollfd pollfd = { fd, POLLIN, 0 };
@@ -137,7 +137,7 @@ static void refusals(void)
 	MUST(request(two, LKM_EXMODE, LKF_CONVERT | LKF_NOQUEUE, NULL) == 0);
 	until(fd, &two->asts, 6);
 	MUST(two->lksb.sb_status == EAGAIN);
-	/* Each would wait for the other. */
+	/* A conversion deadlock. */
 	MUST(request(one, LKM_EXMODE, LKF_CONVERT, NULL) == 0);
 	MUST(request(two, LKM_EXMODE, LKF_CONVERT, NULL) == 0);
 	until(fd, &two->asts, 7);
@@ -168,7 +168,7 @@ static void refusals(void)
 	unlocked(one);
 }
 
-/* Synchronous calls, in this program without a thread for callbacks. */
+/* Synchronous calls without a callback thread. */
 static void waits(void)
 {
 	struct dlm_lksb one = { 0 }, two = { 0 };
@@ -183,7 +183,7 @@ static void waits(void)
 	MUST(dlm_unlock_wait(one.sb_lkid, 0, &one) == 0 && one.sb_status == EUNLOCK);
 	MUST(dlm_unlock_wait(two.sb_lkid, 0, &two) == 0 && two.sb_status == EUNLOCK);
 
-	/* What comes together with the end that is waited for is not lost. */
+	/* A notice that arrives together with the awaited completion is not lost. */
 	struct lock *next = fresh();
 	MUST(dlm_lock_wait(LKM_EXMODE, &one, 0, "waits", 5, 0, NULL, NULL, NULL) == 0 && one.sb_status == 0);
 	MUST(request(next, LKM_EXMODE, 0, "waits") == 0);
@@ -214,11 +214,11 @@ static void spaces(void)
 	MUST(dlm_ls_deadlock_cancel(second, one->lksb.sb_lkid, 0) == 0);
 	until(dlm_ls_get_fd(second), &one->asts, 2);
 	MUST(one->lksb.sb_status == EDEADLK);
-	/* A lock of one handle is none of another's. */
+	/* A lock id is not valid in another handle. */
 	FAILS(ENOENT, dlm_ls_unlock(second, lksb.sb_lkid, 0, &one->lksb, one));
 	FAILS(ENOTCONN, dlm_ls_unlock(NULL, lksb.sb_lkid, 0, &one->lksb, one));
 
-	/* The end of a handle is the end of its locks. */
+	/* Closing a handle releases its locks. */
 	MUST(dlm_close_lockspace(first) == 0);
 	FAILS(EINVAL, dlm_close_lockspace(first));
 	MUST(dlm_ls_lock(second, LKM_EXMODE, &one->lksb, LKF_NOQUEUE, "r", 1, 0, ast, one, bast, NULL) == 0);
@@ -295,7 +295,7 @@ static void hold(void)
 		pause();
 }
 
-/* Waits for the one who holds it, and finds out that he died. */
+/* Waits for the lock, and learns from the value block that its holder died. */
 static void inherit(void)
 {
 	struct lock *one = fresh();
@@ -320,7 +320,7 @@ static void noted(void *arg)
 	pthread_mutex_unlock(&mutex);
 }
 
-/* From inside a callback everything may be called, and waited for. */
+/* A callback may call any function, including the _wait ones. */
 static void nested(void *arg)
 {
 	struct dlm_lksb other = { 0 };
@@ -364,7 +364,7 @@ static void threads(void)
 	for (i = 0; i < 4; i++)
 		pthread_join(workers[i], NULL);
 	MUST(dlm_pthread_cleanup() == 0);
-	/* It is closed, and can be opened anew. */
+	/* The default lockspace is closed and can be reopened. */
 	MUST(lock_resource("threads", LKM_EXMODE, LKF_NOQUEUE, &id) == 0);
 	MUST(dlm_pthread_cleanup() == 0);
 }

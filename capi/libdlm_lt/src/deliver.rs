@@ -1,6 +1,6 @@
-//! Notices become what the program sees: status blocks are filled in, ASTs and BASTs called.
+//! Delivers notices to the program: fills in status blocks, and calls completion and blocking callbacks (ASTs and BASTs).
 //!
-//! Invariant: the block is complete before the AST; whoever waits is woken after it.
+//! Invariant: the status block is complete before the AST runs, and a waiting thread is woken after it.
 
 #![allow(unsafe_code)]
 
@@ -9,7 +9,7 @@ use dlm::client::status;
 use dlm::client::wire::{Blocking, Completion, Notice, Told};
 
 impl State {
-    /// The request or conversion that an unlock has ended: nothing else will tell of it.
+    /// Removes the request or conversion that a forced unlock ended, which gets no completion of its own.
     fn overtaken(&mut self, under: &Under, end: &Completion) -> Option<(u64, Under)> {
         if under.kind != Ask::Unlock || end.status != status::UNLOCKED {
             return None;
@@ -22,13 +22,13 @@ impl State {
 
 fn call(callback: Option<Callback>, argument: Place) {
     if let Some(callback) = callback {
-        // SAFETY: the program gave this function for being called with this argument, in the thread that dispatches.
+        // SAFETY: the program registered this function to be called with this argument on the dispatching thread.
         unsafe { callback(argument.0) };
     }
 }
 
 impl Space {
-    /// One notice.
+    /// Delivers one notice and gives up the reader role.
     pub(crate) fn deliver(&self, notice: Notice) {
         match notice.told {
             Some(Told::Completion(end)) => self.complete(&end),
@@ -40,7 +40,7 @@ impl Space {
                     call(callbacks.bast, callbacks.bast_argument);
                 }
             }
-            // Of a newer lock manager.
+            // An empty notice, or a kind that only a newer server knows.
             None => self.end_reading(self.state.lock()),
         }
     }
@@ -60,12 +60,12 @@ impl Space {
         };
         match (under.kind, end.status, end.mode) {
             (Ask::Unlock, status::UNLOCKED, _) => drop(state.locks.remove(&end.lkid)),
-            // Granted, or refused a conversion: the lock is there.
+            // After a grant or a refused conversion, the lock exists.
             (Ask::Lock | Ask::Adopt, _, Some(_)) => drop(state.locks.insert(end.lkid, under.callbacks)),
             (Ask::Lock, ..) => drop(state.locks.remove(&end.lkid)),
             _ => {}
         }
-        // Who waits for one of these must not take it for unread.
+        // A thread that awaits one of these tags must not try to read its completion from the socket.
         state.ending.extend([end.tag].into_iter().chain(overtaken.as_ref().map(|(tag, _)| *tag)));
         self.end_reading(state);
         fill(&callbacks, end);
@@ -90,7 +90,7 @@ impl Space {
         }
     }
 
-    /// The lock manager is gone: what waits will not be granted any more.
+    /// Completes all pending calls with ENOTCONN, after the lock manager is gone.
     pub(crate) fn break_off(&self) {
         let mut state = self.state.lock();
         state.is_broken = true;
@@ -108,7 +108,8 @@ impl Space {
     }
 }
 
-/// The lock's last AST, with the unlock's argument and block if it has them; none for who waits.
+/// The callbacks for an unlock: the lock's last AST, with the unlock's own argument and status block if given. An awaited unlock
+/// calls no AST.
 fn of_unlock(under: &Under, lock: Option<&Callbacks>) -> Callbacks {
     let unlock = under.callbacks;
     let Some(lock) = lock else { return unlock };

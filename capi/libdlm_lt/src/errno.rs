@@ -1,4 +1,4 @@
-//! `errno`, and what it is for each of our errors.
+//! Sets `errno`, and maps client errors to it.
 
 #![allow(unsafe_code)]
 
@@ -7,17 +7,17 @@ use libc::c_int;
 
 /// Sets `errno`.
 pub fn set(value: c_int) {
-    // SAFETY: the address is this thread's own, for as long as it lives.
+    // SAFETY: the pointer is to this thread's `errno`, valid for the thread's lifetime.
     unsafe { *libc::__errno_location() = value };
 }
 
-/// Sets `errno` and gives back what C functions give then.
+/// Sets `errno` and returns -1.
 pub fn fail(value: c_int) -> c_int {
     set(value);
     -1
 }
 
-/// The number for an error of the client.
+/// The `errno` value for a client error.
 pub fn of(error: &dlm::Error) -> c_int {
     let number = match error {
         dlm::Error::Refused { status } => *status,

@@ -5,10 +5,11 @@ use libc::c_int;
 
 pub const CANCEL: Flags = Flags(0x2);
 pub const CONVERT: Flags = Flags(0x4);
-/// Only between the functions of this library: wait for the completion.
+/// Internal to this library: wait for the completion.
 pub const WAIT: Flags = Flags(0x8000_0000);
 
-/// For a request or conversion to `mode`. Flags that Linux ignores there are dropped, since our lock manager would refuse them.
+/// Translates the flags of a request or conversion to `mode`. Flags that Linux ignores there are dropped, since our lock manager
+/// would refuse them.
 ///
 /// # Errors
 /// EINVAL.
@@ -25,14 +26,14 @@ pub fn of_lock(given: Flags, mode: u32) -> Result<Flags, c_int> {
         flags.without(Flags::ORPHAN)
             | if flags.has(Flags::PERSISTENT) { Flags::NONE } else { Flags::TRANSIENT }
     } else if given.has(Flags::ORPHAN) {
-        // An adopted lock keeps them.
+        // An adopted lock stays PERSISTENT.
         flags.without(Flags::IVVALBLK) | Flags::PERSISTENT
     } else {
         flags.without(Flags::IVVALBLK)
     })
 }
 
-/// For an unlock or a cancellation.
+/// Checks the flags of an unlock or a cancel.
 ///
 /// # Errors
 /// EINVAL.

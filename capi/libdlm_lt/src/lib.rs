@@ -1,18 +1,18 @@
-//! `libdlm_lt.so.3`: the functions of Debian's `<libdlm.h>` for programs without threads, over the lock manager of the node.
+//! `libdlm_lt.so.3`: the functions of Debian's `<libdlm.h>` for programs without threads, on the node's lock manager.
 //!
 //! ```text
-//!  C program --- dlm_lock, ... --> lock.rs, space_calls.rs --> Space (space.rs) --- dlm::client --> lock manager
-//!            <-- AST, BAST ------- deliver.rs <--------------- pump.rs <-- second socket = dlm_get_fd
+//!  C program --- dlm_lock, ... --> lock.rs, space_calls.rs --> OpenLockspace (space.rs) --- dlm::client --> lock manager
+//!            <-- AST, BAST ------- deliver.rs <--------------- dispatch.rs <-- notice socket = dlm_get_fd
 //! ```
 //!
-//! Only the binary interface is the other library's: names, numbers, layouts and what programs can see of its behaviour. `libdlm.so.3` has these functions
-//! too, and those that need threads.
+//! Only the ABI is shared with Debian's library: names, constants, layouts and observable behaviour. `libdlm.so.3` has these
+//! functions too, plus those that need threads.
 //!
-//! Invariants: `sb_lkid` is set before the AST is called; `sb_status` is EINPROG from the call to just before its AST; an AST or BAST is called without any lock
-//! of ours, so it may call everything.
+//! Invariants: `sb_lkid` is set before the AST is called. `sb_status` is EINPROG from the call until just before its AST. ASTs
+//! and BASTs run with no internal mutex held, so they may call any function.
 //!
-//! What differs from Debian's: `dlm_lock_wait` and its like also work in programs without a thread for callbacks (they dispatch themselves);
-//! `parent` works; locks are kept over the end of a lock manager, and if there is no next one, what waits completes with ENOTCONN.
+//! Differences from Debian's: the `_wait` functions also work without a callback thread, by dispatching themselves; `parent`
+//! works; locks survive a daemon restart, and if the daemon does not return, pending calls complete with ENOTCONN.
 
 mod deliver;
 mod errno;

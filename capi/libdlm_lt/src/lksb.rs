@@ -1,6 +1,7 @@
-//! The lock status block: the program's memory, which we write to when something has become of its lock.
+//! The lock status block: program memory into which the library writes a call's result.
 //!
-//! Invariant: a block is written to only between the call that named it and the completion of that call; the program keeps it until then.
+//! Invariant: a block is written only between the call that passed it and that call's completion. The program keeps it valid
+//! until then.
 
 #![allow(unsafe_code)]
 
@@ -11,21 +12,21 @@ use std::sync::atomic::{AtomicI32, Ordering};
 /// `struct dlm_lksb`.
 #[repr(C)]
 pub struct Lksb {
-    /// `sb_status`: how it ended; EINPROG before.
+    /// `sb_status`: the result, or EINPROG until the completion.
     pub status: c_int,
-    /// `sb_lkid`.
+    /// `sb_lkid`: the lock id.
     pub lkid: u32,
-    /// `sb_flags`: remarks.
+    /// `sb_flags`: the completion flags.
     pub flags: c_char,
     /// `sb_lvbptr`: 32 bytes, or null.
     pub value: *mut c_char,
 }
 
-/// Where a program's block is.
+/// A non-null pointer to a program's status block.
 #[derive(Clone, Copy, Debug)]
 pub struct Block(*mut Lksb);
 
-// SAFETY: the program promises that the block lives and is its library's until the completion, in whatever thread that comes.
+// SAFETY: the program keeps the block valid and leaves it to the library until the completion, on whichever thread that runs.
 unsafe impl Send for Block {}
 
 impl Block {
@@ -35,54 +36,54 @@ impl Block {
         (!block.is_null()).then_some(Block(block))
     }
 
-    /// The lock's number.
+    /// Reads `sb_lkid`.
     pub fn lkid(self) -> u32 {
-        // SAFETY: valid, as `new` was promised.
+        // SAFETY: the pointer is valid by the contract of `new`.
         unsafe { (*self.0).lkid }
     }
 
-    /// Sets the lock's number.
+    /// Writes `sb_lkid`.
     pub fn set_lkid(self, lkid: u32) {
-        // SAFETY: valid, as `new` was promised.
+        // SAFETY: the pointer is valid by the contract of `new`.
         unsafe { (*self.0).lkid = lkid };
     }
 
-    /// Sets the remarks.
+    /// Writes `sb_flags`.
     pub fn set_flags(self, flags: u32) {
-        // SAFETY: valid, as `new` was promised.
+        // SAFETY: the pointer is valid by the contract of `new`.
         unsafe { (*self.0).flags = flags as c_char };
     }
 
-    /// Sets the status, which other threads may be looking at: what was set before is seen before.
+    /// Writes `sb_status` with release ordering, so that a thread polling it also sees the earlier writes.
     pub fn set_status(self, status: u32) {
         let status = c_int::try_from(status).unwrap_or(libc::EIO);
-        // SAFETY: valid and aligned, as `new` was promised; the program only reads it.
+        // SAFETY: the pointer is valid and aligned by the contract of `new`; the program only reads the status.
         unsafe { AtomicI32::from_ptr(&raw mut (*self.0).status) }.store(status, Ordering::Release);
     }
 
-    /// The status.
+    /// Reads `sb_status` with acquire ordering.
     pub fn status(self) -> u32 {
-        // SAFETY: valid and aligned, as `new` was promised.
+        // SAFETY: the pointer is valid and aligned by the contract of `new`.
         let status = unsafe { AtomicI32::from_ptr(&raw mut (*self.0).status) }.load(Ordering::Acquire);
         status.unsigned_abs()
     }
 
-    /// True if there is a value block.
+    /// True if `sb_lvbptr` is not null.
     pub fn has_value(self) -> bool {
-        // SAFETY: valid, as `new` was promised.
+        // SAFETY: the pointer is valid by the contract of `new`.
         unsafe { !(*self.0).value.is_null() }
     }
 
-    /// The value block.
+    /// Reads the value block, if there is one.
     pub fn value(self) -> Option<[u8; VALUE_BYTES]> {
-        // SAFETY: valid, as `new` was promised; a value block has 32 bytes.
+        // SAFETY: the pointer is valid by the contract of `new`, and a value block has 32 bytes.
         self.has_value().then(|| unsafe { (*self.0).value.cast::<[u8; VALUE_BYTES]>().read_unaligned() })
     }
 
     /// Writes the value block, if there is one.
     pub fn set_value(self, value: [u8; VALUE_BYTES]) {
         if self.has_value() {
-            // SAFETY: valid, as `new` was promised; a value block has 32 bytes.
+            // SAFETY: the pointer is valid by the contract of `new`, and a value block has 32 bytes.
             unsafe { (*self.0).value.cast::<[u8; VALUE_BYTES]>().write_unaligned(value) };
         }
     }

@@ -1,4 +1,4 @@
-//! The functions about locks.
+//! The C entry points that lock, convert, unlock, cancel and purge.
 
 #![allow(unsafe_code)]
 
@@ -14,10 +14,10 @@ use dlm::{Flags, NAME_BYTES_MAX};
 use libc::{c_int, c_uint, c_void};
 use std::ptr::null_mut;
 
-/// No function lies in the first page. Programs that adopt a lock pass 1 for their callbacks, because Linux refuses null.
+/// Callback addresses in the first page are placeholders: programs that adopt a lock pass 1, because Linux refuses null.
 const PLACEHOLDERS_END: usize = 4_096;
 
-/// The arguments of the functions that lock.
+/// The arguments common to the `dlm_*lock*` functions.
 struct LockArguments {
     mode: u32,
     lksb: *mut Lksb,
@@ -30,18 +30,18 @@ struct LockArguments {
     bast: Option<Callback>,
     range: *mut c_void,
     transaction: u64,
-    /// Hundredths of a second; 0: none.
+    /// In hundredths of a second; 0 for none.
     timeout: u64,
 }
 
 /// # Safety
-/// As `dlm_lock` has it: pointers are null or valid, the block until the completion.
+/// As for `dlm_lock`: pointers are null or valid, the status block until the completion.
 unsafe fn lock(space: &Space, arguments: &LockArguments) -> Result<(), c_int> {
     let (mode, parent, given) = (arguments.mode, arguments.parent, Flags(arguments.flags));
     if !arguments.range.is_null() {
         return Err(libc::ENOSYS);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller keeps `lksb` valid until the completion.
     let block = unsafe { Block::new(arguments.lksb) }.ok_or(libc::EINVAL)?;
     if given.has(Flags::VALBLK) && !block.has_value() {
         return Err(libc::EINVAL);
@@ -50,10 +50,10 @@ unsafe fn lock(space: &Space, arguments: &LockArguments) -> Result<(), c_int> {
     let name = if is_conversion {
         Vec::new()
     } else {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that `name` is null or has `name_length` bytes.
         unsafe { name(arguments.name, arguments.name_length) }?
     };
-    // It stays so if the call is refused, so that the block never shows an earlier success.
+    // Set before the call can be refused, so that the block never shows an earlier success.
     block.set_status(status::UNDER_WAY);
     if !waits && arguments.ast.is_none() {
         return Err(libc::EINVAL);
@@ -101,12 +101,12 @@ unsafe fn name(name: *const c_void, length: c_uint) -> Result<Vec<u8>, c_int> {
     if name.is_null() || length > NAME_BYTES_MAX {
         return Err(libc::EINVAL);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: `name` is non-null, so the caller guarantees `length` readable bytes.
     Ok(unsafe { std::slice::from_raw_parts(name.cast::<u8>(), length) }.to_vec())
 }
 
 /// # Safety
-/// As `dlm_unlock` has it: the block is null, or valid until the completion.
+/// As for `dlm_unlock`: the status block is null, or valid until the completion.
 unsafe fn unlock(
     space: &Space,
     lkid: u32,
@@ -117,7 +117,7 @@ unsafe fn unlock(
     if lkid == 0 {
         return Err(libc::EINVAL);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller keeps `lksb` valid until the completion.
     let block = unsafe { Block::new(lksb) };
     let is_awaited = Flags(flags).has(WAIT);
     let flags = flags::of_unlock(Flags(flags))?;
@@ -128,7 +128,7 @@ unsafe fn unlock(
         return cancel(space, What::Cancel(lkid), Under { kind: Ask::Cancel, lkid, callbacks, is_awaited });
     }
     let value = block.and_then(Block::value).filter(|_| flags.has(Flags::VALBLK));
-    // Without a value there is none to write.
+    // Drop VALBLK if there is no value block to write.
     let Flags(flags) = if value.is_none() { flags.without(Flags::VALBLK) } else { flags };
     let value = value.map(|value| value.to_vec()).unwrap_or_default();
     block.inspect(|block| block.set_status(status::UNDER_WAY));
@@ -144,7 +144,7 @@ unsafe fn unlock(
     }
 }
 
-/// The wait that ends tells of it. That nothing waits any more is no error: it was granted meanwhile.
+/// Cancels a wait, whose own completion reports the result. EBUSY is not an error: the request was granted meanwhile.
 fn cancel(space: &Space, what: What, under: Under) -> Result<(), c_int> {
     match space.begin(what, under) {
         Ok((tag, _)) if under.is_awaited => {
@@ -179,7 +179,7 @@ pub unsafe extern "C" fn dlm_ls_lockx(
     xid: *mut u64,
     timeout: *mut u64,
 ) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `xid` and `timeout` are null or valid.
     let number = |number: *mut u64| if number.is_null() { 0 } else { unsafe { number.read_unaligned() } };
     let arguments = LockArguments {
         mode,
@@ -195,7 +195,7 @@ pub unsafe extern "C" fn dlm_ls_lockx(
         transaction: number(xid),
         timeout: number(timeout),
     };
-    // SAFETY: the caller's promise.
+    // SAFETY: the pointers satisfy this function's safety contract.
     outcome(find(ls).and_then(|space| unsafe { lock(&space, &arguments) }))
 }
 
@@ -231,11 +231,11 @@ pub unsafe extern "C" fn dlm_ls_lock(
         transaction: 0,
         timeout: 0,
     };
-    // SAFETY: the caller's promise.
+    // SAFETY: the pointers satisfy this function's safety contract.
     outcome(find(ls).and_then(|space| unsafe { lock(&space, &arguments) }))
 }
 
-/// Requests or converts a lock in a lockspace, and waits for its end.
+/// Requests or converts a lock in a lockspace, and waits for the completion.
 ///
 /// # Safety
 /// As dlm_ls_lock_wait(3): `lksb` is valid, `name` has `namelen` bytes.
@@ -253,7 +253,7 @@ pub unsafe extern "C" fn dlm_ls_lock_wait(
     range: *mut c_void,
 ) -> c_int {
     let flags = flags | WAIT.0;
-    // SAFETY: the caller's promise.
+    // SAFETY: the pointers satisfy this function's safety contract.
     unsafe { dlm_ls_lock(ls, mode, lksb, flags, name, namelen, parent, None, bastarg, bastaddr, range) }
 }
 
@@ -275,7 +275,7 @@ pub unsafe extern "C" fn dlm_lock(
     range: *mut c_void,
 ) -> c_int {
     match default_handle() {
-        // SAFETY: the caller's promise.
+        // SAFETY: the pointers satisfy this function's safety contract.
         Ok(ls) => unsafe {
             dlm_ls_lock(ls, mode, lksb, flags, name, namelen, parent, astaddr, astarg, bastaddr, range)
         },
@@ -283,7 +283,7 @@ pub unsafe extern "C" fn dlm_lock(
     }
 }
 
-/// Requests or converts a lock in the default lockspace, and waits for its end.
+/// Requests or converts a lock in the default lockspace, and waits for the completion.
 ///
 /// # Safety
 /// As dlm_lock_wait(3): `lksb` is valid, `name` has `namelen` bytes.
@@ -300,11 +300,11 @@ pub unsafe extern "C" fn dlm_lock_wait(
     range: *mut c_void,
 ) -> c_int {
     let flags = flags | WAIT.0;
-    // SAFETY: the caller's promise.
+    // SAFETY: the pointers satisfy this function's safety contract.
     unsafe { dlm_lock(mode, lksb, flags, name, namelen, parent, None, bastarg, bastaddr, range) }
 }
 
-/// Unlocks, or cancels what a lock waits for.
+/// Releases a lock, or cancels its pending request.
 ///
 /// # Safety
 /// As dlm_ls_unlock(3): `lksb` is null, or valid until the completion.
@@ -316,17 +316,17 @@ pub unsafe extern "C" fn dlm_ls_unlock(
     lksb: *mut Lksb,
     astarg: *mut c_void,
 ) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: `lksb` satisfies this function's safety contract.
     outcome(find(ls).and_then(|space| unsafe { unlock(&space, lkid, flags, lksb, astarg) }))
 }
 
-/// Unlocks or cancels, and waits for the end.
+/// Unlocks or cancels, and waits for the completion.
 ///
 /// # Safety
 /// As dlm_ls_unlock_wait(3): `lksb` is null or valid.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_unlock_wait(ls: Handle, lkid: u32, flags: u32, lksb: *mut Lksb) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: `lksb` satisfies this function's safety contract.
     unsafe { dlm_ls_unlock(ls, lkid, flags | WAIT.0, lksb, null_mut()) }
 }
 
@@ -337,26 +337,26 @@ pub unsafe extern "C" fn dlm_ls_unlock_wait(ls: Handle, lkid: u32, flags: u32, l
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_unlock(lkid: u32, flags: u32, lksb: *mut Lksb, astarg: *mut c_void) -> c_int {
     match open_default() {
-        // SAFETY: the caller's promise.
+        // SAFETY: `lksb` satisfies this function's safety contract.
         Some(ls) => unsafe { dlm_ls_unlock(ls, lkid, flags, lksb, astarg) },
         None => fail(libc::ENOTCONN),
     }
 }
 
-/// Unlocks or cancels in the default lockspace, and waits for the end.
+/// Unlocks or cancels in the default lockspace, and waits for the completion.
 ///
 /// # Safety
 /// As dlm_unlock_wait(3): `lksb` is null or valid.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_unlock_wait(lkid: u32, flags: u32, lksb: *mut Lksb) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: `lksb` satisfies this function's safety contract.
     unsafe { dlm_unlock(lkid, flags | WAIT.0, lksb, null_mut()) }
 }
 
-/// Ends what a lock waits for, with EDEADLK.
+/// Fails a lock's pending request with EDEADLK.
 ///
 /// # Safety
-/// `ls` may be anything; what is no handle is refused.
+/// `ls` may be any value; an invalid handle is refused.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_deadlock_cancel(ls: Handle, lkid: u32, _flags: u32) -> c_int {
     let none = Place(null_mut());
@@ -368,10 +368,10 @@ pub unsafe extern "C" fn dlm_ls_deadlock_cancel(ls: Handle, lkid: u32, _flags: u
     }))
 }
 
-/// Takes away locks that nobody can unlock any more: orphans of a process of a node, or all that this handle has.
+/// Drops the orphans of a process on a node, or all locks of this handle.
 ///
 /// # Safety
-/// `ls` may be anything; what is no handle is refused.
+/// `ls` may be any value; an invalid handle is refused.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_purge(ls: Handle, nodeid: c_int, pid: c_int) -> c_int {
     let (Ok(node), Ok(pid)) = (u32::try_from(nodeid), u32::try_from(pid)) else { return fail(libc::EINVAL) };

@@ -1,6 +1,6 @@
-//! Fetching notices: by `dlm_dispatch`, by a thread of ours, or by whoever waits for one of them.
+//! Reads and dispatches notices: in `dlm_dispatch`, on the callback thread, or on a thread that awaits a completion.
 //!
-//! Invariant: one thread at a time reads the socket. With a thread for callbacks nobody else calls any.
+//! Invariant: one thread at a time reads the socket. If there is a callback thread, only it runs callbacks.
 
 use crate::space::{Space, State};
 use dlm::client::wire::Notice;
@@ -9,18 +9,17 @@ use parking_lot::MutexGuard;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::sync::Arc;
 
-/// What came of fetching.
+/// The result of polling for a notice.
 enum Fetched {
-    /// This.
     One(Notice),
-    /// Nothing is there.
+    /// No notice is pending.
     Nothing,
     /// The connection is gone.
     End,
 }
 
 impl Space {
-    /// Fetches one notice, if no other thread does just now. `wait`: sleeps until there is one.
+    /// Reads one notice. With `wait`, blocks until there is one.
     fn fetch(&self, wait: bool) -> Fetched {
         let mut notices = self.notices.lock();
         loop {
@@ -39,26 +38,26 @@ impl Space {
         }
     }
 
-    /// True if this thread has become the one that reads.
+    /// Takes the reader role. Returns false if another thread has it.
     fn begin_reading(&self) -> bool {
         !std::mem::replace(&mut self.state.lock().is_reading, true)
     }
 
-    /// Another thread may read.
+    /// Gives up the reader role.
     pub(crate) fn end_reading(&self, mut state: MutexGuard<'_, State>) {
         state.is_reading = false;
         drop(state);
         self.changed.notify_all();
     }
 
-    /// Fetches one notice and calls what it calls for; false if there was none.
+    /// Reads and delivers one notice. Returns false if there was none.
     ///
     /// # Errors
     /// ENOTCONN: the lock manager is gone.
     fn pump(&self, wait: bool) -> Result<bool, c_int> {
         match self.fetch(wait) {
             Fetched::One(notice) => {
-                // It lets others read when they can see whose end it has.
+                // `deliver` gives up the reader role once waiters can see which call completed.
                 self.deliver(notice);
                 Ok(true)
             }
@@ -74,20 +73,20 @@ impl Space {
         }
     }
 
-    /// `dlm_dispatch`: all that is there.
+    /// Implements `dlm_dispatch`: delivers all pending notices.
     ///
     /// # Errors
     /// ENOTCONN: the lock manager is gone.
     pub(crate) fn dispatch(&self) -> Result<(), c_int> {
         loop {
-            // Who reads already also delivers.
+            // If another thread is reading, it also delivers.
             if !self.begin_reading() || !self.pump(false)? {
                 return Ok(());
             }
         }
     }
 
-    /// Waits for the end of an awaited call.
+    /// Blocks until an awaited call has completed.
     pub(crate) fn wait_for(&self, tag: u64) {
         let me = std::thread::current().id();
         let mut state = self.state.lock();
@@ -100,22 +99,22 @@ impl Space {
             }
             state.is_reading = true;
             drop(state);
-            // What the end of the connection ends, it marks as ended.
+            // On a disconnect all pending calls are marked as completed, which ends this loop.
             let _ = self.pump(true);
             state = self.state.lock();
         }
         let is_nobodys = state.thread.is_none();
         drop(state);
         if is_nobodys {
-            // What came in one piece with the end is not to be seen at the descriptor any more.
+            // Notices buffered together with the completion no longer make the descriptor readable, so deliver them now.
             let _ = self.dispatch();
         }
     }
 
-    /// Has a thread of its own call the callbacks from now on.
+    /// Starts the thread that runs all callbacks from now on.
     ///
     /// # Errors
-    /// EEXIST: there is one; or why there can be none.
+    /// EEXIST if it is already running, or the error of thread creation.
     pub fn start_thread(self: &Arc<Space>) -> Result<(), c_int> {
         let mut worker = self.worker.lock();
         if worker.is_some() {
@@ -133,7 +132,7 @@ impl Space {
         Ok(())
     }
 
-    /// Waits until nobody else reads; false if the connection is gone.
+    /// Waits for the reader role and takes it. Returns false if the connection is gone.
     fn take_turn(&self) -> bool {
         let mut state = self.state.lock();
         while state.is_reading && !state.is_broken {

@@ -1,6 +1,6 @@
-//! The open lockspaces of this process: by handle, by descriptor, and the default one.
+//! This process's open lockspaces: by handle, by descriptor, and the default one.
 //!
-//! Invariant: a handle is the address of a space that is in here; everything else is no handle.
+//! Invariant: a valid handle is the address of a registered lockspace. Any other pointer is rejected.
 
 use crate::errno;
 use crate::space::{Handle, Space};
@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
-/// The lockspace of `dlm_lock` and its like.
+/// The lockspace of the functions that take no handle, such as `dlm_lock`.
 const DEFAULT_NAME: &[u8] = b"default";
-/// Who may use it, if it is made here.
+/// The default lockspace's permissions, if this process creates it.
 const DEFAULT_MODE: u32 = 0o600;
 
 struct Registry {
@@ -26,7 +26,7 @@ static REGISTRY: Mutex<Registry> = Mutex::new(Registry { spaces: BTreeMap::new()
 /// The open lockspace with this handle.
 ///
 /// # Errors
-/// ENOTCONN for none, EINVAL for what was never one.
+/// ENOTCONN for a null handle, EINVAL for an unknown one.
 pub fn find(handle: Handle) -> Result<Arc<Space>, c_int> {
     if handle.is_null() {
         return Err(libc::ENOTCONN);
@@ -42,14 +42,14 @@ pub fn find_fd(fd: RawFd) -> Result<Arc<Space>, c_int> {
     REGISTRY.lock().spaces.values().find(|space| space.fd() == fd).cloned().ok_or(libc::EBADF)
 }
 
-/// The handle of a newly opened lockspace.
+/// Registers a newly opened lockspace and returns its handle.
 pub fn add(space: Arc<Space>) -> Handle {
     let handle = Arc::as_ptr(&space);
     REGISTRY.lock().spaces.insert(handle.addr(), space);
     handle.cast_mut().cast()
 }
 
-/// Opens a lockspace; null, with `errno` set, if it cannot be.
+/// Opens a lockspace. On failure, sets `errno` and returns null.
 pub fn open(open: Open) -> Handle {
     match Space::open(open) {
         Ok(space) => add(Arc::new(space)),
@@ -106,14 +106,14 @@ pub fn open_default() -> Option<Handle> {
     Some(Arc::as_ptr(space).cast_mut().cast())
 }
 
-/// Takes the default lockspace out, if it is open.
+/// Unregisters and returns the default lockspace, if it is open.
 pub fn take_default() -> Option<Arc<Space>> {
     let mut registry = REGISTRY.lock();
     let key = registry.default.take()?;
     registry.spaces.remove(&key)
 }
 
-/// Takes a lockspace out; its handle means nothing from now on.
+/// Unregisters a lockspace, which invalidates its handle.
 ///
 /// # Errors
 /// As [`find`].

@@ -1,6 +1,7 @@
-//! An open lockspace: its connection, what is under way on it, and the callbacks of its locks.
+//! An open lockspace: its connection, its pending calls, and the callbacks of its locks.
 //!
-//! Invariant: `calls` has each accepted call until its completion is delivered, or the connection is gone. Locks are taken in the order: link, state.
+//! Invariant: `calls` holds each accepted call until its completion is delivered or the connection is lost. Lock order:
+//! `channel`, then `state`.
 
 #![allow(unsafe_code)]
 
@@ -16,52 +17,50 @@ use std::thread::{JoinHandle, ThreadId};
 
 /// `dlm_lshandle_t`.
 pub type Handle = *mut c_void;
-/// An AST or a BAST.
+/// A completion callback (AST) or a blocking callback (BAST).
 pub type Callback = unsafe extern "C" fn(*mut c_void);
 
-/// A program's argument for its callback; nobody here looks at it.
+/// The program's opaque argument for a callback.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place(pub *mut c_void);
 
-// SAFETY: it is only handed back to the program.
+// SAFETY: the pointer is never dereferenced, only passed back to the program.
 unsafe impl Send for Place {}
 
-/// What is called when something becomes of a lock.
+/// The callbacks and status block of a lock or call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Callbacks {
-    /// At a completion.
+    /// Called on a completion.
     pub ast: Option<Callback>,
-    /// For `ast`.
     pub ast_argument: Place,
-    /// When the lock is in somebody's way.
+    /// Called when the lock blocks another request.
     pub bast: Option<Callback>,
-    /// For `bast`.
     pub bast_argument: Place,
-    /// Where the status goes.
+    /// The status block that receives the result.
     pub block: Option<Block>,
 }
 
-/// A call under way.
+/// A call that has not completed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Under {
     pub kind: Ask,
-    /// The lock; 0 until a new one has its number.
+    /// The lock id; 0 until a new lock has been assigned one.
     pub lkid: u32,
     pub callbacks: Callbacks,
-    /// Somebody waits for it in [`Space::wait_for`].
+    /// A thread blocks on this call in `wait_for`.
     pub is_awaited: bool,
 }
 
-/// What a call is about.
+/// The kind of a pending call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
-    /// A new lock, or another mode: the callbacks become the lock's.
+    /// A request or conversion. Its callbacks become the lock's.
     Lock,
-    /// An orphan is taken over. As for `Lock`, but the call's result reports it and no AST is called.
+    /// Adopts an orphan. As `Lock`, but the return value reports the result and no AST is called.
     Adopt,
-    /// The lock goes; its AST stays what it was, its argument may change.
+    /// An unlock. It uses the lock's AST, possibly with a new argument.
     Unlock,
-    /// A wait is to end; that wait's own completion tells of it.
+    /// A cancel. The cancelled request's completion reports it.
     Cancel,
 }
 
@@ -69,15 +68,15 @@ pub(crate) enum Ask {
 pub(crate) struct State {
     pub calls: BTreeMap<u64, Under>,
     pub locks: BTreeMap<u32, Callbacks>,
-    /// Awaited calls that have come to their end.
+    /// Awaited calls that have completed.
     pub ended: BTreeSet<u64>,
-    /// Somebody reads the second socket.
+    /// A thread is reading the notice socket.
     pub is_reading: bool,
-    /// Calls whose end has been read, and whose callbacks are being called.
+    /// Calls whose completion was read and whose callbacks are running.
     pub ending: BTreeSet<u64>,
     /// The connection is gone.
     pub is_broken: bool,
-    /// The thread that calls callbacks, if the program has asked for one.
+    /// The callback thread, if the program started one.
     pub thread: Option<ThreadId>,
 }
 
@@ -88,20 +87,20 @@ pub struct Space {
     pub(crate) state: Mutex<State>,
     pub(crate) changed: Condvar,
     pub(crate) worker: Mutex<Option<JoinHandle<()>>>,
-    /// A second name for the socket of the notices: to poll it, and to shut it while somebody reads.
+    /// A duplicate of the notice socket, for polling and for shutting it down during a read.
     pub(crate) pollable: OwnedFd,
 }
 
-/// The program knows the second socket by this number, and polls it.
+/// After a reconnect, moves the new notice socket to the descriptor number that the program polls.
 fn renew(socket: BorrowedFd<'_>, number: RawFd) {
-    // SAFETY: both are open: the number is the space's own for as long as its connection is made anew.
+    // SAFETY: both descriptors are open; the lockspace owns `number` for as long as its connection can reconnect.
     let renewed = unsafe { libc::dup3(socket.as_raw_fd(), number, libc::O_CLOEXEC) };
     debug_assert!(renewed == number, "a descriptor that is open is replaced");
 }
 
-/// A thread that is started by `start` gets no signal of the program's.
+/// Runs `start` with all signals blocked, so that a thread it spawns receives none of the program's signals.
 fn without_signals<T>(start: impl FnOnce() -> T) -> T {
-    // SAFETY: a set of signals is plain bytes, and both calls are given ours.
+    // SAFETY: a zeroed `sigset_t` is valid, and both calls get pointers to local sets.
     let before = unsafe {
         let (mut all, mut before) = (std::mem::zeroed(), std::mem::zeroed());
         libc::sigfillset(&mut all);
@@ -109,13 +108,13 @@ fn without_signals<T>(start: impl FnOnce() -> T) -> T {
         before
     };
     let started = start();
-    // SAFETY: as above.
+    // SAFETY: `before` is a valid local signal set.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &before, std::ptr::null_mut()) };
     started
 }
 
 impl Space {
-    /// Connects and opens, or makes and opens.
+    /// Connects, and opens or creates a lockspace.
     ///
     /// # Errors
     /// An `errno`.
@@ -125,7 +124,7 @@ impl Space {
         Ok(space)
     }
 
-    /// Connects, and opens nothing yet.
+    /// Connects without opening a lockspace.
     ///
     /// # Errors
     /// An `errno`.
@@ -146,12 +145,12 @@ impl Space {
         })
     }
 
-    /// What `dlm_get_fd` gives.
+    /// The descriptor that `dlm_get_fd` returns.
     pub fn fd(&self) -> RawFd {
         self.pollable.as_raw_fd()
     }
 
-    /// Asks the lock manager, which answers at once.
+    /// Makes a call that has an immediate reply and no completion.
     ///
     /// # Errors
     /// An `errno`.
@@ -162,10 +161,10 @@ impl Space {
         Ok(calls.call(tag, what).map_err(|error| errno::of(&error))?.lkid)
     }
 
-    /// Asks for something that will come to an end later; gives its tag and the lock's number.
+    /// Starts a call that completes later, and returns its tag and lock id.
     ///
     /// # Errors
-    /// An `errno`: nothing will come.
+    /// An `errno`; no completion will follow.
     pub(crate) fn begin(&self, what: What, under: Under) -> Result<(u64, u32), c_int> {
         let mut link = self.link.lock();
         let calls = link.as_mut().ok_or(libc::ENOTCONN)?;
@@ -175,7 +174,7 @@ impl Space {
             if state.is_broken {
                 return Err(libc::ENOTCONN);
             }
-            // Its end may be told to another thread before the call returns here.
+            // Register first: another thread may read the completion before the call returns.
             state.calls.insert(tag, under);
         }
         match calls.call(tag, what) {
@@ -192,7 +191,7 @@ impl Space {
         }
     }
 
-    /// Has the lock manager take a lockspace away, by this connection.
+    /// Removes a lockspace through this connection.
     ///
     /// # Errors
     /// An `errno`.
@@ -200,14 +199,14 @@ impl Space {
         self.ask(What::Release(Release { name, force })).map(drop)
     }
 
-    /// Ends the connection, and the thread if there is one: when this returns, the locks are gone.
+    /// Closes the connection and stops any callback thread. The locks are released when this returns.
     pub fn end(&self) {
         let calls = self.link.lock().take();
         if let Some(calls) = &calls {
             calls.end();
         }
         {
-            // What is under way ends without a word.
+            // Drop the pending calls without running their callbacks.
             let mut state = self.state.lock();
             state.is_broken = true;
             let under = std::mem::take(&mut state.calls);
@@ -221,7 +220,7 @@ impl Space {
         let own = self.state.lock().thread == Some(std::thread::current().id());
         let worker = self.worker.lock().take();
         if let Some(worker) = worker.filter(|_| !own) {
-            // It has been told to end; that it has panicked is nothing that can be helped here.
+            // The thread has been told to stop, and nothing can be done about a panic in it.
             let _ = worker.join();
         }
     }

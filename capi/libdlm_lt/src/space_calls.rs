@@ -1,4 +1,4 @@
-//! The functions about lockspaces, descriptors and versions.
+//! The C entry points for lockspaces, descriptors and versions.
 
 #![allow(unsafe_code)]
 
@@ -10,11 +10,11 @@ use libc::{c_char, c_int, mode_t};
 use std::ffi::CStr;
 use std::ptr::null_mut;
 
-/// In the flags of `dlm_new_lockspace`: it must not be there.
+/// Flag of `dlm_new_lockspace`: fail if the lockspace exists.
 const DLM_LSFL_NEWEXCL: u32 = 0x8;
-/// The mode of a lockspace that is created with mode 0: what udev gives its device.
+/// Replaces mode 0 at creation. It is the mode that udev gives a Linux lockspace's device.
 const UDEV_MODE: u32 = 0o660;
-/// The version of the interface that we stand in for.
+/// The interface version that this library emulates.
 const VERSION: [u32; 3] = [6, 0, 2];
 
 /// # Safety
@@ -23,7 +23,7 @@ unsafe fn name(name: *const c_char) -> Result<Vec<u8>, c_int> {
     if name.is_null() {
         return Err(libc::EINVAL);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: `name` is non-null, so the caller guarantees a C string.
     let name = unsafe { CStr::from_ptr(name) }.to_bytes();
     if (1..=SPACE_BYTES_MAX).contains(&name.len()) { Ok(name.to_vec()) } else { Err(libc::EINVAL) }
 }
@@ -31,7 +31,7 @@ unsafe fn name(name: *const c_char) -> Result<Vec<u8>, c_int> {
 /// # Safety
 /// `name` is null, or a C string.
 unsafe fn open(bytes: *const c_char, create: Option<(mode_t, bool)>) -> Handle {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes null or a C string.
     let name = match unsafe { name(bytes) } {
         Ok(name) => name,
         Err(error) => {
@@ -44,40 +44,40 @@ unsafe fn open(bytes: *const c_char, create: Option<(mode_t, bool)>) -> Handle {
     registry::open(Open { name, create, exclusive, mode, pid: std::process::id(), keeps: true })
 }
 
-/// Opens a lockspace that is there; null if it cannot be opened.
+/// Opens an existing lockspace. Returns null on failure.
 ///
 /// # Safety
 /// As dlm_open_lockspace(3): `name` is a C string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_open_lockspace(name: *const c_char) -> Handle {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes a C string.
     unsafe { open(name, None) }
 }
 
-/// Makes a lockspace and opens it; null if it cannot be made.
+/// Creates and opens a lockspace. Returns null on failure.
 ///
 /// # Safety
 /// As dlm_create_lockspace(3): `name` is a C string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_create_lockspace(name: *const c_char, mode: mode_t) -> Handle {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes a C string.
     unsafe { open(name, Some((mode, false))) }
 }
 
-/// Makes a lockspace and opens it; null if it cannot be made.
+/// Creates and opens a lockspace, with flags. Returns null on failure.
 ///
 /// # Safety
 /// As dlm_new_lockspace(3): `name` is a C string.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_new_lockspace(name: *const c_char, mode: mode_t, flags: u32) -> Handle {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes a C string.
     unsafe { open(name, Some((mode, flags & DLM_LSFL_NEWEXCL != 0))) }
 }
 
-/// Closes a lockspace and lets all go that was locked through this handle.
+/// Closes a lockspace and releases the locks taken through this handle.
 ///
 /// # Safety
-/// `ls` may be anything; what is no handle is refused.
+/// `ls` may be any value; an invalid handle is refused.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_close_lockspace(ls: Handle) -> c_int {
     match registry::close(ls) {
@@ -89,13 +89,13 @@ pub unsafe extern "C" fn dlm_close_lockspace(ls: Handle) -> c_int {
     }
 }
 
-/// Takes a lockspace away, and closes the handle.
+/// Removes a lockspace and closes the handle.
 ///
 /// # Safety
 /// As dlm_release_lockspace(3): `name` is a C string; `ls` is null, or a handle.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_release_lockspace(lockspace: *const c_char, ls: Handle, force: c_int) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes a C string.
     let name = match unsafe { name(lockspace) } {
         Ok(name) => name,
         Err(error) => return fail(error),
@@ -115,16 +115,16 @@ fn release(space: &Space, name: Vec<u8>, force: c_int) -> Result<(), c_int> {
     released
 }
 
-/// The descriptor of a lockspace: readable when there is something to dispatch.
+/// The descriptor of a lockspace, which is readable when there is a callback to dispatch.
 ///
 /// # Safety
-/// `ls` may be anything; for what is no handle it is -1.
+/// `ls` may be any value; an invalid handle gives -1.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_get_fd(ls: Handle) -> c_int {
     find(ls).map_or_else(fail, |space| space.fd())
 }
 
-/// The descriptor of the default lockspace, which is opened if it is not yet.
+/// The descriptor of the default lockspace, which is opened if necessary.
 ///
 /// # Safety
 /// Always safe.
@@ -133,10 +133,10 @@ pub unsafe extern "C" fn dlm_get_fd() -> c_int {
     default_space().map_or_else(fail, |space| space.fd())
 }
 
-/// Calls the callbacks that are due.
+/// Runs the pending callbacks.
 ///
 /// # Safety
-/// The callbacks that the program gave can be called with their arguments, here and now.
+/// The program's callbacks must be safe to call with their arguments on this thread now.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_dispatch(fd: c_int) -> c_int {
     let dispatched = find_fd(fd).and_then(|space| space.dispatch());
@@ -144,11 +144,11 @@ pub unsafe extern "C" fn dlm_dispatch(fd: c_int) -> c_int {
 }
 
 /// # Safety
-/// Each is null or valid for a write.
+/// Each pointer is null or valid for a write.
 unsafe fn give_version(places: [*mut u32; 3]) {
     for (place, part) in places.into_iter().zip(VERSION) {
         if !place.is_null() {
-            // SAFETY: the caller's promise.
+            // SAFETY: the pointer is non-null, so the caller guarantees that it is writable.
             unsafe { place.write(part) };
         }
     }
@@ -160,7 +160,7 @@ unsafe fn give_version(places: [*mut u32; 3]) {
 /// Each argument is null or valid for a write.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_kernel_version(maj: *mut u32, min: *mut u32, patch: *mut u32) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: each pointer is null or writable, by this function's contract.
     unsafe { give_version([maj, min, patch]) };
     0
 }
@@ -171,6 +171,6 @@ pub unsafe extern "C" fn dlm_kernel_version(maj: *mut u32, min: *mut u32, patch:
 /// Each argument is null or valid for a write.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_library_version(maj: *mut u32, min: *mut u32, patch: *mut u32) {
-    // SAFETY: the caller's promise.
+    // SAFETY: each pointer is null or writable, by this function's contract.
     unsafe { give_version([maj, min, patch]) };
 }

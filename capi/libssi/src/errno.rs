@@ -1,4 +1,4 @@
-//! `errno`, and what it is for each of our errors.
+//! Sets `errno`, and maps admin errors to it.
 
 #![allow(unsafe_code)]
 
@@ -9,11 +9,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Sets `errno`.
 pub fn set(value: c_int) {
-    // SAFETY: the address is this thread's own, for as long as it lives.
+    // SAFETY: the pointer is to this thread's `errno`, valid for the thread's lifetime.
     unsafe { *libc::__errno_location() = value };
 }
 
-/// The number for an error.
+/// The `errno` value for an error.
 pub fn of(error: &Error) -> c_int {
     match error {
         Error::NoNode(_) => libc::ENOSYS,
@@ -43,7 +43,7 @@ fn of_refusal(why: Why) -> c_int {
     }
 }
 
-/// Runs the body of a C function: an error becomes `failed` and `errno`, a panic EIO.
+/// Runs the body of a C function. On an error it sets `errno` and returns `failed`; a panic becomes EIO.
 pub fn guard<T>(failed: T, body: impl FnOnce() -> Result<T, c_int>) -> T {
     match catch_unwind(AssertUnwindSafe(body)) {
         Ok(Ok(value)) => value,

@@ -1,18 +1,20 @@
-//! The moment at which a process is copied to another node, and what the copy is given again there.
+//! The point at which `rfork` snapshots a process, and the kernel state that the remote copy restores.
 //!
 //! ```text
-//!  here:   point() saves the registers, says that it is there, and waits for its end: its memory is being read
-//!  there:  memory is as it was; whoever put it there jumps to resume(), and point() returns, for the first time
+//!  source:  snapshot_point() saves the registers, signals readiness, and pauses until killed while its memory is read
+//!  target:  the restorer loads the memory and jumps to ssi_image_resume, and snapshot_point() returns for the first time
 //! ```
 //!
-//! Invariant: between `point` and [`Kept::give_again`] all signals are blocked, and no handler of the program runs in a half-made process.
+//! Invariant: all signals are blocked from `snapshot_point` to `KernelState::restore`, so no handler runs in a half-restored
+//! process.
 
 #![allow(unsafe_code)]
 
 use libc::{c_int, c_long, c_void};
 use std::ptr::{null, null_mut};
 
-/// What a function must leave as it was, and where the copy was put together. The code below knows the places.
+/// The callee-saved registers, and the address and length of the restorer's trampoline. The assembly below depends on the
+/// offsets.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub struct Registers {
@@ -64,29 +66,29 @@ std::arch::global_asm!(
 );
 
 #[cfg(target_arch = "x86_64")]
-// SAFETY: both are defined above, and take what is declared here.
+// SAFETY: both are defined in the assembly above, with these signatures.
 unsafe extern "C" {
     fn ssi_image_point(registers: *mut Registers, ready: c_int) -> c_long;
     fn ssi_image_resume();
 }
 
-/// True where a process can be copied.
+/// True on architectures where a process can be copied.
 pub const CAN_COPY: bool = cfg!(target_arch = "x86_64");
 
-/// Says by a byte to `ready` that this process can be copied, and never returns in it. Returns in the copy: the descriptor by which whoever
-/// made the copy hears of it.
+/// Writes a byte to `ready` to signal that this process can be copied, and never returns in it. In the copy it returns the
+/// descriptor on which to report the result.
 #[cfg(target_arch = "x86_64")]
 pub fn point(registers: &mut Registers, ready: c_int) -> c_int {
-    // SAFETY: the function writes to `registers` and keeps what the calling convention says. It returns once, in the copy, whose memory and registers
-    // are those of this moment.
+    // SAFETY: the function writes only to `registers` and follows the calling convention. It returns once, in the copy, whose
+    // memory and registers are those of this moment.
     let channel = unsafe { ssi_image_point(registers, ready) };
     let [scaffold, length] = registers.scaffold;
-    // SAFETY: whoever made the copy says that it has built from there and that nothing else is there.
+    // SAFETY: the restorer passed this range as its trampoline, which holds nothing else.
     unsafe { libc::munmap(scaffold as *mut c_void, length as usize) };
     channel as c_int
 }
 
-/// Where the copy begins.
+/// The copy's entry address.
 #[cfg(target_arch = "x86_64")]
 pub fn entry() -> u64 {
     ssi_image_resume as *const () as u64
@@ -103,12 +105,12 @@ pub fn entry() -> u64 {
 }
 
 const SIGNALS: usize = 64;
-/// The kernel's sigset_t.
+/// The size of the kernel's `sigset_t`.
 const SET_BYTES: usize = 8;
-/// `struct sigaction` as the kernel has it: handler, flags, restorer, mask.
+/// The kernel's `struct sigaction`: handler, flags, restorer, mask.
 type Action = [u64; 4];
 
-/// What the kernel keeps of a process besides its memory.
+/// The per-process kernel state that is not part of the memory image.
 pub struct Kept {
     actions: [Action; SIGNALS],
     mask: u64,
@@ -116,12 +118,12 @@ pub struct Kept {
     name: [u8; 16],
     thread_id: *mut c_void,
     robust: (*mut c_void, usize),
-    /// Where thread-local memory begins.
+    /// The thread pointer, the base of thread-local storage.
     pub thread: u64,
 }
 
 impl Kept {
-    /// Of this process; all its signals are blocked from now on.
+    /// Captures this process's state and blocks all its signals.
     pub fn take() -> Kept {
         let all = u64::MAX;
         let mut kept = Kept {
@@ -148,9 +150,9 @@ impl Kept {
         kept
     }
 
-    /// To the copy, which is this process.
+    /// Restores the state, in the copy.
     pub fn give_again(&self) {
-        // SAFETY: the addresses mean in the copy what they meant when they were taken; the values are live.
+        // SAFETY: the copy has the same address space as when the addresses were captured; the values are live.
         unsafe {
             libc::syscall(libc::SYS_set_tid_address, self.thread_id);
             libc::syscall(libc::SYS_set_robust_list, self.robust.0, self.robust.1);
@@ -169,7 +171,7 @@ impl Kept {
 #[cfg(target_arch = "x86_64")]
 fn thread_pointer() -> u64 {
     let pointer: u64;
-    // SAFETY: the ABI has the thread's pointer to itself there.
+    // SAFETY: the x86-64 TLS ABI stores the thread pointer at `fs:[0]`.
     unsafe {
         std::arch::asm!("mov {}, fs:[0]", out(reg) pointer, options(nostack, readonly, preserves_flags))
     };
@@ -181,11 +183,11 @@ fn thread_pointer() -> u64 {
     0
 }
 
-/// Where glibc has registered restartable sequences (2.35 and later), the copy does too.
+/// Registers the restartable sequences area again if glibc (2.35 and later) had done so.
 fn register_rseq() {
     const SIGNATURE: u32 = 0x5305_3053;
     const BYTES: u32 = 32;
-    // SAFETY: the two names are glibc's constants of these types, or absent; they tell where the area of this thread is.
+    // SAFETY: the two symbols are absent, or are glibc's constants of these types, which locate this thread's area.
     unsafe {
         let size = libc::dlsym(libc::RTLD_DEFAULT, c"__rseq_size".as_ptr()).cast::<u32>();
         let offset = libc::dlsym(libc::RTLD_DEFAULT, c"__rseq_offset".as_ptr()).cast::<isize>();

@@ -1,4 +1,5 @@
-//! The structures of `<ssi/cluster.h>`, and how they are handed to a program that may know a shorter or a longer one.
+//! The structures of `<ssi/cluster.h>`, and size-checked copies to and from programs that were built with another version of
+//! them.
 
 #![allow(unsafe_code)]
 
@@ -8,7 +9,7 @@ use std::mem::MaybeUninit;
 
 /// `clusternode_t`.
 pub type NodeNumber = c_long;
-/// A structure of more bytes than this is a mistake, not a newer one.
+/// A larger structure size is taken as a mistake rather than a newer version.
 const SIZE_MAX: usize = 64 << 10;
 
 const NAME_BYTES: usize = 64;
@@ -19,28 +20,28 @@ const TEXT_BYTES: usize = 208;
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct NodeInfo {
-    /// The node.
+    /// The node id.
     pub number: NodeNumber,
     /// `CLUSTERNODE_...`.
     pub state: c_int,
     /// `CLUSTERNODE_FLAG_...`.
     pub flags: c_int,
-    /// The transition of the table that says so.
+    /// The transition as of which this information holds.
     pub transition: u64,
-    /// Cores that it gives.
+    /// The number of cores that the node contributes.
     pub cpus: c_int,
-    /// The same while it lives.
+    /// As `cpus` while the node is alive, else 0.
     pub cpus_online: c_int,
     /// Relative speed of a core.
     pub speed: c_int,
     reserved: c_int,
-    /// Bytes that it gives.
+    /// The memory that the node contributes, in bytes.
     pub memory: u64,
-    /// Its life.
+    /// The node's incarnation.
     pub life: u64,
-    /// Its name.
+    /// The node's name.
     pub name: [c_char; NAME_BYTES],
-    /// Where its daemon listens.
+    /// The address of the node's daemon.
     pub address: [c_char; ADDRESS_BYTES],
 }
 
@@ -48,13 +49,13 @@ pub struct NodeInfo {
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct TransInfo {
-    /// The change.
+    /// The id of the change.
     pub id: u64,
-    /// The node, or 0.
+    /// The affected node, or 0 for the whole cluster.
     pub node: NodeNumber,
-    /// `CLUSTERNODE_...` before.
+    /// The previous state, `CLUSTERNODE_...`.
     pub from: c_int,
-    /// `CLUSTERNODE_...` after.
+    /// The new state, `CLUSTERNODE_...`.
     pub to: c_int,
     /// `CLUSTER_TRANSWHY_...`.
     pub why: c_int,
@@ -63,7 +64,7 @@ pub struct TransInfo {
     pub time: time_t,
     /// Milliseconds since 1970.
     pub time_ms: u64,
-    /// For people.
+    /// A human-readable description.
     pub text: [c_char; TEXT_BYTES],
 }
 
@@ -110,7 +111,7 @@ fn number(value: u32) -> c_int {
     c_int::try_from(value).unwrap_or(c_int::MAX)
 }
 
-/// A string in a field of fixed length: as much as fits, cut between letters, and zeros.
+/// Copies a string into a fixed-size field, truncated at a character boundary and NUL-padded.
 fn text<const N: usize>(from: &str) -> [c_char; N] {
     let mut field = [0; N];
     let end = (0..=from.len().min(N - 1)).rev().find(|end| from.is_char_boundary(*end)).unwrap_or(0);
@@ -120,18 +121,18 @@ fn text<const N: usize>(from: &str) -> [c_char; N] {
     field
 }
 
-/// Checks the size that a program says a structure of kind `T` has. It is the size of today's or of a later one.
+/// Validates the size that a program passes for `T`: it must be that of this version or a later one.
 pub fn size<T>(said: c_int) -> Result<usize, c_int> {
     let size = usize::try_from(said).map_err(|_| EINVAL)?;
     if (size_of::<T>()..=SIZE_MAX).contains(&size) { Ok(size) } else { Err(EINVAL) }
 }
 
-/// Writes `value` into the program's structure of `size` bytes; what that has and we do not know is 0.
+/// Writes `value` into the program's structure of `size` bytes, and zeroes the rest.
 ///
 /// # Safety
-/// `to` can be written, `size` bytes from it on; `size` came from [`size`] for the same kind.
+/// `to` is writable for `size` bytes; `size` came from [`size`] for the same type.
 pub unsafe fn hand_over<T: Copy>(value: &T, to: *mut T, size: usize) {
-    // SAFETY: the caller's promise; `size` is at least that of `T`. The bytes need no alignment.
+    // SAFETY: the caller guarantees `size` writable bytes, at least the size of `T`. The writes need no alignment.
     unsafe {
         to.cast::<u8>().write_bytes(0, size);
         to.write_unaligned(*value);
@@ -141,10 +142,10 @@ pub unsafe fn hand_over<T: Copy>(value: &T, to: *mut T, size: usize) {
 /// Reads the program's structure.
 ///
 /// # Safety
-/// `from` can be read for the size of `T`, of which every pattern of bits is a value.
+/// `from` is readable for the size of `T`, and every bit pattern is a valid `T`.
 pub unsafe fn take_over<T: Copy>(from: *const T) -> T {
     let mut value = MaybeUninit::<T>::uninit();
-    // SAFETY: the caller's promise; the copy is of bytes, which need no alignment.
+    // SAFETY: the caller guarantees readable bytes that form a valid `T`. A byte copy needs no alignment.
     unsafe {
         value.as_mut_ptr().cast::<u8>().copy_from_nonoverlapping(from.cast::<u8>(), size_of::<T>());
         value.assume_init()
@@ -181,7 +182,7 @@ mod tests {
     #[test]
     fn a_longer_structure_is_filled_with_zeros_and_not_beyond() {
         let mut bytes = [0xffu8; 24];
-        // SAFETY: 16 of the 24 bytes are offered.
+        // SAFETY: the buffer has 24 bytes, of which 16 are written.
         unsafe { hand_over(&7u64, bytes.as_mut_ptr().cast(), 16) };
         assert_eq!(bytes[..8], 7u64.to_ne_bytes());
         assert_eq!(bytes[8..16], [0; 8]);

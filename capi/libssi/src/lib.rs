@@ -1,11 +1,12 @@
-//! `libssi.so.1`: the cluster for C programs, as OpenSSI's libcluster told it. `include/ssi/cluster.h` declares it, `man/` describes it.
+//! `libssi.so.1`: OpenSSI's libcluster API for C programs. `include/ssi/cluster.h` declares it and `man/` describes it.
 //!
 //! ```text
 //!  C program --- nodes.rs, transitions.rs --- admin::Cluster --- admin socket --- ssid
 //! ```
 //!
-//! Invariants: no call keeps anything but the name that `cluster_name` gives, so all may be called by any thread and after fork(2);
-//! a pointer is written to only if the call succeeds, and never beyond the size that was given; a panic of ours ends as EIO, not in the program.
+//! Invariants: the only state is the string that `cluster_name` returns, so every function is safe from any thread and after
+//! fork(2). Output pointers are written only on success, and never beyond the given size. A panic becomes EIO and never unwinds
+//! into the program.
 
 mod errno;
 mod image;

@@ -1,4 +1,4 @@
-//! The functions about the cluster and its nodes.
+//! The C entry points that query the cluster and its nodes.
 
 #![allow(unsafe_code)]
 
@@ -10,11 +10,11 @@ use std::cell::RefCell;
 use std::ffi::{CStr, CString};
 use std::ptr::null_mut;
 
-/// What `clusternode_setinfo` can set.
+/// The only action of `clusternode_setinfo`.
 const CLUSTERNODE_SETSTATE: c_int = 1;
 
 thread_local! {
-    /// What `cluster_name` gave in this thread last.
+    /// The string that `cluster_name` last returned on this thread.
     static NAME: RefCell<CString> = RefCell::default();
 }
 
@@ -23,20 +23,20 @@ pub fn here() -> Result<Cluster, c_int> {
     Cluster::here().map_err(|error| of(&error))
 }
 
-/// A node's number as the cluster has it.
+/// Validates a node id from C.
 pub fn number(said: NodeNumber) -> Result<u32, c_int> {
     u32::try_from(said).ok().filter(|number| *number > 0).ok_or(EINVAL)
 }
 
 /// 1 if the program is in a cluster, otherwise 0.
-// SAFETY: nothing else in a program that is linked to us has this name.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn cluster_ssiconfig() -> c_int {
     c_int::from(guard(false, || Ok(Cluster::here().is_ok())))
 }
 
-/// The cluster's name; null if it cannot be told.
-// SAFETY: nothing else in a program that is linked to us has this name.
+/// The cluster's name, or null on error.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn cluster_name() -> *mut c_char {
     guard(null_mut(), || {
@@ -44,14 +44,14 @@ pub extern "C" fn cluster_name() -> *mut c_char {
         let name = CString::new(name).map_err(|_| libc::EPROTO)?;
         NAME.with(|place| {
             *place.borrow_mut() = name;
-            // The program is told not to write there.
+            // The manual forbids the program to write to the string.
             Ok(place.borrow().as_ptr().cast_mut())
         })
     })
 }
 
-/// The largest number that a node can have.
-// SAFETY: nothing else in a program that is linked to us has this name.
+/// The largest possible node id.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn cluster_maxnodes() -> c_int {
     guard(-1, || {
@@ -60,10 +60,10 @@ pub extern "C" fn cluster_maxnodes() -> c_int {
     })
 }
 
-/// The nodes that are UP, and the transition that made it so. Gives how many they are.
+/// Lists the nodes that are UP, with the current transition, and returns their number.
 ///
 /// # Safety
-/// As cluster_membership(3): `transid` is null or can be written; `membershiparray` can be written for `arraylength` numbers.
+/// As cluster_membership(3): `transid` is null or writable; `membershiparray` is writable for `arraylength` elements.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn cluster_membership(
     transid: *mut u64,
@@ -78,18 +78,18 @@ pub unsafe extern "C" fn cluster_membership(
         let membership = here()?.membership().map_err(|error| of(&error))?;
         let numbers = membership.up.iter().map(|id| NodeNumber::from(*id));
         for (at, number) in numbers.chain(std::iter::repeat(0)).take(length).enumerate() {
-            // SAFETY: `at` is below `arraylength`, for which the caller's promise holds.
+            // SAFETY: `at` is below `arraylength`, and the caller guarantees that many writable elements.
             unsafe { membershiparray.add(at).write(number) };
         }
         if !transid.is_null() {
-            // SAFETY: the caller's promise.
+            // SAFETY: `transid` is non-null, so the caller guarantees that it is writable.
             unsafe { transid.write(membership.transition.0) };
         }
         Ok(c_int::try_from(membership.up.len()).unwrap_or(c_int::MAX))
     })
 }
 
-/// The number of the node of that name.
+/// The id of the node with this name.
 ///
 /// # Safety
 /// As cluster_getnodebyname(3): `nodename` is null or a C string.
@@ -99,22 +99,22 @@ pub unsafe extern "C" fn cluster_getnodebyname(nodename: *const c_char) -> NodeN
         if nodename.is_null() {
             return Err(EINVAL);
         }
-        // SAFETY: the caller's promise.
+        // SAFETY: `nodename` is non-null, so the caller guarantees a C string.
         let name = unsafe { CStr::from_ptr(nodename) }.to_str().map_err(|_| EINVAL)?;
         let number = here()?.find(name).map_err(|error| of(&error))?;
         Ok(NodeNumber::from(number))
     })
 }
 
-/// The number of the node on which the program runs.
-// SAFETY: nothing else in a program that is linked to us has this name.
+/// The id of the node on which the program runs.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn clusternode_num() -> NodeNumber {
     guard(-1, || Ok(NodeNumber::from(here()?.number().map_err(|error| of(&error))?)))
 }
 
 /// 1 if the node is UP, 0 if it is not.
-// SAFETY: nothing else in a program that is linked to us has this name.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn clusternode_avail(nodenum: NodeNumber) -> c_int {
     guard(-1, || {
@@ -123,10 +123,10 @@ pub extern "C" fn clusternode_avail(nodenum: NodeNumber) -> c_int {
     })
 }
 
-/// What there is to know of a node.
+/// Fills in the information about a node.
 ///
 /// # Safety
-/// As clusternode_info(3): `nodeinfo` is null, or can be written for `bytes`.
+/// As clusternode_info(3): `nodeinfo` is null, or writable for `bytes`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clusternode_info(
     nodenum: NodeNumber,
@@ -140,16 +140,16 @@ pub unsafe extern "C" fn clusternode_info(
             return Err(EINVAL);
         }
         let info = here()?.node(node).map_err(|error| of(&error))?;
-        // SAFETY: the caller's promise; the size was checked.
+        // SAFETY: the caller guarantees `bytes` writable bytes, and the size was checked.
         unsafe { hand_over(&NodeInfo::from(&info), nodeinfo, bytes) };
         Ok(0)
     })
 }
 
-/// Asks for another state of a node.
+/// Requests a change of a node's state.
 ///
 /// # Safety
-/// As clusternode_setinfo(3): `nodeinfo` is null, or can be read for `bytes`.
+/// As clusternode_setinfo(3): `nodeinfo` is null, or readable for `bytes`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clusternode_setinfo(
     nodenum: NodeNumber,
@@ -163,7 +163,7 @@ pub unsafe extern "C" fn clusternode_setinfo(
         if nodeinfo.is_null() || action != CLUSTERNODE_SETSTATE {
             return Err(EINVAL);
         }
-        // SAFETY: the caller's promise; the size is at least that of the structure, which is all numbers.
+        // SAFETY: the caller guarantees `bytes` readable bytes, at least the structure's size, and all its fields are integers.
         let wanted = unsafe { take_over(nodeinfo) }.state;
         let wanted = State::try_from(wanted).map_err(|_| EINVAL)?;
         here()?.set_state(node, wanted).map_err(|error| of(&error))?;

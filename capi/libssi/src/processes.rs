@@ -1,4 +1,4 @@
-//! The functions that find processes, and what rexec(3) and rfork(3) have in common.
+//! The C entry points that migrate and locate processes, and helpers for rexec(3) and rfork(3).
 
 #![allow(unsafe_code)]
 
@@ -11,7 +11,7 @@ use pm::migrate::{Client, ClientError};
 use std::ffi::{CStr, CString};
 use std::io;
 
-/// What a process becomes whose program runs on another node.
+/// The program that stands in locally for a process that runs on another node.
 pub const SHADOW: &CStr = c"/run/ssi/bin/ssi-shadow";
 
 /// The errno of the last system call.
@@ -19,12 +19,12 @@ pub fn last() -> c_int {
     io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)
 }
 
-/// A node on which a program can be started from here, and whether it is this one.
+/// Checks that a process can be started on a node. Returns the node's id and whether it is the local one.
 pub fn target(nodenum: NodeNumber) -> Result<(u32, bool), c_int> {
     let node = number(nodenum)?;
     let cluster: Cluster = here()?;
     if !cluster.is_inside() {
-        // Outside of the view a pid is the host's, and cannot be kept.
+        // Outside the process view the pid is a host pid, which cannot be kept on another node.
         return Err(libc::ENOSYS);
     }
     let info = cluster.node(node).map_err(|error| of(&error))?;
@@ -34,13 +34,13 @@ pub fn target(nodenum: NodeNumber) -> Result<(u32, bool), c_int> {
     }
 }
 
-/// A number as an argument.
+/// Formats a number as a command-line argument.
 pub fn decimal(number: impl ToString) -> CString {
     CString::new(number.to_string()).unwrap_or_default()
 }
 
 /// Moves the calling process to another node.
-// SAFETY: nothing else in a program that is linked to us has this name.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn migrate(nodenum: NodeNumber) -> c_int {
     guard(-1, || {
@@ -56,7 +56,7 @@ pub extern "C" fn migrate(nodenum: NodeNumber) -> c_int {
 }
 
 /// The node where a process runs.
-// SAFETY: nothing else in a program that is linked to us has this name.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn where_pid(pid: pid_t) -> NodeNumber {
     guard(-1, || {
@@ -67,7 +67,7 @@ pub extern "C" fn where_pid(pid: pid_t) -> NodeNumber {
 }
 
 /// The same as [`where_pid`].
-// SAFETY: nothing else in a program that is linked to us has this name.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn node_pid(pid: pid_t) -> NodeNumber {
     where_pid(pid)

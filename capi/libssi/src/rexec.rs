@@ -1,11 +1,11 @@
 //! rexec(3): execve(2) on another node.
 //!
 //! ```text
-//!  rexec(2, "a.out") ==tasks==> ssid ... ssi-init of node 2: a.out is there --execve--> a.out
-//!         '--execve--> ssi-begun: bears the pid here ==tasks==> ...
+//!  rexec(2, "a.out") ==tasks==> ssid ... ssi-init of node 2: finds a.out --execve--> a.out
+//!         '--execve--> ssi-begun: the shadow, which keeps the pid here ==tasks==> ...
 //! ```
 //!
-//! A program that cannot be the shadow itself ([`may_bear`]) becomes `ssi-shadow`, which has the node begin the task.
+//! A process that cannot act as the shadow itself (`can_be_shadow`) executes `ssi-shadow`, which then starts the remote task.
 
 #![allow(unsafe_code)]
 
@@ -23,19 +23,19 @@ use rustix::io::Errno;
 use std::ffi::{CStr, CString};
 use std::ptr::null;
 
-/// What a process becomes whose task has begun. The view of an older `ssi-init` does not have it.
+/// The shadow program for a task that has already started. An older `ssi-init` does not provide it.
 const BEGUN: &CStr = c"/run/ssi/bin/ssi-begun";
-/// Of one string: MAX_ARG_STRLEN of the kernel.
+/// The kernel's limit on one string, MAX_ARG_STRLEN.
 const STRING_BYTES_MAX: usize = 32 * 4096;
-/// For the words that [`BEGUN`] and the kernel add.
+/// Room for the arguments that the shadow and the kernel add.
 const OWN_BYTES: usize = 8 << 10;
-/// As many arguments as no kernel takes.
+/// More arguments than any kernel accepts.
 const ARGUMENTS_MAX: usize = 1 << 22;
 
-/// Becomes a program on another node, with the same pid.
+/// Executes a program on another node, keeping the pid.
 ///
 /// # Safety
-/// As rexec(3): `path` is a C string; `argv` and `envp` are arrays of C strings that end with a null pointer.
+/// As rexec(3): `path` is a C string; `argv` and `envp` are null-terminated arrays of C strings.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ssi_rexec(
     nodenum: NodeNumber,
@@ -49,16 +49,16 @@ pub unsafe extern "C" fn ssi_rexec(
         }
         let place = Place::find(None).map_err(|error| of(&error))?;
         if !place.in_view {
-            // Outside of the view a pid is the host's, and cannot be kept.
+            // Outside the process view the pid is a host pid, which cannot be kept on another node.
             return Err(libc::ENOSYS);
         }
         let node = number(nodenum)?;
         if place.node() == Some(node) {
-            // SAFETY: the caller's promise.
+            // SAFETY: the caller guarantees a C string and two null-terminated arrays.
             unsafe { libc::execve(path, argv, envp) };
             return Err(last());
         }
-        // SAFETY: the caller's promise, for all three.
+        // SAFETY: the caller guarantees a C string and two null-terminated arrays.
         let (path, argv, environment) = unsafe { (CStr::from_ptr(path), strings(argv), strings(envp)) };
         let path = as_execve_has_it(path)?;
         if !fits(argv.iter().chain(&environment)) {
@@ -67,7 +67,7 @@ pub unsafe extern "C" fn ssi_rexec(
         let execute = |program: &CStr, words: &[CString]| {
             let words = words.iter().map(CString::as_c_str).chain(argv.iter().copied());
             let line: Vec<_> = [program].into_iter().chain(words).map(CStr::as_ptr).chain([null()]).collect();
-            // SAFETY: `line` ends with a null pointer; what it points to lives, and so does `envp` by the caller's promise.
+            // SAFETY: `line` is null-terminated and points to live strings; the caller guarantees the same of `envp`.
             unsafe { libc::execve(program.as_ptr(), line.as_ptr(), envp) };
             last()
         };
@@ -84,9 +84,9 @@ pub unsafe extern "C" fn ssi_rexec(
     })
 }
 
-/// True if execve(2) takes these strings, here and where the limits are the same.
+/// True if execve(2) accepts strings of this size, here and on nodes with the same limits.
 fn fits<'a>(strings: impl Iterator<Item = &'a &'a CStr>) -> bool {
-    // SAFETY: takes a number.
+    // SAFETY: the call takes no pointer.
     let most = unsafe { libc::sysconf(libc::_SC_ARG_MAX) };
     let lengths: Vec<usize> = strings.map(|string| string.to_bytes_with_nul().len()).collect();
     let bytes: usize = lengths.iter().map(|length| length + size_of::<*const c_char>()).sum();
@@ -94,45 +94,45 @@ fn fits<'a>(strings: impl Iterator<Item = &'a &'a CStr>) -> bool {
         && bytes + OWN_BYTES <= usize::try_from(most).unwrap_or(usize::MAX)
 }
 
-/// True if this process can bear the number of the task already as what it is.
+/// True if this process can act as the task's shadow before it calls execve(2).
 fn may_bear() -> bool {
     let (mut real, mut effective, mut saved) = (0, 0, 0);
-    // SAFETY: plain numbers, live variables, and a live string.
+    // SAFETY: the calls take integers, pointers to live locals, and a static C string.
     unsafe {
-        // If another thread than the first one calls execve(2) the kernel lets go of the tracer, and so of the shadow.
+        // If a thread other than the leader calls execve(2), the kernel detaches the tracer, and the shadow is lost.
         libc::getpid() == libc::gettid()
-            // Whose process it is is clear only after execve(2).
+            // With differing effective and saved uids, the process's owner is clear only after execve(2).
             && libc::getresuid(&raw mut real, &raw mut effective, &raw mut saved) == 0
             && effective == saved
-            // The standard streams are open, and stay so: nothing else comes to stand for one of them.
+            // The standard streams must be open and not close-on-exec, so that no other descriptor takes their numbers.
             && (0..3).all(|stream| libc::fcntl(stream, libc::F_GETFD) == 0)
             && libc::access(BEGUN.as_ptr(), libc::X_OK) == 0
     }
 }
 
-/// Has the program begin on `node`, if it is there.
+/// Starts the program on `node`, if it exists there.
 fn begin(place: &Place, node: u32, path: &CStr, argv: &[&CStr], envp: &[&CStr]) -> Result<Begun, Errno> {
     let copy =
         |strings: &[&CStr]| strings.iter().map(|string| Bytes::copy_from_slice(string.to_bytes())).collect();
-    // It finds out who we are while the rest is put together.
+    // Connect first, so that the daemon identifies this process while the task is being prepared.
     let tasks = Tasks::open(&place.admin_socket()).map_err(|error| error.errno())?;
     let spec =
         TaskSpec::to_execute(path.to_bytes(), copy(argv), copy(envp)).map_err(|error| error.errno())?;
     Begun::begin(tasks, NodeId(node), spec)
 }
 
-/// The strings of an array.
+/// The strings of a C array.
 ///
 /// # Safety
-/// It ends with a null pointer; the strings live, and do not change.
+/// The array is null-terminated, and its strings stay valid and unchanged.
 unsafe fn strings<'a>(array: *const *const c_char) -> Vec<&'a CStr> {
-    // SAFETY: no earlier place held the null pointer that ends the array.
+    // SAFETY: the index is in bounds, since no earlier element was the terminating null.
     let words = (0..ARGUMENTS_MAX).map(|place| unsafe { *array.add(place) });
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that each non-null element is a valid C string.
     words.take_while(|word| !word.is_null()).map(|word| unsafe { CStr::from_ptr(word) }).collect()
 }
 
-/// A name without a slash is a file of the working directory, not one of PATH.
+/// Applies execve's path rules: a name without a slash is in the working directory, not searched in PATH.
 fn as_execve_has_it(path: &CStr) -> Result<CString, c_int> {
     let bytes = path.to_bytes();
     if bytes.is_empty() {

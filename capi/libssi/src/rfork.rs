@@ -1,12 +1,12 @@
 //! rfork(3): fork(2), with the child on another node.
 //!
 //! ```text
-//!  parent --fork--> child --clone--> image: stands still, its memory is read
-//!     ^               '--execve--> ssi-shadow: bears the child's pid here, sends the image
-//!     '---errno, or 0 when the copy runs---'        ==tasks==> ssi-vessel on the node becomes the image, with the child's pid
+//!  parent --fork--> child --clone--> image: paused while its memory is read
+//!     ^               '--execve--> ssi-shadow: keeps the child's pid here, sends the image
+//!     '---errno, or 0 when the copy runs---'        ==tasks==> ssi-vessel on the node restores the image, with the child's pid
 //! ```
 //!
-//! Invariant: the parent has a child if and only if it is given its pid.
+//! Invariant: the parent has a child if and only if rfork returns its pid.
 
 #![allow(unsafe_code)]
 
@@ -18,13 +18,13 @@ use libc::{c_int, pid_t};
 use std::ffi::CStr;
 use std::ptr::null;
 
-// SAFETY: every C library has it, as an array of strings that ends with a null pointer.
+// SAFETY: every C library defines `environ` as a null-terminated array of strings.
 unsafe extern "C" {
     static environ: *const *const libc::c_char;
 }
 
 /// fork(2), with the child on another node.
-// SAFETY: nothing else in a program that is linked to us has this name.
+// SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn rfork(nodenum: NodeNumber) -> pid_t {
     guard(-1, || {
@@ -32,7 +32,7 @@ pub extern "C" fn rfork(nodenum: NodeNumber) -> pid_t {
         if local {
             return fork();
         }
-        // A copy has one thread: who waits for another one would wait for ever.
+        // The copy has only one thread, so it would deadlock waiting for any other.
         let threads = std::fs::read_dir("/proc/self/task").map_or(0, Iterator::count);
         if !CAN_COPY || threads != 1 {
             return Err(libc::EOPNOTSUPP);
@@ -53,16 +53,16 @@ pub extern "C" fn rfork(nodenum: NodeNumber) -> pid_t {
     })
 }
 
-/// fork(2) as the program's own C library does it.
+/// Forks through the program's own C library.
 fn fork() -> Result<pid_t, c_int> {
-    // SAFETY: as for any caller of fork(2); the child goes on with a copy of everything.
+    // SAFETY: as for any caller of fork(2); the child continues with a copy of all memory.
     match unsafe { libc::fork() } {
         -1 => Err(last()),
         pid => Ok(pid),
     }
 }
 
-/// Descriptors that close by exec.
+/// A close-on-exec pipe.
 fn pipe() -> Result<[c_int; 2], c_int> {
     let mut ends = [-1; 2];
     // SAFETY: `ends` has room for two descriptors.
@@ -70,43 +70,43 @@ fn pipe() -> Result<[c_int; 2], c_int> {
 }
 
 fn close(fd: c_int) {
-    // SAFETY: the descriptor is one of this module's, and not used again.
+    // SAFETY: this module owns the descriptor and does not use it again.
     unsafe { libc::close(fd) };
 }
 
-/// The parent waits until the copy runs, or takes the child back.
+/// In the parent: waits until the remote copy runs, or reaps the child on failure.
 fn arrived(child: pid_t, hear: c_int) -> Result<pid_t, c_int> {
     let mut said = [0u8; 4];
     let errno = loop {
-        // SAFETY: `said` has room for that many bytes.
+        // SAFETY: the buffer has room for the length passed.
         match unsafe { libc::read(hear, said.as_mut_ptr().cast(), said.len()) } {
             4 => break i32::from_ne_bytes(said),
             -1 if last() == libc::EINTR => {}
-            // It was killed before it could say anything.
+            // The child was killed before it could report.
             _ => break libc::ECHILD,
         }
     };
     if errno == 0 {
         return Ok(child);
     }
-    // SAFETY: no status is wanted. If the program has reaped it already, that is as good.
+    // SAFETY: a null status pointer is allowed. It does not matter if the program has already reaped the child.
     while unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) } < 0 && last() == libc::EINTR {}
     Err(errno)
 }
 
-/// The child becomes the shadow; what comes back from here is its copy on the other node.
+/// Turns the child into the shadow. Returns only in its copy on the other node.
 fn child(node: u32, tell: c_int) -> Result<pid_t, c_int> {
     let kept = Kept::take();
     let mut registers = Registers::default();
     let place = &raw mut registers as u64;
     let errno = match pipe().and_then(|ready| Ok((ready, clone()?))) {
         Ok(([_, ready], 0)) => {
-            // SAFETY: takes numbers. Nobody else ends the image if the shadow is killed.
+            // SAFETY: the call takes only integers. Nothing else would end the image if the shadow is killed.
             unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
             let channel = point(&mut registers, ready);
             kept.give_again();
             let here = 0i32;
-            // SAFETY: the descriptor is the copy's own; `here` is live.
+            // SAFETY: the copy owns the descriptor; `here` is live.
             unsafe { libc::write(channel, (&raw const here).cast(), size_of_val(&here)) };
             close(channel);
             return Ok(0);
@@ -125,34 +125,35 @@ fn child(node: u32, tell: c_int) -> Result<pid_t, c_int> {
         }
         Err(errno) => errno,
     };
-    // SAFETY: `errno` is live; _exit runs nothing of the program's.
+    // SAFETY: `errno` is live; `_exit` runs none of the program's handlers.
     unsafe {
         libc::write(tell, (&raw const errno).cast(), size_of_val(&errno));
         libc::_exit(255)
     }
 }
 
-/// A copy of this process. Not fork(3): the copy goes on to believe that it is its parent, whose pid it will have.
+/// Copies this process with a raw clone. Unlike after fork(3), the copy's C library keeps its parent's pid, which the copy will
+/// have remotely.
 fn clone() -> Result<pid_t, c_int> {
-    // SAFETY: without flags that share or move anything this is what fork(2) is; the process has one thread.
+    // SAFETY: without sharing flags or a new stack this equals fork(2); the process has one thread.
     match unsafe { libc::syscall(libc::SYS_clone, libc::SIGCHLD, 0, 0, 0, 0) } {
         -1 => Err(last()),
         pid => Ok(pid as pid_t),
     }
 }
 
-/// Comes back with the errno only.
+/// Executes the shadow. Returns only on failure, with the errno.
 fn become_shadow(numbers: [u64; 7]) -> c_int {
     let [.., ready, tell] = numbers;
     for fd in [ready, tell] {
-        // SAFETY: takes numbers: both descriptors are for the program that we become.
+        // SAFETY: the call takes only integers. Both descriptors must survive the exec.
         unsafe { libc::fcntl(fd as c_int, libc::F_SETFD, 0) };
     }
     let words = numbers.map(decimal);
     let mut line: Vec<*const libc::c_char> = [SHADOW, c"--image"].map(CStr::as_ptr).to_vec();
     line.extend(words.iter().map(|word| word.as_ptr()));
     line.push(null());
-    // SAFETY: `line` ends with a null pointer and points to live strings; `environ` is the program's.
+    // SAFETY: `line` is null-terminated and points to live strings; `environ` is the program's.
     unsafe { libc::execve(SHADOW.as_ptr(), line.as_ptr(), environ) };
     last()
 }

@@ -1,6 +1,6 @@
-//! The functions about transitions.
+//! The C entry points that read membership transitions.
 //!
-//! Invariant: `*transid` moves on only to what the program has been given. So nothing is missed.
+//! Invariant: `*transid` advances only to a change that was returned to the program, so none is missed.
 
 #![allow(unsafe_code)]
 
@@ -11,10 +11,10 @@ use admin::{Change, Error, TransId, Which};
 use libc::{EINVAL, c_int};
 use std::time::Duration;
 
-/// Changes that one call gives at most.
+/// Maximum number of changes per call.
 const CHANGES_MAX: c_int = 4_096;
 
-/// Where a program wants a change, and where it is.
+/// The program's cursor and output buffer for changes.
 struct Reader {
     transid: *mut u64,
     bytes: usize,
@@ -29,35 +29,35 @@ impl Reader {
     }
 
     /// # Safety
-    /// `transid` can be read.
+    /// `transid` is readable.
     unsafe fn position(&self) -> TransId {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that `transid` is readable.
         TransId(unsafe { self.transid.read() })
     }
 
-    /// Gives the changes to the program, and moves on.
+    /// Writes the changes to the program's buffer and advances its cursor.
     ///
     /// # Safety
-    /// `transid` can be written; `transinfo` for as many structures as there are changes.
+    /// `transid` is writable, and so is `transinfo` for one structure per change.
     unsafe fn give(&self, changes: &[Change]) {
         for (at, change) in changes.iter().enumerate() {
-            // SAFETY: the caller's promise; structures of the program's size stand one behind the other.
+            // SAFETY: the caller guarantees a writable array whose elements have the program's structure size.
             unsafe {
                 let place = self.transinfo.byte_add(at * self.bytes);
                 hand_over(&TransInfo::from(change), place, self.bytes);
             }
         }
         if let Some(last) = changes.last() {
-            // SAFETY: the caller's promise.
+            // SAFETY: the caller guarantees that `transid` is writable.
             unsafe { self.transid.write(last.id.0) };
         }
     }
 }
 
-/// The next change after `*transid` by which a node becomes UP or no longer is.
+/// The next change after `*transid` in which a node enters or leaves UP.
 ///
 /// # Safety
-/// As cluster_transition(3): the pointers are null, or can be read and written, `transinfo` for `bytes`.
+/// As cluster_transition(3): the pointers are null, or readable and writable, `transinfo` for `bytes`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn cluster_transition(
     transid: *mut u64,
@@ -66,20 +66,20 @@ pub unsafe extern "C" fn cluster_transition(
 ) -> c_int {
     guard(-1, || {
         let reader = Reader::new(transid, bytes, transinfo)?;
-        // SAFETY: the caller's promise; they are not null.
+        // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         let position = unsafe { reader.position() };
         let next = here()?.next_simple(position).map_err(|error| of(&error))?;
         let next = next.ok_or(libc::EAGAIN)?;
-        // SAFETY: the caller's promise; they are not null.
+        // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         unsafe { reader.give(&[next]) };
         Ok(0)
     })
 }
 
-/// A change, in relation to `*transid`.
+/// The change that `which` selects, relative to `*transid`.
 ///
 /// # Safety
-/// As cluster_detailedtransition(3): the pointers are null, or can be read and written, `transinfo` for `bytes`.
+/// As cluster_detailedtransition(3): the pointers are null, or readable and writable, `transinfo` for `bytes`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn cluster_detailedtransition(
     which: c_int,
@@ -91,22 +91,22 @@ pub unsafe extern "C" fn cluster_detailedtransition(
         let reader = Reader::new(transid, bytes, transinfo)?;
         let all = [Which::This, Which::Next, Which::Previous, Which::First, Which::Last];
         let which = usize::try_from(which).ok().and_then(|which| all.get(which)).ok_or(EINVAL)?;
-        // SAFETY: the caller's promise; they are not null.
+        // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         let position = unsafe { reader.position() };
         let found = here()?.transition(*which, position).map_err(|error| match (error, which) {
             (Error::NoTransition, Which::Next) => libc::EAGAIN,
             (error, _) => of(&error),
         })?;
-        // SAFETY: the caller's promise; they are not null.
+        // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         unsafe { reader.give(&[found]) };
         Ok(0)
     })
 }
 
-/// Waits for changes after `*transid`. Gives how many came; 0 if the time was over first.
+/// Waits for changes after `*transid`. Returns their number, or 0 on a timeout.
 ///
 /// # Safety
-/// As cluster_waittransition(3): the pointers are null, or can be read and written, `transinfo` for `count` structures of `bytes`.
+/// As cluster_waittransition(3): the pointers are null, or readable and writable, `transinfo` for `count` structures of `bytes`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn cluster_waittransition(
     transid: *mut u64,
@@ -123,10 +123,10 @@ pub unsafe extern "C" fn cluster_waittransition(
         }
         let most = usize::try_from(count.min(CHANGES_MAX)).map_err(|_| EINVAL)?;
         let limit = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
-        // SAFETY: the caller's promise; they are not null.
+        // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         let position = unsafe { reader.position() };
         let changes = here()?.wait(position, detailed == 0, most, limit).map_err(|error| of(&error))?;
-        // SAFETY: the caller's promise; they are not null, and there are at most `count`.
+        // SAFETY: the pointers are non-null, so the caller guarantees that they are valid; there are at most `count` changes.
         unsafe { reader.give(&changes) };
         Ok(c_int::try_from(changes.len()).unwrap_or(c_int::MAX))
     })

@@ -1,6 +1,6 @@
 /*
- * A program for libssi, one scenario a run: facts, refusals, history, wait, signal, drain, nowhere.
- * It is made with -Wall -Werror and the old header's name, and is also valid C++.
+ * A test program for libssi, one scenario per run: facts, refusals, history, wait, signal, drain, nowhere.
+ * It is built with -Wall -Werror and OpenSSI's header path, and is also valid C++.
  */
 #include <errno.h>
 #include <signal.h>
@@ -66,7 +66,7 @@ static void facts(void)
 	CHECK(clusternode_info(5, info_size, &info) == 0 && info.node_state == CLUSTERNODE_SHUTDOWN);
 	CHECK(info.node_flags == CLUSTERNODE_FLAG_DRAINED);
 
-	/* A program of a later time has a longer structure. */
+	/* A program built against a later header passes a longer structure. */
 	memset(&longer, 0xff, sizeof longer);
 	CHECK(clusternode_info(2, (int)sizeof longer, &longer.info) == 0);
 	CHECK(longer.info.node_num == 2 && longer.later[0] == 0 && longer.later[31] == 0);
@@ -157,7 +157,7 @@ static void history(void)
 	CHECK(errno == ENOENT && transid == first);
 }
 
-/* Shows every change from the present on, until node 99 is told of; then how many there were. */
+/* Prints every new change until one for node 99, then their number. */
 static void waits(int detailed)
 {
 	cluster_transinfo_t trans[3];
@@ -209,7 +209,7 @@ static void drain(void)
 	CHECK(clusternode_setinfo(1, CLUSTERNODE_SETSTATE, info_size, &info) == 0);
 	info.node_state = CLUSTERNODE_UP;
 	CHECK(clusternode_setinfo(5, CLUSTERNODE_SETSTATE, info_size, &info) == 0);
-	/* The fake daemon lets nobody drain node 2. */
+	/* The fake daemon refuses to drain node 2. */
 	info.node_state = CLUSTERNODE_SHUTDOWN;
 	FAILS(EPERM, clusternode_setinfo(2, CLUSTERNODE_SETSTATE, info_size, &info));
 	info.node_state = CLUSTERNODE_GOINGDOWN;

@@ -1,4 +1,4 @@
-//! A C program made with our header and linked to our library sees what a daemon tells it.
+//! Runs a C program, built with our header and library, against a fake daemon.
 
 #[path = "support/daemon.rs"]
 mod daemon;
@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 
-/// The compiled program, and our library under the name that it looks for.
+/// The compiled test program, and our library under its soname.
 struct Bench {
     dir: tempfile::TempDir,
 }
@@ -27,7 +27,7 @@ fn built() -> PathBuf {
 }
 
 impl Bench {
-    /// `None`, with the reason said, if there is no compiler.
+    /// Returns `None`, and prints why, if there is no compiler.
     fn make() -> Option<Bench> {
         if Command::new("gcc").arg("--version").output().is_err() {
             eprintln!("skipped: gcc is not there");
@@ -69,7 +69,7 @@ impl Bench {
     }
 }
 
-/// A program that waits, and goes with the test.
+/// A test program that waits for transitions. It is killed on drop.
 struct Waiting {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -164,7 +164,7 @@ fn a_waiter_is_told_everything_in_order() {
     let mut waiting = Waiting::start(&bench, "wait", &daemon);
     daemon.push(vec![change(1, State::Up, State::Down, Cause::Failed)]);
     assert_eq!(waiting.line(), "8.65535 node 1 3->8 why 4 text 1");
-    // Five at once, for a program that has room for three.
+    // Five changes at once, for a program whose buffer holds three.
     daemon.push((1..=5).map(|node| change(node, State::Up, State::Stalled, Cause::Stalled)).collect());
     daemon.push(vec![change(99, State::None, State::NeverUp, Cause::Joined)]);
     for node in 1..=4 {
@@ -226,7 +226,7 @@ fn the_library_has_what_the_header_declares_and_nothing_else() {
     };
     let text = String::from_utf8(listed.stdout).unwrap();
     let mut names: Vec<&str> = text.lines().filter_map(|line| line.split_whitespace().nth(2)).collect();
-    // The header gives it its name.
+    // The header renames this symbol with a macro.
     names.iter_mut().filter(|name| **name == "ssi_rexec").for_each(|name| *name = "rexec");
     names.sort_unstable();
     assert_eq!(names, declared());

@@ -1,7 +1,7 @@
 /*
- * Processes of the cluster, for programs: on another node, and found there. See libssi(7).
+ * Starting, moving and locating processes across nodes. See libssi(7).
  *
- * The functions have the names of OpenSSI's.
+ * The functions have OpenSSI's names.
  */
 #ifndef SSI_PROCESS_H
 #define SSI_PROCESS_H
@@ -15,12 +15,12 @@ extern "C" {
 #endif
 
 /*
- * <netdb.h> declares an rexec() too, for the remote execution daemons of old. A program that includes this header means ours;
- * the library has it under a name that is in nobody's way.
+ * <netdb.h> declares the obsolete BSD rexec(). Including this header selects SSI's instead,
+ * which the library exports under a name that does not collide.
  */
 #define rexec ssi_rexec
 
-/* Becomes a program on another node, with the same pid. Comes back only if that failed. */
+/* Executes a program on another node, keeping the pid. Returns only on failure. */
 int rexec(clusternode_t nodenum, const char *path, char *const argv[], char *const envp[]);
 
 /* fork(), with the child on another node. */
@@ -29,7 +29,7 @@ pid_t rfork(clusternode_t nodenum);
 /* Moves the calling process to another node. */
 int migrate(clusternode_t nodenum);
 
-/* The node where a process runs; both are the same. */
+/* The node on which a process runs. The two functions are equivalent. */
 clusternode_t where_pid(pid_t pid);
 clusternode_t node_pid(pid_t pid);
 

@@ -1,2 +1,2 @@
-/* For programs that were written for OpenSSI's libcluster: the header has another place. */
+/* The header's path in OpenSSI's libcluster, for source compatibility. */
 #include <ssi/cluster.h>

@@ -1,4 +1,4 @@
-//! A daemon that is none: it answers a program's questions from a table and a list of transitions that the test keeps.
+//! A fake daemon that serves admin requests from a fixed node table and a list of transitions that the test controls.
 
 use admin::wire::{
     Answer, Ask, Cause, Change, ChangeWanted, Node, NodeState, Request, State, TRANSITIONS_MAX, Transition,
@@ -12,27 +12,27 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// The oldest transition that it keeps.
+/// The oldest retained transition.
 const OLDEST: u64 = 3;
 
-/// What it knows, and what was asked of it.
+/// The daemon's transitions, and the requests that it has received.
 #[derive(Default)]
 struct Known {
     steps: Vec<Transition>,
     wishes: Vec<String>,
-    /// Connections, to be cut.
+    /// Open connections, kept so that the test can cut them.
     open: Vec<UnixStream>,
     waiters: usize,
 }
 
-/// A node's state directory with a daemon in it.
+/// A node's state directory, served by the fake daemon.
 pub struct Daemon {
     dir: tempfile::TempDir,
     known: Arc<(Mutex<Known>, Condvar)>,
 }
 
 impl Daemon {
-    /// A state directory whose daemon is away.
+    /// A state directory whose daemon is not running.
     pub fn away() -> Daemon {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("node.toml"), "").unwrap();
@@ -41,14 +41,14 @@ impl Daemon {
         Daemon { dir, known: Arc::new((Mutex::new(known), Condvar::new())) }
     }
 
-    /// One that answers.
+    /// A running daemon.
     pub fn start() -> Daemon {
         let daemon = Daemon::away();
         daemon.listen();
         daemon
     }
 
-    /// Begins to answer.
+    /// Starts serving the admin socket.
     pub fn listen(&self) {
         let listener = UnixListener::bind(self.dir.path().join("run/admin.sock")).unwrap();
         let known = Arc::clone(&self.known);
@@ -61,7 +61,7 @@ impl Daemon {
         });
     }
 
-    /// Cuts every connection; nobody finds the socket any more.
+    /// Removes the socket and cuts every connection.
     pub fn vanish(&self) {
         std::fs::remove_file(self.dir.path().join("run/admin.sock")).unwrap();
         for stream in self.known.0.lock().unwrap().open.drain(..) {
@@ -69,12 +69,12 @@ impl Daemon {
         }
     }
 
-    /// What `SSI_DIR` is to be.
+    /// The value for `SSI_DIR`.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Has a transition happen.
+    /// Appends a transition and wakes the waiters.
     pub fn push(&self, changes: Vec<Change>) {
         let mut known = self.known.0.lock().unwrap();
         let number = known.steps.last().unwrap().number + 1;
@@ -82,7 +82,7 @@ impl Daemon {
         self.known.1.notify_all();
     }
 
-    /// Waits until somebody waits for a transition.
+    /// Blocks until a client is waiting for a transition.
     pub fn wait_for_a_waiter(&self) {
         let limit = Duration::from_secs(20);
         let known = self.known.0.lock().unwrap();
@@ -92,7 +92,7 @@ impl Daemon {
         drop(known);
     }
 
-    /// What was asked for.
+    /// The change and stop requests received, as debug text.
     pub fn wishes(&self) -> Vec<String> {
         self.known.0.lock().unwrap().wishes.clone()
     }
@@ -204,7 +204,7 @@ fn transitions(wanted: TransitionsWanted, known: &(Mutex<Known>, Condvar)) -> An
     let mut inner = known.0.lock().unwrap();
     inner.waiters += usize::from(wanted.wait_ms > 100);
     known.1.notify_all();
-    // Two at a time, so that a program has to turn pages.
+    // Return two at a time, so that the client has to paginate.
     let steps: Vec<Transition> = loop {
         let all = inner.steps.iter();
         let steps: Vec<Transition> = match wanted.before {
