@@ -1,7 +1,7 @@
-//! Work that a thread begins itself and a runtime goes on with: a question goes out from the thread that has it, and its answer, which a thread
-//! of the runtime takes, finds the rest of the work there. So nobody is woken only to wait.
+//! Eager futures: the calling thread polls a future once, and the runtime takes it over when it is woken. A request thus leaves
+//! from the thread that made it, and no runtime thread is woken only to wait for the reply.
 //!
-//! Invariant: work is in one hand at a time: in that of its first poll, in [`Begun::rest`], or in that of the runtime.
+//! Invariant: the future has one owner at a time: the first poll, `EagerTask::rest`, or the runtime.
 
 use parking_lot::Mutex;
 use std::future::Future;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::task::{Context, Wake, Waker};
 
-/// What is left of a piece of work.
+/// The unfinished future.
 type Rest = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Begun<S> {
@@ -19,7 +19,7 @@ struct Begun<S> {
     spawn: S,
 }
 
-/// Polls `work` once, here; if it has to wait, `spawn` gets it as soon as it can go on. Timers need a runtime that was entered.
+/// Polls `work` once on this thread. If it is pending, passes it to `spawn` when it is woken. Timers need an entered runtime.
 pub(crate) fn begin(
     work: impl Future<Output = ()> + Send + 'static,
     spawn: impl Fn(Rest) + Send + Sync + 'static,
@@ -29,7 +29,7 @@ pub(crate) fn begin(
     let waker = Waker::from(begun.clone());
     if work.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
         *begun.rest.lock() = Some(work);
-        // Whoever woke it before has found nothing to go on with.
+        // A wake-up before the store found no future to resume.
         if begun.woken.load(SeqCst) {
             begun.go_on();
         }
@@ -59,7 +59,7 @@ mod tests {
     use std::time::Duration;
     use tokio::sync::oneshot;
 
-    /// Begins to wait for a word, which is said before, during or after the first poll.
+    /// Eagerly awaits a value that is sent before, during or after the first poll.
     fn hear(say: impl FnOnce(oneshot::Sender<u8>)) -> u8 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let (word, told) = oneshot::channel();

@@ -1,9 +1,9 @@
-//! The processes of the cluster in brief, for `ssi ps` and `ssi top`: what people look at, some 100 bytes a process.
+//! The cluster's process list for `ssi ps` and `ssi top`, about 100 bytes per process.
 //!
-//! Every node reads its own; the node that was asked puts them together. Of a process that runs away from home its own node knows
-//! everything but the relatives: the shadow at home has these, or the command there that has started it (`ssirun`).
+//! Each node lists its own processes, and the queried node merges the pages. For a remote task, the parent, group and session
+//! come from its home: from the shadow, or from the command that started it (`ssirun`).
 //!
-//! Invariant: a page has all processes with pids between the one asked for and its last, each once.
+//! Invariant: a page holds every process from the requested pid to its last, each once.
 
 use crate::control::Shared;
 use crate::control::limits::TABLE_LONGEST;
@@ -17,10 +17,10 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A page is no longer than what was read in this time: whoever asks waits for [`TABLE_LONGEST`].
+/// Time limit for reading one page; the requester waits for `TABLE_TIMEOUT`.
 const READING_LONGEST: Duration = Duration::from_millis(250);
 
-/// The answer to a peer's [`Body::Census`].
+/// Handles a peer's `Census` request.
 pub(crate) async fn local(shared: &Arc<Shared>, wanted: ProcessesWanted) -> Answer {
     Answer { census: Some(own(shared, wanted).await), ..Answer::default() }
 }
@@ -47,7 +47,7 @@ async fn own(shared: &Arc<Shared>, wanted: ProcessesWanted) -> Processes {
     for row in &mut page.rows {
         row.node = node;
         row.shadow = shadows.contains(&row.pid);
-        // One that only stands for a relative of a task knows nothing of its family.
+        // A placeholder does not have the real process's parent or group.
         if routes.is_kin(row.pid) {
             (row.parent, row.group) = (0, 0);
         }
@@ -67,18 +67,18 @@ async fn own(shared: &Arc<Shared>, wanted: ProcessesWanted) -> Processes {
     page
 }
 
-/// Who asks, as this daemon's own namespaces number him.
+/// The requesting process, with ids in this daemon's namespaces.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
-    /// His effective user.
+    /// The effective uid.
     pub uid: u32,
-    /// His effective group.
+    /// The effective gid.
     pub gid: u32,
-    /// The process that asks.
+    /// The pid.
     pub pid: u32,
 }
 
-/// A page of everybody's processes, as far as they are not hidden from `asker`: by the rule of this node's /proc, like there.
+/// A page of all nodes' processes, without those that this node's /proc hides from the requester.
 pub(crate) async fn everywhere(shared: &Arc<Shared>, mut wanted: ProcessesWanted, asker: Asker) -> Processes {
     let hiding = shared.procfs.as_ref().map(|procfs| Hiding::of_view(procfs.as_fd())).unwrap_or_default();
     let status = std::fs::read(format!("/proc/{}/status", asker.pid)).unwrap_or_default();
@@ -87,7 +87,7 @@ pub(crate) async fn everywhere(shared: &Arc<Shared>, mut wanted: ProcessesWanted
         let mut page = all(shared, wanted).await;
         let last = page.rows.last().map_or(u32::MAX, |row| row.pid);
         page.rows.retain(|row| !hiding.hides(1, (row.uid, row.gid), reader, || groups.clone()));
-        // Who asks for the next page names the last process of this one.
+        // Never return an empty page early: the next request starts from this page's last pid.
         if !page.more || !page.rows.is_empty() {
             return page;
         }
@@ -111,10 +111,10 @@ async fn all(shared: &Arc<Shared>, wanted: ProcessesWanted) -> Processes {
     Processes { silent, ..merge(pages.into_iter().filter_map(|(_, page)| page)) }
 }
 
-/// The pages of the nodes as one.
+/// Merges the nodes' pages.
 fn merge(pages: impl Iterator<Item = Processes>) -> Processes {
     let (mut rows, mut shadows) = (BTreeMap::new(), BTreeMap::new());
-    // Beyond the last pid of a page that is not the last, its node has others that were not told.
+    // A node with more pages has unlisted processes beyond its last pid.
     let mut end = u32::MAX;
     for page in pages {
         if page.more {
@@ -134,7 +134,7 @@ fn merge(pages: impl Iterator<Item = Processes>) -> Processes {
     for row in &mut merged {
         if let Some(shadow) = shadows.remove(&row.pid) {
             row.parent = shadow.parent;
-            // A command that has only started it shares neither.
+            // A command that only started the task shares neither group nor session with it.
             if shadow.group != 0 {
                 (row.group, row.session) = (shadow.group, shadow.session);
             }
@@ -170,7 +170,7 @@ mod tests {
     fn a_page_ends_where_a_node_has_not_told_all() {
         let all = merge([page(1, &[10, 20, 30], true), page(2, &[15, 40], false)].into_iter());
         assert_eq!((pids(&all), all.more), (vec![10, 15, 20, 30], true));
-        // A shadow whose process has gone meanwhile is nobody.
+        // A shadow whose task has exited is not listed.
         let mut gone = page(1, &[7], false);
         gone.rows[0].shadow = true;
         assert_eq!(pids(&merge([gone].into_iter())), []);

@@ -1,17 +1,17 @@
-//! Where the control groups of a node's processes are.
+//! The layout of a node's cgroups.
 //!
 //! ```text
 //!  version 2:  /sys/fs/cgroup[/unified]/<origin>/ssi/<node>/<uid>/<command>
 //!  version 1:  /sys/fs/cgroup/{memory,cpu,pids}/<origin>/ssi/<node>/<uid>/<command>
 //! ```
 //!
-//! `<origin>` is the group in which the node was started. Version 2 cannot enable controllers below a group that the node
-//! shares with other processes; then groups with limits are at the root instead.
+//! `<origin>` is the group in which the node was started. Version 2 cannot enable controllers below a group that the node shares
+//! with other processes; then groups with limits are at the root instead.
 //!
-//! `<uid>` bounds what a user has on this node, `<command>` what all tasks of one command have; processes are in the latter only, as version 2 wants
-//! it. [`OTHERS`] has the processes of a user with a limit whose commands have none of their own.
+//! `<uid>` limits a user on this node, and `<command>` all tasks of one command. Only the latter holds processes, as version 2
+//! requires. `OTHERS` holds a limited user's processes whose commands have no limits of their own.
 //!
-//! Invariant: a group is made when something is to be limited, and removed when no process is in it: by who made it, else by [`sweep`].
+//! Invariant: a group is created when a limit needs it, and removed when empty, by its creator or by `sweep`.
 
 mod origin;
 
@@ -24,11 +24,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where machines have them.
+/// The standard cgroup mount point.
 pub const ROOT: &str = "/sys/fs/cgroup";
-/// What can be limited.
+/// The controllers used for limits.
 pub const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
-/// The command of all that have no group of their own.
+/// The `<command>` group for processes without one of their own.
 pub const OTHERS: &str = "others";
 
 /// The groups of one node.
@@ -41,18 +41,18 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Named by the state directory: that is one node's alone on a machine, in all its lives.
+    /// The tree named after `state_dir`, which identifies a node on its machine across restarts.
     pub fn of(state_dir: &Path) -> Tree {
         Tree::below(ROOT.as_ref(), state_dir)
     }
 
-    /// The same, where the kernel's files are in `root`.
+    /// As `of`, with the cgroup filesystem at `root`.
     pub fn below(root: &Path, state_dir: &Path) -> Tree {
         let node = state_dir.to_string_lossy().trim_start_matches('/').replace('/', "_");
         Tree { root: root.into(), origin: Origin::load(state_dir), node: Path::new("ssi").join(node) }
     }
 
-    /// Where the groups of a controller are, `None` if this machine does not have it for us.
+    /// The top directory for a controller; `None` if it is unavailable.
     fn hierarchy(&self, controller: &str) -> Option<PathBuf> {
         let unified = fs::read_to_string(self.root.join("cgroup.controllers"));
         if unified.is_ok_and(|list| list.split_ascii_whitespace().any(|name| name == controller)) {
@@ -62,25 +62,24 @@ impl Tree {
         top.join("tasks").exists().then(|| self.origin.group(&top, controller))
     }
 
-    /// The group of a user for this controller, whether it is there or not.
+    /// The path of a user's group for this controller, which need not exist.
     ///
     /// # Errors
-    /// EOPNOTSUPP: this machine does not have the controller for us.
+    /// EOPNOTSUPP: the controller is unavailable.
     pub fn user(&self, controller: &str, uid: u32) -> io::Result<PathBuf> {
         Ok(self.users(controller)?.join(uid.to_string()))
     }
 
-    /// What holds those of all users.
+    /// The parent of all users' groups.
     ///
     /// # Errors
-    /// As [`Tree::user`].
+    /// As `user`.
     pub fn users(&self, controller: &str) -> io::Result<PathBuf> {
         let top = self.hierarchy(controller).ok_or(io::Error::from_raw_os_error(libc::EOPNOTSUPP))?;
         Ok(top.join(&self.node))
     }
 
-    /// The group of all of this node in version 2, which any machine has that has not turned it off: it can freeze also where version 1 has all
-    /// controllers.
+    /// The node's version 2 group, unless version 2 is disabled. It can freeze even where version 1 has all controllers.
     pub fn freezable(&self) -> Option<PathBuf> {
         let tops = [self.root.clone(), self.root.join("unified")];
         let top = tops.into_iter().find(|top| top.join("cgroup.controllers").exists())?;
@@ -103,10 +102,11 @@ impl Tree {
         limited.chain(self.freezable()).chain(self.detached()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Makes `group` and all above it; of version 2 each of these hands the controller on. Others, that the machine lacks, are not touched.
+    /// Creates `group` and its ancestors, and under version 2 enables `controller` in each ancestor. Other controllers, which the
+    /// machine may lack, are left alone.
     ///
     /// # Errors
-    /// The kernel's.
+    /// A cgroup file operation failed.
     pub fn make(&self, controller: &str, group: &Path) -> io::Result<()> {
         let above: Vec<&Path> =
             group.ancestors().skip(1).take_while(|path| path.starts_with(&self.root)).collect();
@@ -130,12 +130,13 @@ impl Tree {
             remove_empty(&[&user, top]);
             gone
         };
-        // Each of them, also behind one that stays.
+        // Try every hierarchy, even after one removal fails.
         self.tops().iter().filter(|top| !gone(top)).count() == 0
     }
 }
 
-/// What bounds the command that a process belongs to, by the text of its `/proc/PID/cgroup` and the kernel's files in `root`; `None`: nothing does.
+/// The limits of a process's command, from the text of its `/proc/PID/cgroup` and the cgroup files in `root`; `None` if it has
+/// none.
 pub fn allowance_in(root: &Path, text: &str) -> Option<Allowance> {
     let mut found = None;
     for line in text.lines() {

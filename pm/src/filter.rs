@@ -1,18 +1,18 @@
-//! The filter of the view: which system calls are trapped because they name a process of another node.
+//! The node view's seccomp filter, which traps system calls that may target a process on another node.
 //!
-//! Pure: it makes a BPF program, [`crate::sys::seccomp`] installs it. Every other call is allowed by its number
-//! alone, which the kernel finds out once and keeps in a bitmap.
+//! This module only builds the BPF program; `sys::seccomp` installs it. All other calls are allowed by number alone, which the
+//! kernel caches in a bitmap.
 //!
-//! The program is made from one table, [`CALLS`]: a number and the question that decides whether it is trapped.
+//! The program is generated from the table `CALLS`, which pairs each system call with a trap condition.
 //!
 //! ```text
-//!  architecture? number? --> question of that number --> the id --> NOTIFY or ALLOW
+//!  architecture? number? --> condition of that call --> the id --> NOTIFY or ALLOW
 //!
 //!  id:  0 ........ size ........ home.start .... home.end ........ 4,194,304 ...
-//!       |  native  |   trapped   |    native     |     trapped     |  native: the kernel says ESRCH
+//!       |  native  |   trapped   |    native     |     trapped     |  native: the kernel returns ESRCH
 //! ```
 //!
-//! Calls of another architecture (i386, x32) are never trapped: they see the node alone.
+//! Calls of another architecture (i386, x32) are never trapped, and see only the local node.
 
 use crate::wire::call::{IOPRIO_WHO_USER, PRIO_USER};
 use base::regions::PID_LIMIT;
@@ -43,7 +43,7 @@ const NOTIFY: u32 = 0x7fc0_0000;
 const NR: u32 = 0;
 const ARCH: u32 = 4;
 
-/// Where the low half of an argument stands: the kernel takes ids as an int.
+/// The offset of an argument's low half; the kernel takes ids as an int.
 const fn argument(n: u32) -> u32 {
     16 + 8 * n + if cfg!(target_endian = "big") { 4 } else { 0 }
 }
@@ -58,32 +58,30 @@ const X32_BIT: u32 = 0x4000_0000;
 /// What decides whether a call is trapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// As kill(2): is the process foreign by its number, or is it a group, or everybody? These may have members anywhere.
+    /// As for kill(2): the target is a remote pid, a group or all processes. The last two may have members on any node.
     Kill,
-    /// Is the id in this argument foreign by its number? A negative one is nobody's.
+    /// This argument is a pid in another node's range. Negative values never are.
     Foreign(u32),
-    /// Is the id in either of the first two arguments foreign by its number? A process of this node that runs elsewhere has
-    /// foreign threads.
+    /// Either of the first two arguments is a remote id. A local pid that runs elsewhere has threads with remote ids.
     EitherForeign,
-    /// Does the first argument ask to trace? Then the second is asked as by `Anybody`.
+    /// The first argument is a ptrace attach request, and the second matches `Anybody`.
     Attach,
-    /// Is the first argument a descriptor? killall(1) sends signals by an open `/proc/PID`, which in the view is no
-    /// directory of procfs.
+    /// The first argument is a descriptor. killall(1) signals through an open `/proc/PID`, which in the node view is not a procfs
+    /// directory.
     Descriptor,
-    /// Is it an id at all, in this argument? 0 is the caller itself. A number of this node may be a shadow's, whose
-    /// attributes nobody wants, and only the daemon knows which are.
+    /// This argument is any pid but 0, the caller. A local pid may be a shadow's, and only the daemon knows which are.
     Anybody(u32),
-    /// As `Anybody(0)`, but with a set of processors that is shorter than a `cpu_set_t` as `Foreign(0)`: so glibc looks for
-    /// the length, by the thread's own number, at the start of every Rust program and in every pthread_getattr_np(3), and so does OpenMP. No
-    /// program may need a daemon to start.
+    /// As `Anybody(0)`, but as `Foreign(0)` for a mask shorter than a `cpu_set_t`. glibc probes the mask size that way, with its
+    /// own thread id, at the start of every Rust program and in pthread_getattr_np(3), and so does OpenMP. No program may need a
+    /// daemon to start.
     Processors,
-    /// The same for the second argument, if the first one says that it is a process. If that has this value it is a user's, with the
-    /// value before a group's; both may have processes anywhere, and 0 is the caller's own.
+    /// As `Anybody(1)` if the first argument selects a process. This value selects a user, and the one below it a group; both may
+    /// have processes on any node, and id 0 is the caller's own.
     AnybodyOrUser(i32),
 }
 
 impl Question {
-    /// The question that remains when a part of this one is answered.
+    /// The condition to which this one's block may jump.
     fn rest(self) -> Option<Question> {
         match self {
             Question::EitherForeign => Some(Question::Foreign(1)),
@@ -94,10 +92,10 @@ impl Question {
     }
 }
 
-/// A number and its question.
+/// A system call number and its trap condition.
 pub type Watched = (libc::c_long, Question);
 
-/// Every call that is looked at.
+/// Every system call that the filter examines.
 pub const CALLS: [Watched; 30] = [
     (libc::SYS_kill, Question::Kill),
     (libc::SYS_tkill, Question::Foreign(0)),
@@ -131,16 +129,15 @@ pub const CALLS: [Watched; 30] = [
     (libc::SYS_ioprio_set, Question::AnybodyOrUser(IOPRIO_WHO_USER)),
 ];
 
-/// What programs ask with: 1,024 processors.
+/// The size of a `cpu_set_t`: 1,024 processors.
 const CPU_SET_BYTES: u32 = 128;
 /// The requests of ptrace(2) that name a process which the caller does not trace yet.
 const TRACING: [u32; 2] = [libc::PTRACE_ATTACH, libc::PTRACE_SEIZE];
 
-/// In the sixth argument it lets a call pass that would be trapped, so that `ssi-init` never waits for a daemon. No call
-/// of the table uses that argument for anything, but for flags that must be 0. Whoever else sets it sees the node alone,
-/// with his own rights.
+/// This value in the sixth argument bypasses the filter, so that `ssi-init` never waits for a daemon. Filtered calls use that
+/// argument at most for flags that must be 0. Any other process that sets it sees only the local node, with its own permissions.
 pub const NATIVE: u32 = 0x5353_494e;
-/// See [`NATIVE`].
+/// The index of the argument that holds `NATIVE`.
 pub const NATIVE_PLACE: u32 = 5;
 
 /// Where a jump goes.
@@ -149,7 +146,7 @@ enum To {
     Next,
     Allow,
     Notify,
-    /// The block of this question.
+    /// The block that tests this condition.
     Ask(Question),
 }
 
@@ -169,14 +166,14 @@ impl Draft {
         self.steps.push((Instruction { code, when_true: 0, when_false: 0, operand }, when_true, when_false));
     }
 
-    /// The block that answers `question`.
+    /// Emits the block that tests a condition.
     fn ask(&mut self, question: Question, regions: PidRegions, node: NodeId) {
         self.blocks.push((question, self.steps.len()));
         match question {
             Question::Kill => {
                 self.plain(LOAD, argument(0));
                 self.jump(JUMP_EQUAL, 0, To::Notify, To::Next);
-                // A negative number is a group, or everybody.
+                // A negative number is a group, or all processes.
                 self.jump(JUMP_GREATER_EQUAL, PID_LIMIT.wrapping_neg() + 1, To::Notify, To::Next);
                 self.foreign(regions, node, To::Allow);
             }
@@ -227,7 +224,7 @@ impl Draft {
         self.jump(JUMP_GREATER_EQUAL, regions.node_local().end, To::Notify, otherwise);
     }
 
-    /// Puts the two ends behind it and resolves the jumps.
+    /// Appends the two verdicts and resolves the jumps.
     fn finish(mut self) -> Vec<Instruction> {
         let notify = self.steps.len();
         self.plain(LOAD, argument(NATIVE_PLACE));
@@ -271,7 +268,7 @@ pub fn program(regions: PidRegions, node: NodeId) -> Vec<Instruction> {
         draft.jump(JUMP_EQUAL, *nr as u32, To::Ask(*question), To::Next);
     }
     draft.jump(JUMP_EQUAL, last.0 as u32, To::Ask(last.1), To::Allow);
-    // A block jumps forward only: to one that asks less.
+    // BPF jumps only forward, so compound conditions come before the simple ones.
     let mut questions = CALLS.map(|(_, question)| question).to_vec();
     questions.extend(CALLS.iter().filter_map(|(_, question)| question.rest()));
     questions.sort_by_key(|question| question.rest().is_none());

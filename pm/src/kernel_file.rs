@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Longer than nearly all of them.
+/// Larger than nearly all such files.
 const USUAL_BYTES: usize = 8 << 10;
 
-/// All of such a file. It does not say how long it is, so that `std::fs::read` reads one eight times; here once is enough for most.
+/// Reads a whole file, usually in one call. Its size is unknown, so `std::fs::read` would need eight.
 pub(crate) fn read_all(mut file: File) -> io::Result<Vec<u8>> {
     let mut text = vec![0; USUAL_BYTES];
     let length = file.read(&mut text)?;
@@ -18,7 +18,7 @@ pub(crate) fn read_all(mut file: File) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// The same as text.
+/// As `read_all`, as text.
 pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     let text = read_all(File::open(path)?)?;
     // Names of processes may be anything.

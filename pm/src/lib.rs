@@ -4,17 +4,16 @@
 //!   command (client) ==Unix==> ssid (control) ==fabric==> ssid (control) ==Unix==> ssi-init (init) --> task
 //! ```
 //!
-//! Owns: the view and its pid 1 ([`init`], [`view`], [`filter`]), the tasks of all clients and their streams
-//! ([`control`], [`link`]), what a process does to one of another node, the view's /proc ([`procfs`], [`table`]), and a command's end of a
-//! conversation ([`client`]). [`wire`] is what these parts say to each other. docs/design/processes.md has states, messages and failure
-//! cases.
+//! The crate holds the node view and its pid 1 ([`init`], [`view`], [`filter`]), tasks and their streams ([`control`], [`link`]),
+//! system calls on remote processes, the cluster-wide /proc ([`procfs`], [`table`]), and the client side ([`client`]). [`wire`]
+//! defines the messages between them. docs/design/processes.md describes the design.
 //!
-//! Invariant: a task's streams and its end are owned by its two ends, the client and `ssi-init`; the daemons between hold
-//! nothing that cannot be asked for again, so they may die and come back under running commands.
+//! Invariant: a task's streams and exit status are owned by the client and `ssi-init`. The daemons between them hold only state
+//! that can be resent, so they may restart under running commands.
 //!
-//! For the composition root: [`init::main`] and [`init::spawn`] (the supervisor and who starts it), [`Pm::start`] and
-//! [`Handle`] (in `ssid`), [`procfs::ProcFs`] (what is served at /proc), [`link::Link`] (a daemon and its `ssi-init`). For
-//! commands: [`client::foreground()`], [`client::everywhere()`], [`client::Tasks`].
+//! Entry points for the node: [`init::main`] and [`init::spawn`] (`ssi-init` and its parent), [`Pm::start`] and [`Handle`] (in
+//! `ssid`), [`procfs::ProcFs`] (served at /proc), [`link::Link`] (a daemon's connection to `ssi-init`). For commands:
+//! [`client::foreground()`], `client::run_on_all`, [`client::Tasks`].
 
 mod begun;
 mod census;

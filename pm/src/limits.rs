@@ -9,9 +9,10 @@ const RESOURCES: u32 = 16;
 /// Where the numbers begin in a line of /proc/PID/limits.
 const NUMBERS: usize = 26;
 
-/// All of a process, numbered as the caller's own pid namespace does; none if it is gone.
+/// All limits of a process in the caller's pid namespace; empty if it is gone.
 pub fn of(pid: u32) -> Vec<Limit> {
-    // Of another user's process only CAP_SYS_RESOURCE may ask so, which root of a container may lack. Everybody may read.
+    // prlimit on another user's process needs CAP_SYS_RESOURCE, which a container's root may lack. The /proc file is
+    // world-readable.
     let asked: Result<Vec<_>, _> = (0..RESOURCES).map(|resource| limit(pid, resource)).collect();
     asked.unwrap_or_else(|_| in_text(&read_text(format!("/proc/{pid}/limits")).unwrap_or_default()))
 }

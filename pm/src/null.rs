@@ -1,4 +1,4 @@
-//! /dev/null as a standard stream: a task elsewhere has that of its own node, and nothing travels.
+//! /dev/null as a standard stream: a remote task opens its own node's, and nothing is relayed.
 
 use crate::wire::STDIN;
 use rustix::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -17,7 +17,7 @@ pub(crate) fn is_directory(fd: impl AsFd) -> bool {
     fstat(fd).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory)
 }
 
-/// True if /dev/null stands for our standard stream `fd`: it is that, open for what the stream is for, or an input from which nothing can be read.
+/// True if /dev/null can replace the standard stream `fd`: it is /dev/null open in the right direction, or an unreadable input.
 pub(crate) fn stands_for(fd: BorrowedFd<'_>) -> bool {
     let is_input = fd.as_raw_fd() == STDIN as i32;
     let useless = if is_input { OFlags::WRONLY } else { OFlags::RDONLY };
@@ -26,7 +26,7 @@ pub(crate) fn stands_for(fd: BorrowedFd<'_>) -> bool {
     if is_input { is_null(fd) || is_useless } else { is_null(fd) && !is_useless }
 }
 
-/// It, as a shell opens it for this stream.
+/// Opens /dev/null as a shell does for this stream.
 pub(crate) fn open(stream: u32) -> Result<OwnedFd, Errno> {
     let way = if stream == STDIN { OFlags::RDONLY } else { OFlags::WRONLY };
     rustix::fs::open("/dev/null", way | OFlags::CLOEXEC, Mode::empty())

@@ -1,4 +1,5 @@
-//! Pipes that carry much are made larger: each time that one is full costs a switch of processes, and each piece a message.
+//! Pipe helpers: peeking, polling and resizing. Busy pipes are enlarged, because a full pipe costs a context switch and each
+//! chunk a message.
 
 use crate::null;
 use crate::wire::{STDOUT, Window};
@@ -7,22 +8,22 @@ use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
 
-/// What a pipe holds unless somebody has said otherwise, pipe(7): who moves so many bytes at once moves many.
+/// The default pipe capacity, pipe(7). A transfer of this size indicates a bulk stream.
 pub(crate) const USUAL_BYTES: usize = 64 << 10;
 
-/// The most that a pipe of [`narrow`] takes at once (PIPE_BUF).
+/// The capacity of a pipe shrunk by `narrow` (PIPE_BUF).
 pub(crate) const SIP_BYTES: usize = 4 << 10;
 
-/// Makes the pipe at `end` take one piece: it is writable again when that was read to its end. False: it cannot be made so.
+/// Shrinks the pipe to one chunk, so that it becomes writable only when fully read. False on failure.
 pub(crate) fn narrow(end: impl AsFd) -> bool {
-    // The kernel makes one page of it, which has room for one piece whatever its length.
+    // The kernel rounds to one page, which holds one chunk of any length.
     fcntl_setpipe_size(end, SIP_BYTES).is_ok()
 }
 
-/// What the pipe at `end` holds, without taking it: at most `most` bytes, and one piece of [`narrow`]. Empty: it has ended.
+/// Peeks at up to `most` bytes of the pipe, at most `PEEK_BYTES`. Empty at end of file.
 ///
 /// # Errors
-/// `AGAIN`: there is nothing now.
+/// `AGAIN`: the pipe is empty.
 pub(crate) fn look(end: BorrowedFd<'_>, most: usize) -> Result<Vec<u8>, Errno> {
     let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
     let length = rustix::pipe::tee(end, &write, most.min(SIP_BYTES), SpliceFlags::NONBLOCK)?;
@@ -33,7 +34,7 @@ pub(crate) fn look(end: BorrowedFd<'_>, most: usize) -> Result<Vec<u8>, Errno> {
     Ok(seen)
 }
 
-/// True if nobody writes to the pipe at `end` any more, and it holds no more than this.
+/// True if the pipe has no writer and holds exactly `length` bytes.
 pub(crate) fn ends_behind(end: BorrowedFd<'_>, length: usize) -> bool {
     let mut fds = [PollFd::new(&end, PollFlags::IN)];
     let is_left =
@@ -64,7 +65,7 @@ pub(crate) fn room(end: BorrowedFd<'_>) -> Result<usize, Errno> {
     }
 }
 
-/// Takes this much from the pipe at `end`, as far as it is there.
+/// Discards up to `length` bytes from the pipe.
 pub(crate) fn skip(end: BorrowedFd<'_>, mut length: usize) {
     if length == 0 {
         return;
@@ -79,7 +80,7 @@ pub(crate) fn skip(end: BorrowedFd<'_>, mut length: usize) {
     }
 }
 
-/// Makes the pipe at `end` as large as pipes are.
+/// Restores the pipe's default capacity.
 pub(crate) fn widen(end: impl AsFd) {
     let _ = fcntl_setpipe_size(end, USUAL_BYTES);
 }
@@ -121,7 +122,7 @@ mod tests {
         drop(write);
         assert!(ends_behind(read.as_fd(), 2) && !ends_behind(read.as_fd(), 1));
         assert_eq!(look(read.as_fd(), 9).unwrap(), b"wo");
-        // More than there is takes no time.
+        // Skipping more than the pipe holds does not block.
         skip(read.as_fd(), 9);
         assert_eq!(look(read.as_fd(), 9).unwrap(), b"");
     }

@@ -1,16 +1,17 @@
-//! Limits of users over the whole cluster: this node's shares of them, and the control groups that enforce these.
+//! Cluster-wide process limits per user: this node's shares, and the cgroups that enforce them.
 //!
 //! ```text
 //!   table: limit of a user = free + share of node 1 + share of node 2 + ...
 //!                                        |  ^
-//!            pids.max of his group here <'  '--- more before it runs short, less when others may need it
+//!          pids.max of the user's group <'  '--- raised before it runs short, lowered when others may need it
 //! ```
 //!
-//! Nobody is asked when a process starts: the kernel compares with the share. A node looks every [`LOOK`] what is in use, and takes half of what is
-//! left for the user when it has less than a quarter of that. So one node can come to hold the whole limit, and fork(2) says EAGAIN when it is
-//! reached; sooner only to who starts more processes between two looks than were in store.
+//! A fork needs no message: the kernel checks the share. A node samples the usage every `POLL_INTERVAL`, and takes half of the
+//! user's remainder when it holds less than a quarter of it. One node can thus reach the whole limit, where fork(2) returns
+//! EAGAIN. It does so earlier only if a burst between two samples exceeds the spare share.
 //!
-//! Invariant: the kernel never allows more than the table gives: more is allowed after the table says so, less before it is told.
+//! Invariant: the kernel never allows more than the table grants. `pids.max` is raised after the table changes, and lowered
+//! before.
 
 mod group;
 
@@ -24,26 +25,26 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked at what users with a limit have.
+/// How often the usage of limited users is sampled.
 const LOOK: Duration = Duration::from_millis(50);
-/// Looks after which processes are looked for that came to a user otherwise than as tasks of his: by su(1), or before there was a limit.
+/// Samples between scans for a user's processes outside the cgroup, which came from su(1) or predate the limit.
 const ROUND: u32 = 100;
-/// By such a part of the difference per look the use that is remembered falls to the present one: it halves in a second.
+/// Each sample moves the remembered peak towards the current usage by one part in this many, halving the gap in a second.
 const FORGOTTEN: u32 = 30;
 
 /// What is known of a user's limit here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
     limit: u32,
-    /// What no node has.
+    /// The part assigned to no node.
     free: u32,
     /// What this node has.
     share: u32,
     /// Processes here.
     used: u32,
-    /// The most of them lately.
+    /// The recent peak of `used`.
     lately: u32,
-    /// Nodes that live.
+    /// The number of live nodes.
     nodes: u32,
 }
 
@@ -64,7 +65,7 @@ impl State {
         }
     }
 
-    /// What a node has where the user has nothing: enough to begin with, as long as nobody else is short of it.
+    /// The share of a node where the user has no process: a starting reserve, unless other nodes are short.
     fn in_store(self, scarce: bool) -> u32 {
         let nodes = self.nodes.max(1);
         let (plenty, least) = (self.limit / 2 / nodes, self.limit / 8 / nodes);
@@ -81,14 +82,14 @@ impl State {
 struct Limited {
     group: Group,
     lately: u32,
-    /// Given back, though the table may not say so yet.
+    /// The reduced share, which the table may not show yet.
     pledged: Option<u32>,
 }
 
-/// Users with a limit; `None`: this node cannot hold it.
+/// Users with a limit; `None` if this node cannot enforce it.
 type Users = BTreeMap<u32, Option<Limited>>;
 
-/// Looks after the shares of this node until the shell ends.
+/// Manages this node's shares until the runtime stops.
 pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle, tree: Tree) {
     let mut views = membership.watch();
     let mut users = Users::new();
@@ -113,7 +114,7 @@ pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle, tre
     }
 }
 
-/// Makes groups for who has a limit now, and sets those free who have none any more. True if there are more than before.
+/// Creates cgroups for newly limited users, and releases those no longer limited. True if the set grew.
 fn follow(users: &mut Users, view: &View, tree: &Tree) -> bool {
     users.retain(|uid, user| {
         view.quotas.limit(*uid).is_some() || user.as_mut().is_some_and(|user| !user.group.release())
@@ -131,7 +132,7 @@ fn follow(users: &mut Users, view: &View, tree: &Tree) -> bool {
     users.len() > before
 }
 
-/// Has the groups take in what their users have outside of them.
+/// Moves the users' stray processes into their cgroups.
 async fn gather(shared: &Arc<Shared>, users: &Users) {
     let groups: Vec<Group> = users.values().flatten().map(|user| user.group.clone()).collect();
     let Some(procfs) = shared.procfs.clone().filter(|_| !groups.is_empty()) else { return };
@@ -140,7 +141,7 @@ async fn gather(shared: &Arc<Shared>, users: &Users) {
 }
 
 impl Limited {
-    /// Has the kernel enforce the present share, and the table give another one where that is needed.
+    /// Enforces the current share, and requests a different one from the table if needed.
     async fn settle(
         &mut self,
         uid: u32,
@@ -159,7 +160,7 @@ impl Limited {
         let state = State { limit, free: view.quotas.free(uid), share, used, lately: self.lately, nodes };
         let mut wanted = state.wanted();
         if wanted < held {
-            // First nobody may start more here, then it is counted again: so what is given back is not in use.
+            // Lower the limit first and then recount, so that the returned part is unused.
             self.group.allow(wanted);
             wanted = wanted.max(self.group.used()).min(held);
             self.group.allow(wanted);
@@ -169,7 +170,8 @@ impl Limited {
             return Ok(());
         }
         let since = membership.hold_share(uid, wanted).await?;
-        // Until this node knows it too: else it would ask again. An error is the end of membership, which others see.
+        // Wait for our membership view to show it, or we would request it again. An error means that membership has stopped,
+        // which is handled elsewhere.
         let _ = membership.watch().wait_for(|view| view.epoch() >= since).await;
         Ok(())
     }
@@ -180,7 +182,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Every node looks once; true if one of them wanted another share.
+    /// Every node samples once; true if any share changed.
     fn look(limit: u32, shares: &mut [u32], used: &[u32]) -> bool {
         let mut changed = false;
         for at in 0..shares.len() {
@@ -204,7 +206,7 @@ mod tests {
             look(100, &mut shares, &used);
         }
         assert_eq!(used, [0, 100, 0]);
-        // What ends there can begin elsewhere.
+        // A share freed on one node becomes usable on another.
         used[1] = 40;
         for _ in 0..200 {
             // The first process of a user may always start.
@@ -215,7 +217,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is in use, the shares come to rest, and the limit is kept.
+        /// For any usage the shares converge and respect the limit.
         #[test]
         fn shares_come_to_rest(limit in 1u32..500, wanted in prop::collection::vec(0u32..100, 1..12)) {
             let mut shares = vec![0; wanted.len()];

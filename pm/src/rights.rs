@@ -1,12 +1,12 @@
-//! What a process may do beyond its node: inherited by all that it starts, on every node, and never more than it had.
+//! A process's cluster rights, which its descendants on every node inherit and can never increase.
 //!
-//! The kernel keeps it, in a resource limit that has meant nothing since Linux 2.4.25 (getrlimit(2), `RLIMIT_LOCKS`): the hard
-//! limit passes over fork, exec and changes of user, travels with the limits of a task to other nodes, and without
-//! CAP_SYS_RESOURCE it can only be lowered. So the rights are steps of one ladder: who gives up one gives up those above it.
+//! They are stored in the hard limit of `RLIMIT_LOCKS`, unused since Linux 2.4.25. That limit survives fork, exec and changes of
+//! user, travels with a task to other nodes, and can only be lowered without CAP_SYS_RESOURCE. The rights are therefore ordered:
+//! dropping one drops all above it.
 //!
 //! ```text
 //!  hard limit   migrate   rfork   cluster
-//!  3 and more      x        x        x        every process, unless somebody said otherwise
+//!  3 and more      x        x        x        the default
 //!  2                        x        x
 //!  1                                 x
 //!  0                                          as if its node were alone
@@ -20,7 +20,7 @@ const RESOURCE: u32 = libc::RLIMIT_LOCKS;
 /// One right. A larger one includes the smaller ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// To see processes of other nodes, and to call them by their numbers.
+    /// To see remote processes and address them by pid.
     Cluster = 1,
     /// To start processes on other nodes.
     Rfork = 2,
@@ -55,7 +55,7 @@ impl Rights {
         Rights(hard)
     }
 
-    /// Those of a process, numbered as the caller's own pid namespace does. `None`: it is gone.
+    /// The rights of a process in the caller's pid namespace; `None` if it is gone.
     pub fn of(pid: u32) -> Option<Rights> {
         limits::hard(pid, RESOURCE).map(Rights)
     }

@@ -1,14 +1,15 @@
-//! The supply of pids: from which range new processes of this node get theirs, and when a spare block is taken or given back.
+//! Chooses the range from which this node allocates pids, and acquires and returns spare blocks.
 //!
 //! ```text
-//!   ssi-init --the range was gone through--> count the ids in use --> next: stay
-//!      ^                                                               |---- use another range of ours --+
-//!      +------------------------------ use this range -----------------+---- take a block ---------------+
-//!                                                                      '---- give an empty block back
+//!   ssi-init --the range wrapped--> count the ids in use --> next: stay
+//!      ^                                                      |---- use another range of ours --+
+//!      +--------------------- use this range -----------------+---- take a block ---------------+
+//!                                                             '---- return an empty block
 //! ```
 //!
-//! Invariant: a block is used only after the table says that it is ours, and given back only while new processes get their ids elsewhere and no
-//! task, group or session here has an id of it. A process that runs on another node has a shadow here, so it counts.
+//! Invariant: a block is used only after the cluster table assigns it to this node. It is returned only while new pids come from
+//! another range and no local task, group or session has an id in it. A process that runs on another node counts, through its
+//! shadow.
 
 use crate::control::Shared;
 use crate::procfs::ids_in_use;
@@ -20,9 +21,9 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// While a node has spare blocks it is looked so often whether they are needed still.
+/// How often a node with spare blocks checks whether it still needs them.
 const REVIEW: Duration = Duration::from_secs(30);
-/// Steps in a row: each but the last takes, gives back or moves.
+/// Most consecutive steps; each but the last takes, returns or switches a range.
 const STEPS_MAX: usize = 8;
 
 /// A range of ours, and how many of its ids are in use.
@@ -32,21 +33,21 @@ struct Stock {
     used: usize,
 }
 
-/// What comes next.
+/// The next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    /// All is well.
+    /// No change is needed.
     Stay,
     /// New processes get their ids from this range of ours.
     Use(Range<u32>),
-    /// A block is taken.
+    /// Acquire a spare block.
     Take,
-    /// This block is given back.
+    /// Return this block.
     Return(PidBlock),
 }
 
 impl Stock {
-    /// True if at least one half is free: who goes through it finds ids quickly, and it will last for a while.
+    /// True if at least half is free, so that allocation is quick and the range will last.
     fn is_roomy(&self) -> bool {
         self.used * 2 <= self.ids.len()
     }
@@ -56,11 +57,11 @@ impl Stock {
     }
 }
 
-/// Decides. `stocks` holds the home region first, then the blocks; `present` is the range that is in use; no block is taken where that was
-/// refused a moment ago (`may_take`).
+/// Decides the next action. The ranges are the home region, then the blocks; `present` is the one in use. `may_take` is false if
+/// a block was just refused.
 fn next(stocks: &[Stock], present: &Range<u32>, may_take: bool) -> Step {
     let (Some(home), Some(now)) = (stocks.first(), stocks.iter().find(|stock| stock.ids == *present)) else {
-        // It has a block that is not ours any more, or none: home is always there.
+        // The current range is unset or no longer ours: fall back to the home region.
         return stocks.first().map_or(Step::Stay, |home| Step::Use(home.ids.clone()));
     };
     let at_home = now.ids == home.ids;
@@ -86,7 +87,7 @@ fn next(stocks: &[Stock], present: &Range<u32>, may_take: bool) -> Step {
     }
 }
 
-/// Looks after the supply until the shell ends.
+/// Manages the pid ranges until the runtime stops.
 pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle) {
     let mut told = shared.pids();
     loop {
@@ -100,7 +101,7 @@ pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle) {
     }
 }
 
-/// Takes steps until all is well, or `ssi-init` has to do the next one and says so.
+/// Takes steps until no change is needed, or `ssi-init` must switch ranges and report back.
 async fn settle(shared: &Arc<Shared>, membership: &membership::Handle, present: Range<u32>) {
     let mut may_take = true;
     for _ in 0..STEPS_MAX {
@@ -117,7 +118,7 @@ async fn settle(shared: &Arc<Shared>, membership: &membership::Handle, present: 
                         ids.start,
                         ids.end - 1
                     );
-                    // Used only when this node knows it too: a kill from here must find its way.
+                    // Wait for the block to appear in our own membership view, or a local kill could not be routed.
                     let mut views = membership.watch();
                     let node = shared.node();
                     let ours = |view: &Arc<membership::View>| view.origin(base::Pid(ids.start)) == Some(node);
@@ -156,7 +157,7 @@ async fn stocks(shared: &Arc<Shared>, membership: &membership::Handle) -> Vec<St
     let Some(procfs) = shared.procfs.clone() else { return Vec::new() };
     let used = tokio::task::spawn_blocking(move || ids_in_use(procfs.as_fd()));
     let Ok(mut used) = used.await else { return Vec::new() };
-    // What runs elsewhere under a number of ours, whatever became of its shadow.
+    // Count our pids that run elsewhere, even if their shadows are gone.
     used.extend(shared.routes().shadows());
     let stock = |ids: Range<u32>| Stock { used: used.range(ids.clone()).count(), ids };
     ranges.into_iter().map(stock).collect()
@@ -205,7 +206,7 @@ mod tests {
     }
 
     proptest! {
-        /// However the ids are used, the steps come to an end, and no block goes back that is in use.
+        /// For any usage the steps terminate, and no block in use is returned.
         #[test]
         fn it_comes_to_rest(home in 0usize..513, blocks in prop::collection::btree_map(3_000u32..3_010, 0usize..1_025, 0..5), at in 0usize..6) {
             let blocks: Vec<_> = blocks.into_iter().collect();

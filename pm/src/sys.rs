@@ -1,7 +1,7 @@
-//! Everything of process management that Rust cannot check: raw system calls behind safe functions.
+//! Safe wrappers of raw system calls: all the unsafe code of process management.
 //!
-//! Invariant: no function here has a contract that a safe caller could break; each `unsafe` block names what
-//! makes it sound. Nothing here decides anything.
+//! Invariant: no function here has a contract that a safe caller could break, and each `unsafe` block states why it is sound.
+//! This module holds no policy.
 
 pub(crate) mod clock_hook;
 pub mod clone;

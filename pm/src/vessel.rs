@@ -1,11 +1,11 @@
-//! `ssi-vessel`: what a task is before it becomes what it shall be, where a plain execve(2) does not suffice.
+//! `ssi-vessel`, the restorer: a task's first program where a plain execve(2) is not enough.
 //!
-//! - Started with a channel it takes in the image of a process (`wire::image`) and becomes that.
-//! - Started with a list of files it opens them under their old numbers and executes a program.
+//! - Given a channel, it receives a process image (`wire::image`) and becomes that process.
+//! - Given a list of files, it reopens them under their old descriptor numbers and executes a program.
 //!
-//! It runs as the user, with the task's pid, streams, directory and limits: there is nothing here that the user could not do.
+//! It runs unprivileged, with the task's user, pid, streams, directory and limits.
 //!
-//! Invariant: whoever sent an image hears an errno, or from the copy itself.
+//! Invariant: the sender of an image always gets a reply, an errno or the copy's own.
 
 use crate::sys::vessel::{Scaffold, place_descriptor, replace};
 use crate::wire::image::{DESCRIPTION_BYTES_MAX, Image, Mapping, OpenFile};
@@ -22,14 +22,14 @@ use std::process::Command;
 
 /// The name that the binary is called by.
 pub const NAME: &str = "ssi-vessel";
-/// Where a view has it.
+/// The program's path in a node view.
 pub const PATH: &str = "/run/ssi/bin/ssi-vessel";
-/// Names the descriptor of the channel.
+/// The environment variable that holds the channel's descriptor number.
 pub const CHANNEL_VARIABLE: &str = "SSI_IMAGE_FD";
 /// Ends the list of files.
 const END: &str = "--";
 
-/// Becomes what it was started for; comes back with an exit code if it cannot.
+/// Restores the image or executes the program; returns an exit code on failure.
 pub fn main(arguments: Vec<OsString>) -> u8 {
     let channel = std::env::var(CHANNEL_VARIABLE).ok().and_then(|number| number.parse().ok());
     match channel.and_then(place_descriptor) {
@@ -43,7 +43,7 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
     }
 }
 
-/// `ssi-vessel FILE... -- PROGRAM ARGUMENT...`: arguments as [`reopening`] writes them.
+/// `ssi-vessel FILE... -- PROGRAM ARGUMENT...`, as `reopen_argv` builds it.
 fn execute(arguments: Vec<OsString>) -> u8 {
     let mut words = arguments.into_iter().skip(1);
     let files: Vec<OpenFile> =
@@ -72,7 +72,7 @@ fn file_of(word: &[u8]) -> Option<OpenFile> {
     Some(OpenFile { number, flags, offset, path: parts.next()?.to_vec() })
 }
 
-/// One that is gone, or that the user may not open here, stays closed.
+/// A file that is missing, or that the user may not open here, stays closed.
 fn reopen_all(files: &[OpenFile]) {
     for file in files {
         let _ = reopen(file);
@@ -86,7 +86,7 @@ fn reopen(file: &OpenFile) -> Result<(), Errno> {
     crate::sys::vessel::rename_descriptor(opened, file.number, file.flags)
 }
 
-/// Takes in an image and becomes it; comes back with what is wrong.
+/// Receives an image and becomes it; returns only on failure.
 fn receive(channel: &mut File) -> Result<Errno, Errno> {
     let mut length = [0; 4];
     channel.read_exact(&mut length).map_err(of)?;
@@ -99,7 +99,7 @@ fn receive(channel: &mut File) -> Result<Errno, Errno> {
     let image = Image::decode(&description[..]).map_err(|_| Errno::PROTO)?;
     let own = own_mappings()?;
     fits(&image, &own)?;
-    // The copy's descriptors have the numbers that they had; the channel goes out of their way.
+    // The copy's descriptors keep their numbers, so move the channel above them.
     let above = image.files.iter().map(|file| file.number.saturating_add(1)).max().unwrap_or(0).max(3);
     let above = i32::try_from(above).map_err(|_| Errno::BADF)?;
     *channel = File::from(rustix::io::fcntl_dupfd_cloexec(&*channel, above)?);
@@ -113,7 +113,7 @@ fn of(error: std::io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }
 
-/// True to what the copy takes for granted: the kernel's code at its old addresses, and a processor that can do the same.
+/// Checks the copy's assumptions: the same vDSO and kernel mappings, and all its processor features.
 fn fits(image: &Image, own: &[Mapping]) -> Result<(), Errno> {
     let part = |name: &str, parts: &[Mapping]| parts.iter().find(|part| part.kernel == name).cloned();
     let same_code = image.vdso == own_vdso()?;
@@ -131,7 +131,7 @@ pub(crate) fn own_vdso() -> Result<Vec<u8>, Errno> {
     Ok(vdso.as_ref().map(crate::sys::vessel::kernel_code).unwrap_or_default())
 }
 
-/// This process's own parts that the kernel made.
+/// This process's mappings, with the kernel-provided ones named.
 fn own_mappings() -> Result<Vec<Mapping>, Errno> {
     let maps = std::fs::read_to_string(format!("{}/self/maps", crate::procfs::LOCAL_PROC)).map_err(of)?;
     let part = |line: &str| {

@@ -1,24 +1,24 @@
-//! The view: the root that every process of the cluster system on this node sees.
+//! The node view: the root filesystem that all of this node's cluster processes see.
 //!
 //! ```text
-//!  /                tmpfs of our own, read-only: what is made there would be lost
-//!  /bin /etc /...   the host's top-level entries, bound (links are made again)
+//!  /                a private tmpfs, read-only because files created there would be lost
+//!  /bin /etc /...   the host's top-level entries, bound (links are recreated)
 //!  /etc/hosts, /etc/profile  covered by the node's own, read-only (see ETC_FILES)
 //!  /dev             the host's, bound;  /dev/shm, /dev/mqueue private
 //!  /run             private, the host's entries bound in
 //!  /run/ssi/localproc  procfs of the view's pid namespace
 //!  /run/ssi/bin        the executable (and ssi-quick), and a link for each user command
 //!  /run/ssi/admin.sock a link into /run/ssi/admin, which is the admin socket's directory, bound
-//!  /run/ssi/node       a link that leads nowhere and is named as the node is numbered
-//!  /run/ssi/closed     empty: where commands are whose users may not enter the directory that they were started from
-//!  /run/ssi/restore       the stub that a migrating process is restored into
-//!  /run/ssi/cores      where a shadow leaves its own core file, emptied when it is gone
+//!  /run/ssi/node       a dangling link whose target is the node id
+//!  /run/ssi/closed     empty: the working directory of commands started from an inaccessible one
+//!  /run/ssi/restore    the stub that a migrating process is restored into
+//!  /run/ssi/cores      where a shadow dumps its own core, removed after its exit
 //!  /proc            FUSE, served by ssid        (default_permissions: the kernel checks owner and mode)
 //!  /ssi             FUSE, served by ssid --data (default_permissions; set-user-id and device nodes have no effect)
 //! ```
 //!
-//! Invariant: mounts made here never reach the host's mount namespace, and [`enter`] itself touches no path below
-//! /proc or /ssi of the view once they are FUSE: nobody serves them yet.
+//! Invariant: these mounts never propagate to the host. `enter` touches no path below the FUSE mounts /proc and /ssi, which no
+//! daemon serves yet.
 
 use crate::init::Error;
 use crate::procfs::Hiding;
@@ -33,10 +33,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-/// What the view is made of. All paths are the host's.
+/// The configuration of a node view. All paths are the host's.
 #[derive(Clone, Debug)]
 pub struct ViewConfig {
-    /// An empty directory (made if it is missing) that the new root is put together in.
+    /// An empty directory, created if missing, in which the new root is assembled.
     pub scaffold: PathBuf,
     /// The view's host name.
     pub hostname: String,
@@ -48,7 +48,7 @@ pub struct ViewConfig {
     pub binary: PathBuf,
     /// See [`crate::init::InitConfig::quick`].
     pub quick: Option<PathBuf>,
-    /// Names that it goes by in `/run/ssi/bin`.
+    /// The command names to link in `/run/ssi/bin`.
     pub commands: Vec<String>,
     /// Where the shared filesystem goes, if anywhere.
     pub fs_mount: Option<PathBuf>,
@@ -69,7 +69,7 @@ pub struct View {
     pub fs_fuse: Option<OwnedFd>,
 }
 
-/// The program that begins quickly, and what it is for.
+/// The fast-starting executable, and the commands that it provides.
 pub const QUICK: &str = "ssi-quick";
 const QUICK_COMMANDS: [&str; 5] = ["onnode", "fast", "ssi-shadow", "ssi-begun", crate::vessel::NAME];
 
@@ -84,11 +84,11 @@ const PROC_MASKED: &str = "; a container runtime that hides parts of /proc forbi
 const FUSE_MISSING: &str = "; load the module `fuse` and let this user open /dev/fuse";
 const MOUNT_POINT: &str = "; choose another mount point for the shared filesystem, or empty this one";
 
-/// Makes the view and makes it the root of the calling process, which must be alone in new mount, pid, IPC and UTS
+/// Builds the node view and makes it the root of the calling process, which must be alone in new mount, pid, IPC and UTS
 /// namespaces.
 ///
 /// # Errors
-/// [`Error::View`]: a step that the view cannot do without, with what the kernel said and what can be done.
+/// `Error::View`: the required step that failed, with the kernel's error and a remedy.
 pub fn enter(config: &ViewConfig) -> Result<View, Error> {
     let root = &config.scaffold;
     // Later mounts of the host, automounts among them, propagate into the view; none propagates out.
@@ -97,7 +97,7 @@ pub fn enter(config: &ViewConfig) -> Result<View, Error> {
     check_mount_point(config)?;
     fs::create_dir_all(root).map_err(|error| failed(format!("create {}", root.display()), "", error))?;
     mount_tmpfs(root, "mode=0755", MountFlags::empty())?;
-    // A directory of the host may hold the scaffold: binding it must not bind the half-made root into itself.
+    // A host directory may contain the staging directory; binding it must not bind the new root into itself.
     let unbindable = MountPropagationFlags::UNBINDABLE;
     done("shield the new root", "", rustix::mount::mount_change(root, unbindable))?;
     bind_top_level(config)?;
@@ -142,7 +142,7 @@ fn mount_tmpfs(target: &Path, options: &str, flags: MountFlags) -> Result<(), Er
     done(&format!("mount a tmpfs at {}", target.display()), MAPPED_ROOT, mounted)
 }
 
-/// The shared filesystem hides what is at its mount point, so there may be nothing.
+/// The mount point must be empty, because the mount would hide its contents.
 fn check_mount_point(config: &ViewConfig) -> Result<(), Error> {
     let Some(point) = &config.fs_mount else { return Ok(()) };
     let step = || format!("mount the shared filesystem at {}", point.display());
@@ -310,14 +310,14 @@ fn mount_processes_and_files(config: &ViewConfig) -> Result<View, Error> {
     Ok(View { procfs, proc_fuse: Some(proc_fuse), fs_fuse })
 }
 
-/// It hides processes from other users as the host's does.
+/// Mounts procfs with the host's `hidepid` options.
 fn mount_procfs(point: &Path, flags: MountFlags) -> Result<(), Errno> {
     let hiding = Hiding::at(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default(), "/proc");
     let mount = |hiding: Hiding| {
         let options = std::ffi::CString::new(hiding.options()).unwrap_or_default();
         rustix::mount::mount("proc", point, "proc", flags, Some(options.as_c_str()))
     };
-    // The group that sees everything may mean nothing in a user namespace.
+    // The exempt group may be unmapped in a user namespace.
     mount(hiding).or_else(|_| mount(Hiding { group: None, ..hiding }))
 }
 

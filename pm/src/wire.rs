@@ -1,16 +1,14 @@
-//! What travels between the parts of process management. Three conversations, one file each, and what occurs in more
-//! than one of them here and in [`call`]:
+//! The protocols of process management. Types that they share are here and in `call`.
 //!
-//! - [`init`]: `ssid` (or `ssid --data`) and the `ssi-init` of the same node, over a Unix stream socket.
-//! - [`client`]: a command (`onnode`, `ssirun`, ...) and the `ssid` of its node, over the admin socket.
-//! - [`peer`]: `ssid` and `ssid`, over the fabric.
+//! - `init`: between `ssid` (or `ssid --data`) and the node's `ssi-init`, over a Unix stream socket.
+//! - `client`: between a command (`onnode`, `ssirun`, ...) and its node's `ssid`, over the admin socket.
+//! - `peer`: between two `ssid`s, over the fabric.
 //!
-//! What a shadow is sent travels as [`record`]s in a stream of its task.
+//! Signals sent to a shadow travel as `record`s in a stream of its task.
 //!
-//! A task is one process that a client had started somewhere. Its streams (stdin, stdout, stderr, a pty, a
-//! wire-up channel) are numbered byte sequences with offsets from end to end: `ssi-init` holds what the client
-//! has not acknowledged, the client holds what `ssi-init` has not accepted, and the daemons between them may die
-//! and come back without a byte lost or doubled.
+//! A task is a process that a client started on some node. Its streams (stdin, stdout, stderr, a pty, a wire-up channel) are
+//! numbered byte sequences with end-to-end offsets. `ssi-init` retains output until the client acknowledges it, and the client
+//! retains input until `ssi-init` accepts it, so the daemons between them can restart without losing or duplicating a byte.
 
 pub mod call;
 pub mod client;
@@ -36,61 +34,59 @@ pub use stream::{
 };
 pub use window::{WIDE_FROM, Window};
 
-/// Who a task is, everywhere: the client that asked for it and its place among that client's tasks.
+/// Cluster-wide task id: the client that requested the task, and its index among that client's tasks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
 pub struct TaskId {
     /// The node of the client.
     #[prost(uint32, tag = "1")]
     pub home: u32,
-    /// The client's session: random, chosen by the client, the same after it connects again.
+    /// The client's session id: random, chosen by the client, and kept across reconnects.
     #[prost(fixed64, tag = "2")]
     pub session: u64,
-    /// The task's place among the session's tasks, chosen by the client.
+    /// The task's index in the session, chosen by the client.
     #[prost(uint32, tag = "3")]
     pub index: u32,
-    /// The user whose task it is, filled in by `ssid` from the peer credentials of the client's socket. It is a part of
-    /// the name: a session number that another user has learnt names nothing of theirs, on no node and in no later life
-    /// of a daemon.
+    /// The owner, set by `ssid` from the peer credentials of the client's socket. As part of the id, it makes a session id
+    /// useless to another user, on any node and after any daemon restart.
     #[prost(uint32, tag = "4")]
     pub uid: u32,
 }
 
-/// What changed about a task, as wait4(2) tells it.
+/// A task's change of state, as wait4(2) reports it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Change {
     /// The status word: exit code, death by signal with the core-dump bit, stop with its signal, 0xffff for continue.
     #[prost(uint32, tag = "1")]
     pub wait_status: u32,
-    /// User time consumed, microseconds; set at the end.
+    /// User CPU time in microseconds; set on exit.
     #[prost(uint64, tag = "2")]
     pub user_us: u64,
-    /// System time consumed, microseconds; set at the end.
+    /// System CPU time in microseconds; set on exit.
     #[prost(uint64, tag = "3")]
     pub system_us: u64,
-    /// Peak resident set, KiB; set at the end.
+    /// Peak resident set in KiB; set on exit.
     #[prost(uint64, tag = "4")]
     pub rss_peak_kib: u64,
     /// True if the task has ended.
     #[prost(bool, tag = "5")]
     pub ended: bool,
-    /// How long it ran, milliseconds; set at the end.
+    /// Run time in milliseconds; set on exit.
     #[prost(uint64, tag = "6")]
     pub elapsed_ms: u64,
-    /// How far its stdout and stderr reach that it has written itself; set at the end. What others write to them comes behind that.
-    /// [`TO_THE_END`]: nobody else has the stream.
+    /// The stdout and stderr offsets at exit. Later bytes come from other writers. `TO_THE_END`: the stream has no other writer.
     #[prost(message, repeated, tag = "7")]
     pub written: Vec<Mark>,
-    /// How many bytes of its stdin were read; set at the end, if that was a pipe and it is known.
+    /// Bytes read from stdin; set on exit, if stdin was a pipe and the count is known.
     #[prost(uint64, optional, tag = "8")]
     pub taken: Option<u64>,
-    /// Somebody has sent it the signal that has stopped it. No terminal has.
+    /// The stop signal came from a process, not from a terminal.
     #[prost(bool, tag = "9")]
     pub asked: bool,
-    /// Set at the end: the last signal that a key of its terminal was for it; 0: none.
+    /// Set on exit: the last signal that a key on the task's terminal generated; 0: none.
     #[prost(uint32, tag = "10")]
     pub key: u32,
-    /// Which of the task's changes it is, from 1; 0 from a node of an earlier version. New daemons are told the last one again, and may have
-    /// missed those before it: this tells a second stop from the first.
+    /// Sequence number from 1; 0 from an older node. A restarted daemon receives only the latest change, so this distinguishes a
+    /// second stop from the first.
     #[prost(uint64, tag = "11")]
     pub sequence: u64,
     /// Set at the end if the task returns home to replace its shadow: the input that it has not read.
@@ -104,7 +100,7 @@ impl Change {
         (self.wait_status & 0xff == 0x7f).then_some((self.wait_status >> 8 & 0xff) as i32)
     }
 
-    /// True if it was stopped because it reads a terminal, or sets its modes, without having it.
+    /// True if the task was stopped for reading the terminal, or setting its modes, from the background.
     pub fn wants_terminal(&self) -> bool {
         !self.asked && self.stopped_by().is_some_and(kin::wants_terminal)
     }
@@ -119,19 +115,19 @@ pub struct WindowSize {
     /// Columns of characters.
     #[prost(uint32, tag = "2")]
     pub columns: u32,
-    /// The task has the terminal at its home: it is in the foreground where it runs, too.
+    /// The task is in the foreground on its home node, and so must be on its runner.
     #[prost(bool, tag = "3")]
     pub foreground: bool,
 }
 
-/// A signal on its way, with what the receiver's siginfo_t shall say.
+/// A signal in transit, with the values for the receiver's siginfo_t.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Signal {
-    /// The target as kill(2) takes it: > 0 a process, < -1 a process group, -1 everybody. A group, or everybody, is that of the
-    /// receiving node alone.
+    /// The target as for kill(2): > 0 a process, < -1 a process group, -1 all processes. The last two cover only the receiving
+    /// node.
     #[prost(sint32, tag = "1")]
     pub target: i32,
-    /// The target's start time (clock ticks since boot, /proc/PID/stat field 22); 0: whoever has the id.
+    /// The target's start time (clock ticks since boot, /proc/PID/stat field 22); 0: any process with that pid.
     #[prost(uint64, tag = "2")]
     pub start_time: u64,
     /// Signal number; 0 only checks.
@@ -140,7 +136,7 @@ pub struct Signal {
     /// Pid of the sender.
     #[prost(uint32, tag = "4")]
     pub sender: u32,
-    /// Credentials that the check is made with: real uid, effective uid of the sender.
+    /// Real user id of the sender, for the permission check.
     #[prost(uint32, tag = "5")]
     pub sender_uid: u32,
     /// Effective user id of the sender.
@@ -149,26 +145,25 @@ pub struct Signal {
     /// True: the sender is the cluster itself or holds CAP_KILL; no check.
     #[prost(bool, tag = "7")]
     pub privileged: bool,
-    /// What sigqueue(3) sends along.
+    /// The sigqueue(3) payload.
     #[prost(fixed64, tag = "8")]
     pub value: u64,
-    /// The call that sends it; with a name it is delivered once, however often it is asked for.
+    /// The originating system call. With an id, the signal is delivered once however often the request is retried.
     #[prost(message, optional, tag = "9")]
     pub call: Option<call::CallId>,
-    /// The thread of the target that gets it, as tgkill(2) names it; the target itself, as tkill(2) does; 0: any of its
-    /// threads.
+    /// The target thread, as for tgkill(2); equal to `target` for tkill(2); 0: any thread.
     #[prost(uint32, tag = "10")]
     pub thread: u32,
-    /// The sender's session, whose members it may always send SIGCONT; 0: one that has no meaning elsewhere.
+    /// The sender's session, whose members it may always send SIGCONT; 0: a node-local session.
     #[prost(uint32, tag = "11")]
     pub session: u32,
-    /// The target is a process, and not a thread of one that may stand for it.
+    /// The target must be a process id, not the id of another of its threads.
     #[prost(bool, tag = "12")]
     pub leads: bool,
-    /// For a task: its whole process group is meant, as by a key on the terminal. What the task has forked gets it too.
+    /// For a task: signal its whole process group, including its children, as a terminal key does.
     #[prost(bool, tag = "14")]
     pub kindred: bool,
-    /// For a task: it has the terminal at its home, and gets it where it runs before the signal.
+    /// For a task: it is in the foreground at home, so move it to the foreground on its runner before delivery.
     #[prost(bool, tag = "15")]
     pub foreground: bool,
     /// `si_code` where the sender chose one (sigqueue(3)); 0: SI_QUEUE, the only one that may name another sender.
@@ -176,31 +171,31 @@ pub struct Signal {
     pub code: i32,
 }
 
-/// A process started: who it is.
+/// Identity and negotiated features of a started task.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Started {
     /// Its pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Its start time, see [`Signal::start_time`].
+    /// Its start time; see `Signal::start_time`.
     #[prost(uint64, tag = "2")]
     pub start_time: u64,
     /// Where it runs.
     #[prost(uint32, tag = "3")]
     pub node: u32,
-    /// It has what [`TaskSpec::on_terminal`] asks for.
+    /// The runner has honoured `TaskSpec::on_terminal`.
     #[prost(bool, tag = "4")]
     pub on_terminal: bool,
-    /// [`TaskSpec::sips`] is understood.
+    /// The runner supports `TaskSpec::sips`.
     #[prost(bool, tag = "5")]
     pub sips: bool,
-    /// It was started in a process group of its own, though at its home it is in another's.
+    /// The task got its own process group, although at home it is a member of another.
     #[prost(bool, tag = "6")]
     pub alone: bool,
-    /// Those of [`TaskSpec::on_null`] that are /dev/null there.
+    /// The streams of `TaskSpec::on_null` that the runner connected to /dev/null.
     #[prost(uint32, tag = "7")]
     pub on_null: u32,
-    /// Those of its streams that carry much have a wide [`Window`]. Never at first: all this is told again when it becomes so.
+    /// The task's bulk streams use the wide window. False at first; this message is sent again when it becomes true.
     #[prost(bool, tag = "8")]
     pub wide: bool,
     /// See [`TaskSpec::agent`].
@@ -220,7 +215,7 @@ pub struct Started {
 /// A process that could not be started, or was lost.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Failed {
-    /// errno of the step that failed; ENOENT and EACCES of exec mean what a shell makes 127 and 126 of.
+    /// errno of the failed step. ENOENT and EACCES from exec correspond to a shell's exit codes 127 and 126.
     #[prost(uint32, tag = "1")]
     pub errno: u32,
     /// What failed, for the user: `exec /ssi/a.out`, `chdir /nowhere`, `node3 is DOWN`.
@@ -232,7 +227,7 @@ pub struct Failed {
 }
 
 impl Failed {
-    /// The errno; EIO for a number that is none.
+    /// The errno; EIO if the number is out of range.
     pub fn reason(&self) -> Errno {
         let errno = i32::try_from(self.errno).ok().filter(|errno| (1..4096).contains(errno));
         errno.map_or(Errno::IO, Errno::from_raw_os_error)

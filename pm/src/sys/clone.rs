@@ -1,4 +1,4 @@
-//! clone3(2): the supervisor's birth in its own namespaces, and the birth of a task.
+//! clone3(2): starting `ssi-init` in new namespaces, and forking tasks.
 #![allow(unsafe_code)]
 
 use rustix::process::Pid;
@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The descriptor that a supervisor finds its configuration on.
+/// The descriptor on which `ssi-init` receives its configuration.
 pub const CONFIG_FD: i32 = 3;
 
 /// struct clone_args up to `set_tid_size` (linux/sched.h, CLONE_ARGS_SIZE_VER1).
@@ -56,12 +56,11 @@ pub fn fork_whole() -> io::Result<Option<Pid>> {
     }
 }
 
-/// Starts `program` as pid 1 of a new pid, mount, IPC and UTS namespace, with `config` as its descriptor
-/// [`CONFIG_FD`], standard streams as ours and every other descriptor closed. Gives back its pid as we see it.
-/// It does not die with us: it is our child, no more.
+/// Starts `program` as pid 1 of new pid, mount, IPC and UTS namespaces, with `config` as descriptor `CONFIG_FD`, our standard
+/// streams, and every other descriptor closed. Returns its pid in our namespace. The child does not die with us.
 ///
 /// # Errors
-/// clone3(2) refused (EPERM without CAP_SYS_ADMIN). A failed exec shows as exit status 127 of the child.
+/// clone3(2) failed (EPERM without CAP_SYS_ADMIN). A failed exec shows as exit status 127 of the child.
 pub fn spawn_in_namespaces(program: &CStr, name: &CStr, config: BorrowedFd<'_>) -> io::Result<u32> {
     let argv = [name.as_ptr(), std::ptr::null()];
     let flags = libc::CLONE_NEWPID | libc::CLONE_NEWNS | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
@@ -83,9 +82,9 @@ pub fn spawn_in_namespaces(program: &CStr, name: &CStr, config: BorrowedFd<'_>) 
     }
 }
 
-/// Ends this process without running anything that its program has left for its end, as a child after vfork(2) must.
+/// _exit(2): exits without running exit handlers, as a child of vfork(2) must.
 pub fn exit_at_once(code: i32) -> ! {
-    // SAFETY: takes a number and does not come back.
+    // SAFETY: takes an integer and does not return.
     unsafe { libc::_exit(code) }
 }
 
@@ -93,7 +92,7 @@ pub fn exit_at_once(code: i32) -> ! {
 /// or it was taken before.
 pub fn inherited_config() -> Option<std::fs::File> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
-    // SAFETY: F_GETFD only asks whether the number is a descriptor.
+    // SAFETY: F_GETFD only checks that the descriptor is open.
     let open = unsafe { libc::fcntl(CONFIG_FD, libc::F_GETFD) } >= 0;
     if !open || TAKEN.swap(true, Ordering::Relaxed) {
         return None;

@@ -1,13 +1,14 @@
-//! The deputy: a child of `ssi-init` that takes on somebody's credentials, makes one call, and says what came of it.
+//! The credential helper: a child of `ssi-init` that assumes a caller's credentials, makes one system call and reports the
+//! result.
 //!
-//! So the kernel itself checks the call, as if its caller were here. Between the change of its ids and its end the child
-//! is a process of the user, with a copy of the supervisor's memory and all its descriptors: nobody may get into it.
+//! The kernel thus checks the call as if the caller were local. Once its ids change, the child is a process of that user with a
+//! copy of init's memory and descriptors, so the user must not be able to trace it.
 //!
-//! Invariant: its *permitted* capabilities stay those of the supervisor, only the effective ones become the caller's
-//! (SECBIT_NO_SETUID_FIXUP). ptrace(2), and whatever asks as it does, wants a superset of the permitted set. The machine's
-//! `suid_dumpable` may make a process that has changed its ids dumpable, so that alone protects nothing.
+//! Invariant: its *permitted* capabilities stay those of init; only the effective ones become the caller's
+//! (SECBIT_NO_SETUID_FIXUP). The ptrace access check requires a superset of the permitted set. Changing ids alone is no
+//! protection, because `suid_dumpable` may leave the process dumpable.
 //!
-//! The user may kill or stop it. It shares no memory with its parent, which waits for it only in its loop.
+//! The user may kill or stop it. It shares no memory with init, which never blocks on it.
 #![allow(unsafe_code)]
 
 use super::native::{self, ARGUMENTS};
@@ -15,11 +16,11 @@ use crate::wire::call::{Argument, Call, CallKind, Called, Caller, MEMORY_MAX, Sp
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// More than any argument may point to, so that a length beyond what the kernel takes is refused by the kernel.
+/// Larger than any valid buffer, so that the kernel itself rejects an excessive length.
 const ROOM: usize = 2 * MEMORY_MAX;
 /// errno and length of the output, u32 each; value, i64.
 const HEAD_BYTES: usize = 16;
-/// Nobody is nicer to others.
+/// The highest nice value.
 const NICEST: libc::c_int = 19;
 /// linux/securebits.h: a change of user ids leaves the capabilities alone.
 const SECBIT_NO_SETUID_FIXUP: libc::c_ulong = 1 << 2;
@@ -40,14 +41,14 @@ struct CapabilityWord {
     inheritable: u32,
 }
 
-/// What the pointers of a call point to, in the child.
+/// The child's buffers for the call's pointer arguments.
 struct Memory {
     input: [u8; ROOM],
     output: [u8; ROOM],
 }
 
-/// Starts the child and gives back its pid. Its report comes at `answer`; the end of `answer` without a report says that
-/// it was killed.
+/// Starts the helper and returns its pid. It writes its report to `answer`; end of file without a report means that it was
+/// killed.
 ///
 /// Must be called from a single-threaded process.
 ///
@@ -60,11 +61,11 @@ pub fn start(call: &Call, answer: BorrowedFd<'_>) -> io::Result<u32> {
     if pid != 0 {
         return Ok(pid);
     }
-    // SAFETY: every pointer among the words is into `memory`, which has ROOM bytes for each, and no length among them
-    // is greater: see `place`.
+    // SAFETY: every pointer argument points into `memory`, which has BUFFER_BYTES for each, and no length is greater: see
+    // `build_arguments`.
     let made = become_caller(&caller).and_then(|()| unsafe {
         if call.user().is_some() && matches!(call.kind(), CallKind::Getpriority | CallKind::IoprioGet) {
-            // It is one of his processes itself, and must not be the best of them.
+            // The helper is itself one of the user's processes, and must not have the best priority among them.
             libc::setpriority(libc::PRIO_PROCESS, 0, NICEST);
         }
         native::call(call.kind().number(), words)
@@ -96,7 +97,7 @@ fn place(call: &Call, memory: &mut Memory) -> [u64; ARGUMENTS] {
     words
 }
 
-/// Writes the report; gives its length.
+/// Encodes the report and returns its length.
 fn encode(
     call: &Call,
     made: Result<i64, i32>,
@@ -127,7 +128,7 @@ fn encode(
     HEAD_BYTES + filled
 }
 
-/// Understands a report; `None` if it is not whole.
+/// Decodes a report; `None` if it is incomplete.
 pub fn decode(report: &[u8]) -> Option<Called> {
     let errno = u32::from_ne_bytes(*report.first_chunk()?);
     let length = u32::from_ne_bytes(*report.get(4..)?.first_chunk()?) as usize;
@@ -140,9 +141,8 @@ fn checked(result: libc::c_long) -> Result<(), i32> {
     if result < 0 { Err(io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)) } else { Ok(()) }
 }
 
-/// Ids and effective capabilities become the caller's; what the machine or the user namespace does not allow fails.
-/// Plain system calls, in a child that nobody else runs in. Groups are not taken over but dropped: no call here looks at
-/// them.
+/// Assumes the caller's ids and effective capabilities, or fails if the machine or user namespace forbids it. Uses raw system
+/// calls in a single-threaded child. Supplementary groups are dropped, since no forwarded call depends on them.
 fn become_caller(caller: &Caller) -> Result<(), i32> {
     // SAFETY: the set is initialised by sigfillset; prctl, setres*id and setgroups of none take plain numbers.
     unsafe {
@@ -237,7 +237,7 @@ mod tests {
 
     const SOMEBODY: u32 = 65_534;
 
-    /// A child that does this and ends with what it gives.
+    /// Forks a child that exits with the result of `run`.
     fn child(run: impl FnOnce() -> i32) -> i32 {
         match super::super::clone::fork(0, None).unwrap() {
             // SAFETY: ends the child without running anything of the parent's.
@@ -253,8 +253,7 @@ mod tests {
         libc::WEXITSTATUS(status)
     }
 
-    /// What ptrace(2) says to a user who wants into a process of his ids that was made by `become_user`, on a machine where
-    /// such a process is dumpable.
+    /// The errno of a user's ptrace(2) attach to a dumpable process that took the same ids through `become_user`.
     fn attach(become_user: impl FnOnce() -> Result<(), i32>) -> i32 {
         let (ready, says) = rustix::pipe::pipe().unwrap();
         let victim = child(|| {
@@ -287,7 +286,7 @@ mod tests {
 
     #[test]
     fn the_user_whose_ids_it_bears_cannot_get_into_a_deputy() {
-        // SAFETY: gives a number.
+        // SAFETY: only returns an integer.
         if unsafe { libc::getuid() } != 0 {
             println!("skipped: another user is needed");
             return;
@@ -295,7 +294,7 @@ mod tests {
         let [uid, gid] = [SOMEBODY; 2];
         let who = Caller { uid, euid: uid, suid: uid, gid, egid: gid, sgid: gid, ..Caller::default() };
         assert_eq!(attach(|| become_caller(&who)), libc::EPERM);
-        // The canary: what drops its capabilities with the ids is open, so the test above can fail.
+        // Control case: a process that drops its capabilities with its ids can be traced, so the check above can fail.
         let plainly = || {
             // SAFETY: plain numbers.
             unsafe {

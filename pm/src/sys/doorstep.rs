@@ -1,9 +1,10 @@
-//! Where the kernel puts a trapped call that is taken: memory behind the [`ledger`](super::ledger), which outlives the daemon.
+//! The buffer into which the kernel writes a received notification. It follows the table of pending calls in a memfd that
+//! outlives the daemon.
 //!
-//! The kernel hands a call over once. A daemon may be killed in that very system call, before it can write anything down; its successor finds the
-//! call here.
+//! The kernel delivers a notification once. If the daemon is killed in that very system call, before it can record the call, its
+//! successor finds it here.
 //!
-//! Invariant: a call lies here until the next one is taken, and by then it is in the ledger or answered.
+//! Invariant: a call stays here until the next is received, by which time it is recorded or completed.
 #![allow(unsafe_code)]
 
 use super::ledger::TABLE_BYTES;
@@ -12,12 +13,12 @@ use memmap2::{MmapMut, MmapOptions};
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// The place of one call.
+/// A persistent buffer for one notification.
 #[derive(Debug)]
 pub struct Doorstep(MmapMut);
 
 impl Doorstep {
-    /// That of the ledger in `memory`, as the last daemon has left it.
+    /// Maps the slot in `memory`, as the previous daemon left it.
     ///
     /// # Errors
     /// The memory cannot be extended or mapped.
@@ -28,7 +29,7 @@ impl Doorstep {
         Ok(Doorstep(unsafe { MmapOptions::new().offset(start).len(length).map_mut(memory) }?))
     }
 
-    /// The call that was taken last, which may have been answered since.
+    /// The last call received, which may have been completed since.
     pub fn last(&self) -> Option<Notification> {
         self.0.first_chunk().map(Notification::decode).filter(|taken| taken.id != 0)
     }

@@ -1,16 +1,16 @@
-//! The process of a kin shadow: a fork of `ssi-init` that goes on in safe code and never comes back.
+//! Forks a placeholder: a child of `ssi-init` that runs a closure in safe code and exits.
 #![allow(unsafe_code)]
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// What the kernel calls it, as in `/proc/PID/comm`.
+/// The process name, as in `/proc/PID/comm`.
 pub const NAME: &str = "ssi-kin";
 
-/// Forks; the child does `live` and ends, with no other descriptors than `kept`, no signals but SIGKILL and SIGSTOP, and closed to ptrace(2).
-/// `pid` asks for that very pid.
+/// Forks a child that runs `live` and exits. It has only the descriptors in `kept`, blocks all signals, and is not dumpable.
+/// `pid` requests a specific pid.
 ///
-/// Must be called from a single-threaded process: so nobody else holds a lock of the memory that the child gets a copy of.
+/// Must be called from a single-threaded process, so that the child inherits no held lock.
 ///
 /// # Errors
 /// clone3(2): EEXIST if the pid is taken, EINVAL if it lies beyond pid_max, EAGAIN if there are too many processes.
@@ -44,16 +44,16 @@ pub fn start(pid: Option<u32>, kept: &[BorrowedFd<'_>], live: impl FnOnce()) -> 
     end()
 }
 
-/// Gives back what `ssi-init` has freed between what it still uses: each page of it that a task touches before it is a program would be copied first.
+/// Releases the free pages of the inherited heap, which a task would otherwise copy on write before its exec.
 fn tidy() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: takes a number; nobody else allocates now.
+    // SAFETY: takes an integer; no other thread is allocating.
     unsafe {
         libc::malloc_trim(0);
     }
 }
 
-/// Nothing of what the child has a copy of is tidied up.
+/// Exits without running destructors on the inherited state.
 fn end() -> ! {
     // SAFETY: takes a number and does not return.
     unsafe { libc::_exit(0) }

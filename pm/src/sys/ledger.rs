@@ -1,8 +1,8 @@
-//! The in-flight ledger: which trapped calls a control daemon has taken from the kernel and not answered yet.
+//! The table of trapped calls that the control daemon has received from the kernel and not yet completed.
 //!
-//! It lives in a memfd that `ssi-init` keeps, so a daemon that comes back answers what its predecessor had
-//! taken: the kernel delivers a notification once, and its caller would wait for ever. A fixed table, written
-//! in place by the one control daemon of the moment:
+//! It lives in a memfd held by `ssi-init`, so that a restarted daemon can complete its predecessor's calls: the kernel delivers a
+//! notification once, and the caller would block for ever. The table has a fixed size, and only the current control daemon writes
+//! it:
 //!
 //! ```text
 //!  slot: 0        8       12      16                                 64
@@ -19,10 +19,10 @@ pub const SLOTS: usize = 4_096;
 const SLOT_BYTES: usize = 64;
 pub(super) const TABLE_BYTES: usize = SLOTS * SLOT_BYTES;
 
-/// One trapped call that was taken and not answered.
+/// A trapped call that was received and not yet completed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place in the table, once it is recorded.
+    /// Its index in the table, once recorded.
     pub slot: u32,
     /// The kernel's id of the notification; never 0.
     pub id: u64,
@@ -58,7 +58,7 @@ impl Entry {
     }
 }
 
-/// The table, opened. One process writes at a time: the control daemon that `ssi-init` welcomed last.
+/// The open table. Its only writer is the control daemon that `ssi-init` accepted last.
 #[derive(Debug)]
 pub struct Ledger {
     memory: OwnedFd,
@@ -102,10 +102,10 @@ impl Ledger {
         Ok(slots.filter_map(|(place, slot)| Entry::decode(place, slot)).collect())
     }
 
-    /// Notes that `entry` was taken and will be answered; it learns its place.
+    /// Records `entry` as pending and sets its `slot`.
     ///
     /// # Errors
-    /// The table is full (`StorageFull`: answer EAGAIN to the caller at once), or it cannot be written.
+    /// The table is full (`StorageFull`: fail the call with EAGAIN at once), or it cannot be written.
     pub fn record(&mut self, entry: &mut Entry) -> io::Result<()> {
         let free = self.taken.iter().position(|id| *id == 0).ok_or(io::ErrorKind::StorageFull)?;
         rustix::io::pwrite(&self.memory, &entry.encode(), (free * SLOT_BYTES) as u64)?;
@@ -114,7 +114,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Notes that the call with this id was answered, or that its caller is gone.
+    /// Removes the call with this id, once it is completed or its caller is gone.
     ///
     /// # Errors
     /// The table cannot be written.
@@ -126,7 +126,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Every call that was taken and not answered, also by a predecessor.
+    /// Every pending call, including a previous daemon's.
     ///
     /// # Errors
     /// The table cannot be read.

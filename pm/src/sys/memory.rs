@@ -1,4 +1,4 @@
-//! The memory of this process.
+//! Tuning of this process's allocator and page tables.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -6,7 +6,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Lets all threads allocate from two heaps, not from one each: what each has freed serves the others. To be called before there are others.
+/// Limits malloc to two arenas instead of one per thread, so that threads reuse each other's freed memory. Call it before
+/// starting threads.
 pub fn share_heaps() {
     #[cfg(target_env = "gnu")]
     // SAFETY: mallopt(3) takes two numbers; there is one thread.
@@ -15,7 +16,8 @@ pub fn share_heaps() {
     }
 }
 
-/// Lets the allocator keep what a stream has freed, for its next pieces. Given back to the kernel each time, every page of a stream costs a fault.
+/// Makes the allocator retain freed stream buffers. If they were returned to the kernel, every page of a stream would cost a
+/// fault.
 pub fn keep_for_streams() {
     static IS_KEPT: AtomicBool = AtomicBool::new(false);
     if IS_KEPT.swap(true, Ordering::Relaxed) {
@@ -30,8 +32,8 @@ pub fn keep_for_streams() {
     }
 }
 
-/// Gives back to the kernel what was freed. The allocator keeps it otherwise, if something lives behind it. Takes a few milliseconds: for those who
-/// have just let go of much.
+/// Returns freed heap memory to the kernel, which the allocator retains while later allocations are live. Takes a few
+/// milliseconds; call it after freeing a lot.
 pub fn give_back() {
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim(3) may be called at any time, from any thread.
@@ -40,11 +42,11 @@ pub fn give_back() {
     }
 }
 
-/// Lets children that are forked from now on have this program's pages as they are here. The kernel gives a child no page tables for what it could read from
-/// the file again, and each part of the program that it comes through then costs it a fault; unless a page of the mapping is the process's own.
+/// Makes future children inherit the page tables of this program's code and constants. fork(2) skips them for a file mapping
+/// without a private page, so the child would fault on each part that it touches.
 ///
 /// # Errors
-/// The kernel lets nobody write there. Nothing has changed then.
+/// The kernel forbids the write. Nothing has changed then.
 pub fn hand_down_program() -> io::Result<()> {
     let code: fn() -> io::Result<()> = hand_down_program;
     let constant: &'static str = "read only";

@@ -1,4 +1,4 @@
-//! Bind mounts, mount(2), as a process makes them that shares nothing with its parent but copies.
+//! Bind mounts made from a forked child.
 #![allow(unsafe_code)]
 
 use std::ffi::CStr;
@@ -10,7 +10,7 @@ pub(super) fn bind(from: &CStr, to: &CStr) -> libc::c_int {
     unsafe { libc::mount(from.as_ptr(), to.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null()) }
 }
 
-/// Has a child bind `from` over `to`. It waits in the kernel until the filesystem that `to` is in is served.
+/// Forks a child that binds `from` over `to`. The child blocks until a daemon serves the filesystem that holds `to`.
 ///
 /// Must be called from a single-threaded process.
 ///
@@ -22,7 +22,7 @@ pub fn bind_once_served(from: &CStr, to: &CStr) -> io::Result<()> {
     }
     // SAFETY: close_range takes numbers: nothing that this copy of the process has is used again.
     unsafe {
-        // One that waits must not keep the filesystem alive by its device.
+        // The blocked child must not keep the filesystem alive by holding its FUSE device.
         libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, 0);
         bind(from, to);
         libc::_exit(0)

@@ -1,5 +1,5 @@
-//! System calls of ours that the view's filter would trap: marked, so that the kernel answers them and nobody waits for a
-//! daemon. `ssi-init` lives under its own filter; every call of its table that it makes goes through here.
+//! System calls marked to bypass the seccomp filter, so that they never wait for a daemon. `ssi-init` runs under its own filter,
+//! and makes every filtered call through this module.
 #![allow(unsafe_code)]
 
 use crate::filter::{NATIVE, NATIVE_PLACE};
@@ -7,16 +7,16 @@ use crate::wire::Limit;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 
-/// How many arguments a marked call has for itself.
+/// The number of arguments that the marker leaves for the call.
 pub const ARGUMENTS: usize = NATIVE_PLACE as usize;
 
-/// The call `number`, marked: what the kernel gave, or an errno (> 0). Async-signal-safe.
+/// Makes a marked system call; returns its result or a positive errno. Async-signal-safe.
 ///
 /// # Safety
-/// The caller upholds what the kernel asks of the arguments of that call.
+/// The arguments must meet the kernel's requirements for that call.
 pub(super) unsafe fn call(number: libc::c_long, arguments: [u64; ARGUMENTS]) -> Result<i64, i32> {
     let [a, b, c, d, e] = arguments;
-    // SAFETY: the arguments are the caller's business; the sixth one is read by the filter only.
+    // SAFETY: the caller guarantees the arguments; only the filter reads the sixth.
     let result = unsafe { libc::syscall(number, a, b, c, d, e, u64::from(NATIVE)) };
     if result < 0 {
         return Err(io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO));
@@ -60,7 +60,7 @@ pub fn limit_core(pid: u32, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// What a process may use of `resource` (`RLIMIT_*`).
+/// The limits of `resource` (`RLIMIT_*`) for a process.
 ///
 /// # Errors
 /// prlimit(2): ESRCH, EPERM.

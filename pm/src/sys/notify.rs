@@ -1,4 +1,4 @@
-//! The listener of a user-notification filter: taking trapped calls and answering them.
+//! The listener of a seccomp user-notification filter: receives trapped calls and responds to them.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -18,7 +18,7 @@ const RESPONSE_CONTINUE: u32 = 1;
 pub struct Notification {
     /// The kernel's id for it.
     pub id: u64,
-    /// The calling thread, in the pid namespace of whoever receives this. 0 if it is not visible there.
+    /// The calling thread's id in the receiver's pid namespace; 0 if it is not visible there.
     pub pid: u32,
     /// System call number.
     pub nr: u32,
@@ -40,14 +40,14 @@ impl Notification {
     }
 }
 
-/// What the caller gets.
+/// The outcome of a trapped call.
 #[derive(Debug)]
 pub enum Response {
     /// The call returns this, 0 or more.
     Value(i64),
     /// The call fails with this errno (> 0).
     Errno(i32),
-    /// The call returns a descriptor of the caller's own, for the same as this one, closed by exec.
+    /// The call returns a close-on-exec duplicate of this descriptor, installed in the caller.
     Descriptor(OwnedFd),
     /// The kernel carries the call out as if it had never been trapped.
     Continue,
@@ -72,8 +72,8 @@ impl AsFd for Listener {
 }
 
 impl Listener {
-    /// Waits for the next trapped call (poll the descriptor first if you cannot wait). `None`: the caller died
-    /// before we could take it; go on.
+    /// Blocks until the next trapped call; poll the descriptor first to avoid that. `None`: the caller died before the call was
+    /// received.
     ///
     /// # Errors
     /// The ioctl failed for another reason: no process with this filter is left, or the descriptor is wrong.
@@ -89,7 +89,7 @@ impl Listener {
         Ok(taken.then(|| Notification::decode(place)))
     }
 
-    /// Answers the call `id`. False if its caller is gone.
+    /// Responds to the call `id`. False if its caller is gone.
     ///
     /// # Errors
     /// The ioctl failed for another reason.
@@ -129,15 +129,15 @@ impl Listener {
         of_caller(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), ID_VALID as _, &raw const id) })
     }
 
-    /// Asks the kernel to hand the processor straight over between caller and listener (Linux 6.6). False: this
-    /// kernel cannot; all else works, slower.
+    /// Enables direct CPU handoff between caller and listener (Linux 6.6). False if the kernel lacks it, which only costs speed.
     pub fn wake_up_synchronously(&self) -> bool {
         // SAFETY: the request takes its argument by value.
         unsafe { libc::ioctl(self.fd.as_raw_fd(), SET_FLAGS as _, SYNC_WAKE_UP) == 0 }
     }
 }
 
-/// Each of the requests may be interrupted while it waits for the filter's lock; given up, it would leave its caller waiting for ever.
+/// Retries on EINTR. Any request may be interrupted while it waits for the filter's lock, and abandoning it would block the
+/// trapped caller for ever.
 fn uninterrupted(mut ioctl: impl FnMut() -> libc::c_int) -> io::Result<libc::c_int> {
     loop {
         match (ioctl(), io::Error::last_os_error()) {
@@ -148,7 +148,7 @@ fn uninterrupted(mut ioctl: impl FnMut() -> libc::c_int) -> io::Result<libc::c_i
     }
 }
 
-/// A request about a call; false if its caller is gone.
+/// Runs an ioctl about one call; false if its caller is gone.
 fn of_caller(ioctl: impl FnMut() -> libc::c_int) -> io::Result<bool> {
     match uninterrupted(ioctl) {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),

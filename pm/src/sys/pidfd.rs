@@ -1,4 +1,4 @@
-//! Waiting for the end of a process.
+//! Awaiting a process's exit through a pidfd.
 #![allow(unsafe_code)]
 
 use std::io;

@@ -1,4 +1,4 @@
-//! ptrace(2), only what a shadow needs. All by pid: a wrong pid is an error of the kernel's, never a hazard.
+//! The ptrace(2) requests that shadows need. A wrong pid yields an error, never undefined behaviour.
 #![allow(unsafe_code)]
 
 use super::native;
@@ -21,12 +21,12 @@ pub struct Origin {
 /// Becomes the tracer of `pid` without stopping it.
 ///
 /// # Errors
-/// ESRCH: no such process; EPERM: somebody traces it already, or we may not.
+/// ESRCH: no such process; EPERM: it is already traced, or permission is denied.
 pub fn seize(pid: u32) -> io::Result<()> {
     native::ptrace(libc::PTRACE_SEIZE as _, pid, 0)
 }
 
-/// Lets the stopped tracee go on, receiving `signal` (0: none).
+/// Resumes the stopped tracee, delivering `signal` (0: none).
 ///
 /// # Errors
 /// ESRCH: it is not stopped, or gone.
@@ -42,7 +42,7 @@ pub fn interrupt(pid: u32) -> io::Result<()> {
     native::ptrace(libc::PTRACE_INTERRUPT as _, pid, 0)
 }
 
-/// Is no longer the tracer of a stopped tracee, which receives `signal` (0: none).
+/// Detaches from a stopped tracee, delivering `signal` (0: none).
 ///
 /// # Errors
 /// ESRCH: it is not stopped, or gone.

@@ -1,4 +1,4 @@
-//! [`Schedule`]: read of a process, and taken on.
+//! Reading and applying a process's scheduling attributes.
 #![allow(unsafe_code)]
 
 use crate::wire::Schedule;
@@ -7,7 +7,7 @@ use crate::wire::Schedule;
 const IOPRIO_WHO_PROCESS: libc::c_int = 1;
 
 impl Schedule {
-    /// That of the process `pid`, as the caller's pid namespace numbers it.
+    /// The attributes of process `pid`, in the caller's pid namespace.
     pub fn of(pid: u32) -> Schedule {
         let mut param = libc::sched_param { sched_priority: 0 };
         let id = pid.cast_signed();
@@ -16,7 +16,7 @@ impl Schedule {
             libc::sched_getparam(id, &raw mut param);
             (libc::sched_getscheduler(id), libc::syscall(libc::SYS_ioprio_get, IOPRIO_WHO_PROCESS, id))
         };
-        // Of one that is gone: as most are.
+        // A process that is gone yields the defaults.
         let number = |answer: i64| u32::try_from(answer).unwrap_or(0);
         Schedule {
             policy: number(policy.into()),
@@ -25,7 +25,7 @@ impl Schedule {
         }
     }
 
-    /// This process takes it on, as far as this node's root may. Async-signal-safe.
+    /// Applies the attributes to this process, as far as this node's root may. Async-signal-safe.
     pub(super) fn take(&self) {
         let param = libc::sched_param { sched_priority: self.priority.cast_signed() };
         // SAFETY: `param` is live; the others take plain numbers.

@@ -1,7 +1,7 @@
-//! The session, the process group and the personality of this process.
+//! This process's session, process group and personality.
 //!
-//! Either of the first can be 0: its leader is outside our pid namespace, as with `unshare --pid --fork`, and has no number here.
-//! That is why they are asked for here and not with rustix, whose `Pid` cannot be 0.
+//! A session or group id is 0 if its leader is outside our pid namespace, as with `unshare --pid --fork`. rustix's `Pid` cannot
+//! be 0, hence these wrappers.
 #![allow(unsafe_code)]
 
 /// Our session id, getsid(2).

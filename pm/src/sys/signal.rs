@@ -1,4 +1,4 @@
-//! Signals of the supervisor itself, and signals it sends for others.
+//! Signal handling of `ssi-init`, and signals sent on behalf of other processes.
 #![allow(unsafe_code)]
 
 use super::native;
@@ -7,11 +7,11 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// `si_code` of what we send, where the sender has not chosen another one of those that the kernel lets carry somebody
-/// else's pid: negative, and not tgkill(2)'s.
+/// The default `si_code` of forwarded signals. The kernel allows a foreign sender pid only with a negative code other than
+/// SI_TKILL.
 const SI_QUEUE: i32 = -1;
 
-/// siginfo_t as rt_sigqueueinfo(2) and its kin take it on 64-bit machines.
+/// siginfo_t as rt_sigqueueinfo(2) and related calls take it on 64-bit machines.
 #[repr(C)]
 struct QueuedSignal {
     number: i32,
@@ -24,8 +24,7 @@ struct QueuedSignal {
     rest: [u64; 12],
 }
 
-/// A descriptor that becomes readable when one of our children or tracees changed, or we are asked to end.
-/// The signals SIGCHLD, SIGTERM, SIGINT and SIGHUP are blocked from then on.
+/// Blocks SIGCHLD, SIGTERM, SIGINT and SIGHUP, and returns a signalfd for them.
 ///
 /// # Errors
 /// signalfd(2) failed: no descriptor free.
@@ -49,7 +48,7 @@ pub fn block_only(signals: u64) {
     change_mask(libc::SIG_SETMASK, signals);
 }
 
-/// Blocks one more signal of this thread, or no longer does. One that was waiting has acted then.
+/// Blocks or unblocks one signal in this thread. A pending one is delivered before this returns.
 pub fn block(signal: i32, blocked: bool) {
     change_mask(if blocked { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK }, bit(signal));
 }
@@ -66,7 +65,7 @@ fn change_mask(how: i32, signals: u64) {
     }
 }
 
-/// Blocks all signals of this thread; gives back which ones were blocked before, for [`block_only`].
+/// Blocks all signals in this thread and returns the previous mask, for `block_only`.
 pub fn block_all() -> u64 {
     // SAFETY: both sets are live, and the second is filled in before anything reads it.
     unsafe {
@@ -80,8 +79,8 @@ pub fn block_all() -> u64 {
 /// Sends a signal to all others in this process's group.
 pub fn signal_others(signal: i32) {
     let before = block_all();
-    // SAFETY: sends a signal to whom we may send one. For us it waits, and setting it to be ignored discards it; no handler is ours, and what was there
-    // before is there again.
+    // SAFETY: kill takes integers. Our own copy stays pending until SIG_IGN discards it; no handler is installed, and the
+    // previous disposition is restored.
     unsafe {
         libc::kill(0, signal);
         let mut ours = std::mem::zeroed::<libc::sigaction>();
@@ -102,15 +101,15 @@ pub fn is_ignored(signal: i32) -> bool {
     }
 }
 
-/// A signal in a set of them.
+/// The bit of `signal` in a signal mask.
 pub const fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
-/// Whether this process was started to ignore SIGPIPE: Rust's runtime does so in any case.
+/// Whether SIGPIPE was ignored at exec, before Rust's runtime ignored it.
 static IGNORES_BROKEN_PIPES: AtomicBool = AtomicBool::new(false);
 
-/// The C library calls it before there is a runtime.
+/// A constructor, which the C library runs before Rust's runtime starts.
 #[used]
 // SAFETY: `.init_array` holds pointers to functions of this kind; this one only asks for a disposition, and stores it.
 #[unsafe(link_section = ".init_array")]
@@ -121,19 +120,19 @@ static BEGINS: extern "C" fn() = {
     look
 };
 
-/// Of a set of ignored signals, as this process has it: those that it was started to ignore.
+/// Reduces this process's mask of ignored signals to those that it inherited.
 pub fn inherited(ignored: u64) -> u64 {
     let own = if IGNORES_BROKEN_PIPES.load(Ordering::Relaxed) { 0 } else { bit(libc::SIGPIPE) };
     ignored & !own
 }
 
-/// This process becomes another program, which is to inherit what it was started with. Async-signal-safe.
+/// Restores the inherited disposition of SIGPIPE before an exec. Async-signal-safe.
 pub fn bequeath() {
     let ignored = inherited(bit(libc::SIGPIPE));
     dispose(bit(libc::SIGPIPE), ignored);
 }
 
-/// What a supervisor ignores: a reader that has gone is an error of write(2) to it, not the end.
+/// `ssi-init` ignores SIGPIPE, so that a closed reader yields EPIPE.
 const IGNORED_BY_SUPERVISOR: u64 = bit(libc::SIGPIPE);
 
 fn dispose(signals: u64, ignored: u64) {
@@ -145,17 +144,17 @@ fn dispose(signals: u64, ignored: u64) {
     }
 }
 
-/// This process begins as a supervisor: whatever started it may have ignored what it liked.
+/// Resets all signal dispositions at the start of `ssi-init`, whose parent may have ignored any.
 pub fn supervise() {
     dispose(u64::MAX, IGNORED_BY_SUPERVISOR);
 }
 
-/// In a child of a supervisor: ignores these signals, bit n-1 for signal n, and no others. Async-signal-safe.
+/// In a child of `ssi-init`: ignores exactly these signals, bit n-1 for signal n. Async-signal-safe.
 pub fn ignore_only(signals: u64) {
     dispose(signals | IGNORED_BY_SUPERVISOR, signals);
 }
 
-/// Ends this process by its default action, whatever it has done with the signal so far. Comes back if that is not to end.
+/// Raises `signal` with its default action. Returns if that action is not to terminate.
 pub fn die_of(signal: i32) {
     block_only(0);
     // SAFETY: sets a predefined disposition, and sends a signal to this thread.
@@ -165,7 +164,7 @@ pub fn die_of(signal: i32) {
     }
 }
 
-/// Has children of this process end without a signal and without leaving a status.
+/// Ignores SIGCHLD, so that children are reaped automatically.
 pub fn ignore_children() {
     // SAFETY: SIG_IGN is a valid disposition and no handler of ours.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
@@ -184,23 +183,23 @@ pub fn next(fd: BorrowedFd<'_>) -> Option<(i32, u32)> {
     Some((number, u32::from_ne_bytes(*record[12..].first_chunk()?)))
 }
 
-/// A signal, and what its receiver is told of it.
+/// A signal and its siginfo fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Told {
     /// Signal number; 0 only checks that the receiver is there.
     pub number: i32,
     /// `si_code`, see [`Signal::code`](crate::wire::Signal::code).
     pub code: i32,
-    /// Who it comes from.
+    /// The sender's pid.
     pub pid: u32,
-    /// Whose that is.
+    /// The sender's uid.
     pub uid: u32,
-    /// What sigqueue(3) sends along.
+    /// The sigqueue(3) payload.
     pub value: u64,
 }
 
 impl Told {
-    /// What the receiver of this one is told.
+    /// The siginfo for a forwarded signal.
     pub fn of(signal: &Signal) -> Told {
         let Signal { code, sender: pid, sender_uid: uid, value, .. } = *signal;
         Told { number: signal.number.cast_signed(), code, pid, uid, value }
@@ -221,7 +220,7 @@ impl Told {
     }
 }
 
-/// Sends it to the process of `pidfd`.
+/// Sends a signal to the process of `pidfd`.
 ///
 /// # Errors
 /// pidfd_send_signal(2): ESRCH, EPERM, EINVAL, or EAGAIN when a real-time signal finds its queue full.
@@ -233,10 +232,10 @@ pub fn send(pidfd: BorrowedFd<'_>, told: Told) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends it to this thread of this process.
+/// Sends a signal to one thread of a process.
 ///
 /// # Errors
-/// rt_tgsigqueueinfo(2), the same: ESRCH also if the thread is none of the process.
+/// As `send`; ESRCH also if the thread does not belong to the process.
 pub fn send_to_thread(process: u32, thread: u32, told: Told) -> io::Result<()> {
     let info = told.info();
     let arguments = [u64::from(process), u64::from(thread), told.number as u64, &raw const info as u64, 0];
@@ -247,8 +246,7 @@ pub fn send_to_thread(process: u32, thread: u32, told: Told) -> io::Result<()> {
 
 const _: () = assert!(size_of::<QueuedSignal>() == size_of::<libc::siginfo_t>());
 
-/// Lets this process run before ordinary ones when both want a processor, without passing that on to what it starts.
-/// Where that is not permitted, it runs like any other.
+/// Gives this process real-time priority, which its children do not inherit. Does nothing where that is not permitted.
 pub fn run_first() {
     let policy = libc::SCHED_RR | libc::SCHED_RESET_ON_FORK;
     let param = libc::sched_param { sched_priority: 1 };
@@ -258,7 +256,7 @@ pub fn run_first() {
     }
 }
 
-/// Takes [`run_first`] back.
+/// Returns to normal scheduling.
 pub fn run_as_others() {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: as above.
@@ -269,6 +267,6 @@ pub fn run_as_others() {
 
 /// Kills the process of `pidfd`; one that is gone is left alone.
 pub fn kill(pidfd: BorrowedFd<'_>) {
-    // It fails only with ESRCH: who may send another signal may send this one.
+    // Only ESRCH is possible: permission for any other signal covers SIGKILL.
     let _ = send(pidfd, Told { number: libc::SIGKILL, code: 0, pid: 1, uid: 0, value: 0 });
 }

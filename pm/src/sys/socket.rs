@@ -1,4 +1,4 @@
-//! What the kernel knows of the other end of a Unix socket and rustix does not tell.
+//! Unix socket options: the peer's groups, which rustix lacks, and the send buffer size.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -35,7 +35,7 @@ pub fn peer_groups(socket: impl AsFd) -> io::Result<Vec<u32>> {
     }
 }
 
-/// Lets a socket that carries streams take a batch of one at once, as far as the machine allows (`net.core.wmem_max`).
+/// Enlarges the send buffer to one stream batch, up to `net.core.wmem_max`.
 pub fn make_room(socket: impl AsFd) {
     let _ = rustix::net::sockopt::set_socket_send_buffer_size(socket, crate::wire::Window::WIDE.batch);
 }

@@ -1,7 +1,7 @@
-//! A Unix stream socket to a process of our own node.
+//! An async Unix stream socket to a local process.
 //!
-//! Every read of the other end makes room in a socket, and the kernel tells that to whoever waits for room. tokio's own sockets always do: then
-//! each message costs its reader a switch to us and back. So we ask for that only from the first time on that the other end was too slow.
+//! Each read by the peer wakes any task registered for writability. tokio's sockets always register, which costs two context
+//! switches per message. This one registers only after a write first finds the buffer full.
 #![allow(unsafe_code)]
 
 use base::FrameReader;
@@ -14,14 +14,14 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// How long to wait for room where nobody can tell that there is some.
+/// The retry delay when writability cannot be polled.
 const AGAIN_AFTER: Duration = Duration::from_millis(2);
 
-/// See the module.
+/// A Unix stream that registers for writability lazily.
 #[derive(Debug)]
 pub struct Stream {
     stream: AsyncFd<UnixStream>,
-    /// The same socket, for who waits for room.
+    /// A duplicate of the socket, registered for writability.
     room: OnceLock<AsyncFd<OwnedFd>>,
 }
 
@@ -37,7 +37,7 @@ impl Stream {
         Ok(Stream { stream, room: OnceLock::new() })
     }
 
-    /// Waits for the next bytes, and gives them to `reader`. Gives back how many they are; 0: the other end is gone.
+    /// Waits for data and feeds it to `reader`. Returns the number of bytes; 0: the peer has closed.
     ///
     /// # Errors
     /// As read(2).
@@ -49,7 +49,7 @@ impl Stream {
             });
             let Ok(read) = read else { continue };
             if !reader.is_full() {
-                // The next byte will be told.
+                // The socket is drained; new data will raise a new event.
                 ready.clear_ready();
             }
             return read;
@@ -74,12 +74,12 @@ impl Stream {
             match again.and_then(|again| watch(again, Interest::WRITABLE)) {
                 // Another task may have been quicker.
                 Ok(room) => drop(self.room.set(room)),
-                // No descriptors are left: whoever has something to say tries again.
+                // Out of descriptors: the writer retries after a delay.
                 Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
             }
         }
         let Some(room) = self.room.get() else { return Ok(()) };
-        // Whoever finds none comes back, and must be told anew.
+        // A writer that still finds the buffer full calls again, and needs a new event.
         room.writable().await?.clear_ready();
         Ok(())
     }

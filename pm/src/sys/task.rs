@@ -1,4 +1,4 @@
-//! The first moments of a task: from clone3 to exec, in the child.
+//! The setup of a task in the child, between clone3 and exec.
 #![allow(unsafe_code)]
 
 mod plan;
@@ -16,8 +16,8 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-/// What the child was doing when it failed. Travels as one byte through the error pipe, with the errno in four more; [`Step::Exec`] without one says
-/// that it is about to.
+/// The step at which the child failed. It is sent through the error pipe as one byte, followed by a four-byte errno. `Exec` with
+/// errno 0 announces that the exec is next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Step {
@@ -29,19 +29,19 @@ pub enum Step {
     LocalView = 3,
     /// Taking the caller's groups.
     Groups = 4,
-    /// Taking the caller's user and group id.
+    /// Setting the user and group ids.
     User = 5,
-    /// Going to the working directory.
+    /// Changing to the working directory.
     Chdir = 6,
-    /// Becoming the program.
+    /// Executing the program.
     Exec = 7,
     /// Entering its control groups.
     Group = 8,
-    /// Mounting what the cluster has over what the node has.
+    /// Mounting the cluster-wide resource files over the node's.
     Resources = 9,
 }
 
-/// Bytes of a [`Step`] and its errno.
+/// The size of an encoded step and its errno.
 pub const TOLD_BYTES: usize = 5;
 
 impl Step {
@@ -71,11 +71,11 @@ const SHELL: &CStr = c"/bin/sh";
 /// Descriptors of the child are first moved up here, out of the way of 0, 1, 2, 3.
 const FD_PARKED_MIN: RawFd = 64;
 
-/// The null-terminated arrays that execve takes, pointing into the recipe.
+/// The null-terminated arrays for execve, pointing into the `ExecParams`.
 struct Vectors {
     argv: Vec<*const c_char>,
     env: Vec<*const c_char>,
-    /// `sh PATH args...`; place 1 is filled in with the candidate.
+    /// `sh PATH args...`; index 1 is set to the candidate path.
     script: Vec<*const c_char>,
 }
 
@@ -92,10 +92,10 @@ impl Vectors {
     }
 }
 
-/// Starts the task that `plan` describes and gives back its pid at once; whether it became the program is told
-/// by the other end of `error_pipe`: [`Step`] and errno, or end of file. `keep_pid` asks for that very pid.
+/// Starts the task that `plan` describes and returns its pid at once. The other end of `error_pipe` yields a step and errno on
+/// failure, or end of file after the exec. `keep_pid` requests a specific pid.
 ///
-/// The plan may be made in the child: what the parent writes to between fork and exec is copied page by page.
+/// The plan may be built in the child, because every page that the parent writes between fork and exec is copied.
 ///
 /// Must be called from a single-threaded process.
 ///
@@ -112,7 +112,7 @@ pub fn start<P: Borrow<Plan>>(
     }
 }
 
-/// This process becomes the task that `plan` describes: it ends if it cannot, which the error pipe tells.
+/// Turns this process into the task that `plan` describes. On failure it reports to the error pipe and exits.
 ///
 /// Must be called from a single-threaded process, all of whose descriptors may be closed.
 pub fn become_task<P: Borrow<Plan>>(error_pipe: &OwnedFd, plan: impl FnOnce() -> io::Result<P>) -> ! {
@@ -142,7 +142,7 @@ fn checked(step: Step, result: libc::c_long) -> Result<RawFd, Failure> {
 
 fn prepare_and_exec(plan: &Plan, error_pipe: RawFd) -> Failure {
     let recipe = &plan.recipe;
-    // Its limits may leave no memory for this later.
+    // Allocate first: the task's resource limits may prevent it later.
     let mut vectors = Vectors::new(recipe);
     let prepared = enter_groups(plan)
         .and_then(|()| take_seat(plan))
@@ -190,8 +190,8 @@ fn place_streams(plan: &Plan, error_pipe: RawFd) -> Result<(), Failure> {
         // never touches again: it runs no destructor.
         checked(Step::Streams, unsafe { libc::dup2(*fd, place) }.into())?;
     }
-    // Closed now, not only by exec: the way there may wait for a filesystem, and no other task's pipe may stay open
-    // for so long.
+    // Close them before exec: the remaining steps may block on a filesystem, and must not hold other tasks' pipes open
+    // meanwhile.
     let close = |first: libc::c_uint, last: libc::c_uint| {
         // SAFETY: close_range takes numbers; the child uses none of these descriptors and runs no destructor of theirs.
         checked(Step::Streams, unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) })
@@ -201,15 +201,15 @@ fn place_streams(plan: &Plan, error_pipe: RawFd) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Without a shell above it, a task without a terminal has a process group of its own in the supervisor's session, so that the
-/// group is not orphaned and SIGTSTP stops it as it would under a shell.
+/// Sets the session and process group. A task without a terminal or a parent shell gets its own group in init's session, so that
+/// the group is not orphaned and SIGTSTP stops it as under a shell.
 fn take_seat(plan: &Plan) -> Result<(), Failure> {
     // SAFETY: all take plain numbers.
     unsafe {
         match &plan.seat {
             Seat::Member { group, terminal } => {
                 checked(Step::Streams, libc::setpgid(0, *group as libc::pid_t).into())?;
-                // It may be gone by now: then there is nothing to take or to leave.
+                // Errors are ignored: the terminal may be gone by now.
                 match terminal {
                     Some(Controlling::Take(terminal)) => {
                         libc::tcsetpgrp(terminal.as_raw_fd(), libc::getpgrp());
@@ -240,7 +240,7 @@ fn enter_groups(plan: &Plan) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What stands over what. `/proc/stat` leads to the real one, so that is covered for both names.
+/// Bind mounts as (source, target). `/proc/stat` is a link to the real file, so the mount covers both paths.
 const RESOURCES: [(&CStr, &CStr); 5] = [
     (c"/proc/.cluster/stat", c"/proc/stat"),
     (c"/proc/.cluster/meminfo", c"/proc/meminfo"),
@@ -269,7 +269,7 @@ fn mount_local_view() -> Result<(), Failure> {
     checked(Step::LocalView, bind(LOCAL_PROC, c"/proc").into()).map(drop)
 }
 
-/// Takes over the caller's limits. One that lies above what this node allows is cut to that.
+/// Applies the client's resource limits, clamped to what this node allows.
 fn set_limits(recipe: &Recipe) {
     for Limit { resource, soft, hard } in &recipe.limits {
         let wanted = libc::rlimit { rlim_cur: *soft, rlim_max: *hard };
@@ -295,8 +295,8 @@ fn take_user(recipe: &Recipe) -> Result<(), Failure> {
     unsafe {
         let set = libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr());
         let denied = checked(Step::Groups, set);
-        // A user namespace of one id forbids setgroups (EPERM) or knows none of the groups (EINVAL). There is
-        // nothing to drop there: everybody in it is the same user.
+        // A single-id user namespace forbids setgroups (EPERM) or maps none of the groups (EINVAL). It has only one user, so
+        // there is nothing to drop.
         if let Err(failure) = denied
             && libc::geteuid() != uid
         {
@@ -309,7 +309,7 @@ fn take_user(recipe: &Recipe) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A user namespace may not know who it really is: then it is only whom it runs as.
+/// Sets the real and effective id. If the user namespace does not map the real one, both become the effective id.
 fn take_ids(call: libc::c_long, real: u32, id: u32) -> Result<(), Failure> {
     // SAFETY: plain numbers.
     unsafe {
@@ -320,7 +320,8 @@ fn take_ids(call: libc::c_long, real: u32, id: u32) -> Result<(), Failure> {
     }
 }
 
-/// Whose directory is closed to him is in one that is, too. In any other he might do what he did not mean.
+/// A client in an inaccessible directory gets an inaccessible one here too. Anywhere else, relative paths could affect the wrong
+/// files.
 fn leave_directory(recipe: &Recipe) -> Result<(), Failure> {
     if strings(&recipe.cwd).next().is_some_and(|directory| !directory.is_empty()) {
         return Ok(());
@@ -344,7 +345,7 @@ fn needed(recipe: &Recipe) -> Option<&CStr> {
     strings(&recipe.needs).next().filter(|needed| !needed.is_empty())
 }
 
-/// Whoever waits for the task need not wait for execve(2).
+/// Checks the required file, so that the start can be reported before execve(2).
 fn find_needed(recipe: &Recipe, error_pipe: RawFd) -> Result<(), Failure> {
     let Some(needed) = needed(recipe) else { return Ok(()) };
     // SAFETY: a live string, and a live struct that is filled in.
@@ -360,13 +361,13 @@ fn find_needed(recipe: &Recipe, error_pipe: RawFd) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Nobody waits to hear that the program could not be executed, but those who read what it would have written.
+/// Reports a failed exec on stderr and exits, because the start has already been reported.
 fn end_alone(program: &CStr, errno: i32) -> ! {
     eprintln!("{}: {}", program.to_string_lossy(), io::Error::from_raw_os_error(errno));
     exit_at_once(if errno == libc::ENOENT { 127 } else { 126 })
 }
 
-/// Tries the candidates as execvp(3) does; comes back only with the errno to tell.
+/// Tries the candidate paths as execvp(3) does; returns only on failure, with the errno.
 fn exec(recipe: &Recipe, vectors: &mut Vectors) -> i32 {
     let mut told = libc::ENOENT;
     // To fail, execve takes several times as long as access.
@@ -376,7 +377,7 @@ fn exec(recipe: &Recipe, vectors: &mut Vectors) -> i32 {
         found || !matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR))
     };
     for candidate in strings(&recipe.candidates).filter(is_there) {
-        // SAFETY: both vectors end with a null pointer and point to strings of the recipe, which is alive.
+        // SAFETY: both vectors end with a null pointer and point to strings in the live `ExecParams`.
         unsafe { libc::execve(candidate.as_ptr(), vectors.argv.as_ptr(), vectors.env.as_ptr()) };
         let mut errno = io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO);
         if errno == libc::ENOEXEC {

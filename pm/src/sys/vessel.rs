@@ -1,10 +1,10 @@
-//! A process puts another one in its own place: memory, registers, everything that it consists of.
+//! Replaces this process's memory and registers with a process image.
 //!
-//! What does it must not be in the way: a list of system calls and the few instructions that make them lie in a *scaffold*, at addresses that neither the
-//! old nor the new process has. The new one takes the scaffold down.
+//! A list of system calls, and the few instructions that run it, are placed in a *trampoline* at addresses that neither the old
+//! nor the new process uses. The new process unmaps it.
 //!
 //! ```text
-//!  unmap all but the kernel's parts -> move these -> map the image's -> receive its content -> protect -> jump to its entry
+//!  unmap all but the kernel's mappings -> move those -> map the image -> receive its contents -> protect -> jump to its entry
 //! ```
 #![allow(unsafe_code)]
 #![cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only x86-64 restores images"))]
@@ -15,13 +15,13 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// One system call of the list: number, six arguments, whether the result matters, and which one is right.
+/// One system call of the list: number, six arguments, whether to check the result, and the expected result.
 type Step = [u64; 9];
 
 const PAGE: u64 = 4_096;
-/// Addresses of a process end here, at the latest.
+/// The upper bound of user addresses.
 const ADDRESSES_END: u64 = 0x7fff_ffff_f000;
-/// Where a scaffold is looked for: between where programs and where libraries are put.
+/// The search for a trampoline address starts between the usual locations of programs and libraries.
 const SCAFFOLD_FIRST: u64 = 0x1000_0000_0000;
 const SCAFFOLD_STEP: u64 = 0x10_0000_0000;
 /// Bytes received by one call.
@@ -29,7 +29,7 @@ const RECEIVED_MAX: u64 = 1 << 30;
 
 /// Takes over a descriptor that this process was started with.
 pub fn place_descriptor(number: RawFd) -> Option<OwnedFd> {
-    // SAFETY: fcntl takes numbers; one that is open and was named to us at the start is owned by nobody else.
+    // SAFETY: fcntl takes integers; an open descriptor that was passed to this program has no other owner.
     unsafe { (libc::fcntl(number, libc::F_GETFD) >= 0).then(|| OwnedFd::from_raw_fd(number)) }
 }
 
@@ -43,7 +43,8 @@ pub fn rename_descriptor(file: OwnedFd, number: u32, flags: u32) -> Result<(), E
         std::mem::forget(file);
         return Ok(());
     }
-    // SAFETY: dup3 takes numbers; the vessel has no descriptors of its own above the standard streams but the channel, which is not asked for.
+    // SAFETY: dup3 takes integers. The restorer's only descriptor above the standard streams is the channel, which is never the
+    // target.
     let done = unsafe { libc::dup3(file.as_raw_fd(), number, flags as i32 & libc::O_CLOEXEC) };
     if done < 0 { Err(last()) } else { Ok(()) }
 }
@@ -52,7 +53,7 @@ fn last() -> Errno {
     Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)
 }
 
-/// The code that the kernel has put into this process: `part` is its mapping here.
+/// The contents of `part`, a kernel-provided code mapping of this process.
 pub fn kernel_code(part: &Mapping) -> Vec<u8> {
     let mut code = vec![0; part.length as usize];
     let memory = File::open("/run/ssi/localproc/self/mem");
@@ -61,7 +62,7 @@ pub fn kernel_code(part: &Mapping) -> Vec<u8> {
     if read.is_ok() { code } else { Vec::new() }
 }
 
-/// Addresses that are free here and in the image.
+/// An address range that is free both here and in the image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scaffold {
     start: u64,
@@ -69,7 +70,7 @@ pub struct Scaffold {
 }
 
 impl Scaffold {
-    /// Room for the list, its code, and the kernel's parts on their way.
+    /// Finds room for the call list, its code, and the kernel's mappings while they are moved.
     pub fn find(image: &[Mapping], own: &[Mapping]) -> Option<Scaffold> {
         let kernel: u64 = own.iter().filter(|part| !part.kernel.is_empty()).map(|part| part.length).sum();
         // No more steps than some for each mapping and run; a gigabyte of addresses costs nothing.
@@ -85,7 +86,7 @@ impl Scaffold {
 
 #[cfg(target_arch = "x86_64")]
 mod code {
-    //! What makes the calls of the list. It uses no stack: there is none.
+    //! The code that runs the call list. It must not use a stack, which is unmapped.
 
     std::arch::global_asm!(
         ".hidden ssi_vessel_code",
@@ -153,7 +154,8 @@ mod code {
     }
 }
 
-/// Becomes `image`, whose content comes from `channel`; comes back with what failed before there was no way back.
+/// Replaces this process with `image`, reading its contents from `channel`. Returns only an error that occurs before the point of
+/// no return.
 #[cfg(target_arch = "x86_64")]
 pub fn replace(
     image: &Image,
@@ -174,8 +176,8 @@ pub fn replace(
     }
     let entry = [image.argument, channel.as_raw_fd() as u64, scaffold.start, scaffold.length, image.entry];
     let place = |at: u64| (scaffold.start + at) as *mut u8;
-    // SAFETY: the scaffold is free (`Scaffold::find`), so the mapping hides nothing and what is copied there fits. From the jump on nothing of this
-    // program runs or is looked at again: no reference of ours outlives it.
+    // SAFETY: the range is free (`Trampoline::find`), so the mapping hides nothing, and the copied data fits. After the jump no
+    // code or data of this program is used again, so no reference outlives it.
     unsafe {
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED_NOREPLACE | libc::MAP_NORESERVE;
         let made = libc::mmap(place(0).cast(), used as usize, memory as i32, flags, -1, 0);
@@ -258,7 +260,7 @@ fn steps(
         }),
     );
     if let Some(program) = program {
-        // For root only; /proc/PID/exe shows the vessel otherwise.
+        // Works only for root; otherwise /proc/PID/exe shows the restorer.
         let exe = [libc::PR_SET_MM as u64, libc::PR_SET_MM_EXE_FILE as u64, program as u64, 0, 0, 0];
         steps.push(may(libc::SYS_prctl, exe));
         steps.push(may(libc::SYS_close, [program as u64, 0, 0, 0, 0, 0]));
@@ -271,7 +273,7 @@ fn steps(
     steps
 }
 
-/// Everything goes but the scaffold and the kernel's parts.
+/// Unmaps everything except the trampoline and the kernel's mappings.
 fn clear(kernel: &[&Mapping], scaffold: Scaffold) -> Vec<Step> {
     let mut kept: Vec<(u64, u64)> =
         kernel.iter().map(|part| (part.start, part.start + part.length)).collect();
@@ -283,7 +285,7 @@ fn clear(kernel: &[&Mapping], scaffold: Scaffold) -> Vec<Step> {
     gaps.map(|(start, end)| must(libc::SYS_munmap, [start, end - start, 0, 0, 0, 0], 0)).collect()
 }
 
-/// By way of the scaffold's end: a part's new place may be another one's old.
+/// Moves them through the end of the trampoline, because one mapping's new address may be another's old one.
 fn move_kernel_parts(kernel: &[&Mapping], wanted: &[Mapping], scaffold: Scaffold) -> Vec<Step> {
     let flags = (libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED) as u64;
     let step =

@@ -1,13 +1,13 @@
-//! wait4(2) of whatever child or tracee changed.
+//! wait4(2) for children and tracees.
 #![allow(unsafe_code)]
 
-/// The status word of one that goes on.
+/// The wait status of a continued process.
 pub const CONTINUED: u32 = 0xffff;
 
 /// One change of one child or tracee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waited {
-    /// Whose.
+    /// The process that changed.
     pub pid: u32,
     /// The status word.
     pub status: u32,
@@ -34,7 +34,7 @@ pub fn next() -> Option<Waited> {
     wait(-1, libc::WNOHANG | libc::WUNTRACED)
 }
 
-/// The next change of any child, its continuing too, without waiting: for one who is nobody's tracer.
+/// The next state change of any child, including continues, without blocking. Not for use by a tracer.
 pub fn child() -> Option<Waited> {
     wait(-1, libc::WNOHANG | libc::WUNTRACED | libc::WCONTINUED)
 }
@@ -44,7 +44,7 @@ pub fn end(pid: u32) -> Option<Waited> {
     wait(libc::pid_t::try_from(pid).ok()?, 0)
 }
 
-/// Whether our stopped child `pid` goes on (or has ended meanwhile), without waiting.
+/// Polls whether the stopped child `pid` has continued or exited.
 pub fn continued(pid: u32) -> Option<Waited> {
     wait(libc::pid_t::try_from(pid).ok()?, libc::WNOHANG | libc::WCONTINUED)
 }

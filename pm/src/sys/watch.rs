@@ -1,7 +1,7 @@
-//! The watch shadow: a child of `ssi-init` with a number of another node, for pidfds. It does nothing at all.
+//! The pidfd proxy: an idle child of `ssi-init` that holds the pid of a remote process, so that local pidfds can refer to it.
 //!
-//! Invariant: it is not dumpable and holds no descriptor, so nobody gets anything out of it; its ids are those of the
-//! process whose number it bears, so the kernel's check of pidfd_send_signal(2) is right.
+//! Invariant: it is not dumpable and holds no descriptor, so it leaks nothing. It has the remote process's uids, so the kernel's
+//! permission check for pidfd_send_signal(2) is correct.
 #![allow(unsafe_code)]
 
 use super::signal;
@@ -10,10 +10,10 @@ use rustix::pipe::PipeFlags;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Who has its ids may stop it before it has said that it has them: then nobody waits longer.
+/// Bounds the wait, because the user can stop the proxy before it signals readiness.
 const READY_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 
-/// A watch shadow that may still have the ids of `ssi-init`.
+/// A pidfd proxy that may still have the uids of `ssi-init`.
 #[derive(Debug)]
 #[must_use = "nobody may signal it yet but root"]
 pub struct Newborn {
@@ -22,21 +22,22 @@ pub struct Newborn {
 }
 
 impl Newborn {
-    /// Its pid, when it has the ids that decide who may signal it.
+    /// Waits until the proxy has changed its uids, and returns its pid.
     pub fn when_ready(self) -> u32 {
         let mut fds = [PollFd::new(&self.ready, PollFlags::IN)];
-        // It is as good as another one if it dies or a signal comes meanwhile.
+        // The proxy's death, or an interruption, needs no special handling.
         let _ = poll(&mut fds, Some(&READY_WITHIN));
         self.pid
     }
 }
 
-/// Starts one with the very number `pid`, which gives itself these ids.
+/// Starts a proxy with exactly this pid, which then assumes these uids.
 ///
 /// Must be called from a single-threaded process.
 ///
 /// # Errors
-/// clone3(2): EEXIST if the pid is taken, EINVAL if it lies beyond pid_max, EAGAIN if there are too many processes; or no descriptors are left.
+/// clone3(2): EEXIST if the pid is taken, EINVAL if it lies beyond pid_max, EAGAIN if there are too many processes; or no
+/// descriptors are left.
 pub fn start(pid: u32, uid: u32, saved_uid: u32) -> io::Result<Newborn> {
     let (ready, unready) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
     let born = super::clone::fork(0, Some(pid))?;

@@ -1,26 +1,26 @@
-//! A call on a process of another node: whose it is, what it asks, and what came of it.
+//! A system call forwarded to another node: its caller, arguments and result.
 //!
-//! Every kind of call is known by a number of ours, never the architecture's, and has one shape: which of its arguments
-//! is the process, which are numbers, which point to memory. Who reads the caller's memory (`notify`) and who makes the
-//! call (`init::deputy`) go by the same shape.
+//! Calls are numbered independently of the architecture. Each has a signature that marks its arguments as target, integer or
+//! buffer. The side that reads the caller's memory (`notify`) and the side that makes the call (`init::credential_helper`) use
+//! the same signature.
 //!
-//! Invariant: what a pointer points to travels in the message, read once; a pointer itself never does.
+//! Invariant: a buffer is read once and sent in the message; a pointer is never sent.
 
-/// The most bytes that an argument points to, either way. More than the kernel takes for any of these calls: a mask of
-/// 8,192 processors is 1,024 bytes, the greatest `sched_attr` is a page.
+/// Largest input or output buffer. It exceeds what the kernel accepts for any of these calls: a mask of 8,192 processors is 1,024
+/// bytes, and the largest `sched_attr` is a page.
 pub const MEMORY_MAX: usize = 4_096;
 
-/// What the first argument of setpriority(2) says for a process group, and for a user.
+/// Values of setpriority(2)'s first argument for a process group and for a user.
 const PRIO_PGRP: i32 = 1;
 pub(crate) const PRIO_USER: i32 = 2;
-/// The same of ioprio_set(2).
+/// The same for ioprio_set(2).
 const IOPRIO_WHO_PGRP: i32 = 2;
 pub(crate) const IOPRIO_WHO_USER: i32 = 3;
 
 /// The credentials that the kernel of the target's node checks the call with.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Caller {
-    /// Its process id in the view; 0 if it lives outside.
+    /// The caller's pid in the node view; 0 if it runs outside.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
     /// Real user id.
@@ -44,12 +44,12 @@ pub struct Caller {
     /// Effective capabilities, bit n for number n of capability(7); none if its user namespace is not the view's.
     #[prost(fixed64, tag = "8")]
     pub capabilities: u64,
-    /// Its session in the view; 0 if that was made outside.
+    /// The caller's session id in the node view; 0 if the session was created outside.
     #[prost(uint32, tag = "9")]
     pub session: u32,
 }
 
-/// What is called. The kernel's manual pages say what each does; getpriority's value is the system call's, 1 to 40.
+/// The forwarded system calls. getpriority returns the raw system call's value, 1 to 40.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 #[allow(missing_docs)]
@@ -73,14 +73,14 @@ pub enum CallKind {
     IoprioSet = 16,
 }
 
-/// What an argument is.
+/// The role of a system call argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Argument {
-    /// The process; or the group where the call's first argument says so.
+    /// The target process, or the group if the first argument selects one.
     Target,
     /// A plain number.
     Number,
-    /// How many bytes the memory of the call has.
+    /// The length of the call's buffer in bytes.
     Length,
     /// Points to memory that the kernel reads.
     In(Span),
@@ -88,19 +88,19 @@ pub enum Argument {
     Out(Span),
 }
 
-/// How much memory an argument points to.
+/// How the size of a buffer argument is determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Span {
-    /// So many bytes.
+    /// A fixed number of bytes.
     Bytes(usize),
-    /// As many as the argument [`Argument::Length`] says. Of what the kernel fills, as many as the call gives back.
+    /// Given by the `Length` argument; for output, by the call's return value.
     Length,
     /// A structure that begins with its own size, an u32.
     Sized,
 }
 
 impl CallKind {
-    /// Every one that is called.
+    /// Every kind except `None`.
     pub const ALL: [CallKind; 16] = [
         CallKind::Getpgid,
         CallKind::Getsid,
@@ -120,7 +120,7 @@ impl CallKind {
         CallKind::IoprioSet,
     ];
 
-    /// The number that this architecture's kernel has for it; -1, which is nobody's, for [`CallKind::None`].
+    /// The system call number on this architecture; -1 for `None`.
     pub const fn number(self) -> libc::c_long {
         match self {
             CallKind::None => -1,
@@ -148,7 +148,7 @@ impl CallKind {
         CallKind::ALL.into_iter().find(|kind| kind.number() == number)
     }
 
-    /// Its arguments.
+    /// The roles of the call's arguments.
     pub const fn shape(self) -> &'static [Argument] {
         use Argument::{In, Length, Number, Out, Target};
         const SCHED_PARAM: Span = Span::Bytes(4);
@@ -171,54 +171,54 @@ impl CallKind {
         }
     }
 
-    /// The place of the process among the arguments.
+    /// The index of the target argument.
     pub fn target_place(self) -> usize {
         self.shape().iter().position(|argument| *argument == Argument::Target).unwrap_or(0)
     }
 }
 
-/// Names a trapped call for as long as it waits: who is asked twice, because a daemon was restarted, carries it out once.
+/// Identifies a blocked trapped call, so that it is executed once even if a restarted daemon sends it again.
 ///
-/// The kernel numbers the calls of one filter one by one, from a number that it chose by chance: the next life of a node
-/// never repeats one of the last.
+/// The kernel numbers a filter's notifications consecutively from a random start, so a node's next incarnation never reuses an id
+/// of the last.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct CallId {
     /// The caller's node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Its place in that node's ledger: no two calls that wait have the same.
+    /// The slot in that node's table of pending calls; unique among blocked calls.
     #[prost(uint32, tag = "2")]
     pub slot: u32,
-    /// The kernel's number of the call.
+    /// The kernel's notification id.
     #[prost(fixed64, tag = "3")]
     pub id: u64,
-    /// Which part of it, if one node is asked for several: the process group.
+    /// The process group, which distinguishes several requests to one node for the same call.
     #[prost(uint32, tag = "4")]
     pub part: u32,
 }
 
-/// The call itself.
+/// A forwarded system call.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Call {
-    /// Its name, see [`CallId`].
+    /// The id for deduplication.
     #[prost(message, optional, tag = "1")]
     pub id: Option<CallId>,
-    /// Who calls.
+    /// The caller's credentials.
     #[prost(message, optional, tag = "2")]
     pub caller: Option<Caller>,
-    /// What.
+    /// A `CallKind`.
     #[prost(enumeration = "CallKind", tag = "3")]
     pub kind: i32,
     /// The arguments in their order. In place of a pointer: 0 for null, else [`Call::POINTER`].
     #[prost(fixed64, repeated, tag = "4")]
     pub arguments: Vec<u64>,
-    /// What the argument [`Argument::In`] points to. Missing where that is null or nothing could be read.
+    /// The input buffer. Absent if the pointer is null or unreadable.
     #[prost(bytes = "vec", optional, tag = "5")]
     pub input: Option<Vec<u8>>,
 }
 
 impl Call {
-    /// Names another process or group in place of its own.
+    /// Replaces the target process or group.
     pub fn aim(&mut self, target: u32) {
         let place = self.kind().target_place();
         if let Some(word) = self.arguments.get_mut(place) {
@@ -226,11 +226,11 @@ impl Call {
         }
     }
 
-    /// Stands for a pointer. Where nothing was read it reaches the kernel, which finds nothing there: EFAULT, when it is
-    /// that call's turn to say so.
+    /// Stands for a non-null pointer. If no buffer was read, the kernel receives this value and returns EFAULT at the point where
+    /// it natively would.
     pub const POINTER: u64 = 1;
 
-    /// The user whose processes it names; 0 is the caller's own real one.
+    /// The uid, if the call targets a user's processes; 0 is the caller's real uid.
     pub fn user(&self) -> Option<u32> {
         let names_a_user = match self.kind() {
             CallKind::Getpriority | CallKind::Setpriority => self.int(0) == PRIO_USER,
@@ -244,8 +244,8 @@ impl Call {
         self.arguments.get(place).map_or(0, |word| *word as u32 as i32)
     }
 
-    /// The process, or (negative) the group, as kill(2) would name it; 0 is the caller's own group, or no sense at all.
-    /// For a user -1: his processes may be anywhere.
+    /// The target in kill(2)'s notation: a pid, or a negated group; 0 is the caller's group, or invalid. -1 for a user, whose
+    /// processes may be on any node.
     pub fn target(&self) -> i32 {
         let kind = self.kind();
         let target = self.int(kind.target_place());
@@ -258,22 +258,22 @@ impl Call {
     }
 }
 
-/// What came of it.
+/// The result of a forwarded call.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Called {
     /// 0, or the errno that it failed with.
     #[prost(uint32, tag = "1")]
     pub errno: u32,
-    /// What it gave, if it did not fail.
+    /// The return value on success.
     #[prost(sint64, tag = "2")]
     pub value: i64,
-    /// What the kernel filled the argument [`Argument::Out`] with.
+    /// The contents of the output buffer.
     #[prost(bytes = "vec", tag = "3")]
     pub output: Vec<u8>,
 }
 
 impl Called {
-    /// A call that failed.
+    /// A failure with this errno.
     pub fn failed(errno: u32) -> Called {
         Called { errno, ..Called::default() }
     }

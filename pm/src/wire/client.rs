@@ -1,21 +1,21 @@
-//! A client and the `ssid` of its node: frames on the admin socket, after the service hello `tasks`.
+//! The protocol between a client and its node's `ssid`: frames on the admin socket, after the service hello `tasks`.
 //!
-//! The client chooses a random session number and names its tasks by index. When the connection breaks it connects
-//! again, says the same session, and tells how much it has ([`Request::Acknowledge`]); `ssid` sends the rest again.
-//! A session whose client stays away longer than the grace time has its tasks killed: no orphan is left.
+//! The client chooses a random session id and identifies its tasks by index. If the connection breaks, it reconnects with the
+//! same id and acknowledges what it has received; `ssid` resends the rest. A session that stays disconnected beyond the grace
+//! period has its tasks killed, so no orphan remains.
 
 use super::{Change, Failed, Mark, Piece, Started, TaskSpec, WindowSize};
 
 /// How long a session outlives its connection, milliseconds.
 pub const GRACE_MS: u64 = 5_000;
 
-/// First on the connection.
+/// The first message on a connection.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hello {
-    /// The session's number: random, not 0.
+    /// The session id: random and non-zero.
     #[prost(fixed64, tag = "1")]
     pub session: u64,
-    /// The session existed before (the client connects again). If `ssid` was restarted it learns it from this.
+    /// The client is reconnecting. This is how a restarted `ssid` learns of the session.
     #[prost(bool, tag = "2")]
     pub again: bool,
 }
@@ -23,15 +23,15 @@ pub struct Hello {
 /// Start one task on one node.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Spawn {
-    /// Where.
+    /// The node to run on.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// What.
+    /// The task to start.
     #[prost(message, optional, tag = "2")]
     pub spec: Option<TaskSpec>,
 }
 
-/// Connected again: where this task is, for an `ssid` that has forgotten.
+/// After a reconnect: the state of one task, for an `ssid` that has restarted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Resume {
     /// The node that the task was started on.
@@ -48,27 +48,27 @@ pub struct Resume {
     pub shadow: bool,
 }
 
-/// From the client.
+/// A message from the client.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ToDaemon {
     /// The task's index.
     #[prost(uint32, tag = "1")]
     pub index: u32,
-    /// What is asked.
+    /// The request.
     #[prost(oneof = "Request", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub request: Option<Request>,
 }
 
-/// What a client asks.
+/// A client's requests.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Request {
-    /// First.
+    /// The first message.
     #[prost(message, tag = "2")]
     Hello(Hello),
-    /// Start this task. Spawns that are sent together travel together, one message a node.
+    /// Start this task. Spawns sent together are batched into one message per node.
     #[prost(message, tag = "3")]
     Spawn(Box<Spawn>),
-    /// Input.
+    /// Data for an input stream.
     #[prost(message, tag = "4")]
     Input(Piece),
     /// Output received and written.
@@ -80,44 +80,44 @@ pub enum Request {
     /// The terminal's new size.
     #[prost(message, tag = "7")]
     Resize(WindowSize),
-    /// After connecting again.
+    /// Restores a task's state after a reconnect.
     #[prost(message, tag = "8")]
     Resume(Resume),
-    /// The end of the task was received; forget it.
+    /// The client has received the task's exit status; drop its record.
     #[prost(message, tag = "9")]
     Forget(()),
 }
 
-/// To the client.
+/// A message to the client.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ToClient {
     /// The task's index.
     #[prost(uint32, tag = "1")]
     pub index: u32,
-    /// What is told.
+    /// The event.
     #[prost(oneof = "Event", tags = "2, 3, 4, 5, 6, 7")]
     pub event: Option<Event>,
 }
 
-/// What a client is told.
+/// The events that a client receives.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Event {
-    /// It runs.
+    /// The task is running.
     #[prost(message, tag = "2")]
     Started(Started),
-    /// It could not be started.
+    /// The task could not be started.
     #[prost(message, tag = "3")]
     Failed(Failed),
-    /// Output.
+    /// Data from an output stream.
     #[prost(message, tag = "4")]
     Output(Piece),
     /// Input accepted up to here.
     #[prost(message, tag = "5")]
     Accepted(Mark),
-    /// It stopped, went on or ended.
+    /// The task stopped, continued or exited.
     #[prost(message, tag = "6")]
     Changed(Change),
-    /// Its node is DOWN: it has ended for everybody else, its status is not known.
+    /// The task's node is DOWN. The task counts as ended, with unknown status.
     #[prost(message, tag = "7")]
     Lost(Failed),
 }

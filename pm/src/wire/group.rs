@@ -1,23 +1,23 @@
-//! Process groups whose members run on several nodes: who finds them asks each node for its part.
+//! Queries for the members of a process group that spans nodes. Each node reports its part.
 
-/// Which processes of the receiver's node are of this group?
+/// Requests the receiver's members of a process group.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Group {
-    /// Its number; 0: one that means something on another node only.
+    /// The group id; 0: a group that is local to another node.
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// Processes there whose shadows, elsewhere, are of the group: the groups that they are in there count as well.
+    /// Tasks on the receiver whose shadows are in the group. Their groups on the receiver count too.
     #[prost(uint32, repeated, tag = "2")]
     pub tasks: Vec<u32>,
 }
 
-/// The answer.
+/// The reply to a `GroupQuery`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Members {
-    /// The groups of the node that count.
+    /// The receiver's process groups that match.
     #[prost(uint32, repeated, tag = "1")]
     pub groups: Vec<u32>,
-    /// Whose shadows are in these groups, and run elsewhere.
+    /// Remote tasks whose shadows are in these groups.
     #[prost(message, repeated, tag = "2")]
     pub elsewhere: Vec<Member>,
 }

@@ -1,9 +1,9 @@
-//! The image of a process on its way to another node: on the task's channel, as one frame's length and bytes, followed by the
-//! content of all runs in their order. The answer is an errno (4 bytes, little-endian): 0 from the copy itself, as soon as it runs.
+//! The process image that `rfork` sends on a task's channel: a length-prefixed description, then the contents of all page runs in
+//! order. The reply is an errno (4 bytes, little-endian); the copy itself sends 0 once it runs.
 //!
-//! Invariant: addresses are those of the process; the receiver believes none of them before it has looked at all.
+//! Invariant: addresses are those of the sending process; the receiver trusts none before it has examined all.
 
-/// Bytes of a description; a process has at most 65,530 mappings.
+/// Largest encoded description; a process has at most 65,530 mappings.
 pub const DESCRIPTION_BYTES_MAX: usize = 32 << 20;
 
 /// A part of the address space.
@@ -18,21 +18,21 @@ pub struct Mapping {
     /// As mmap(2) takes it.
     #[prost(uint32, tag = "3")]
     pub protection: u32,
-    /// It is the stack: it grows.
+    /// True for the stack, which grows down.
     #[prost(bool, tag = "4")]
     pub grows: bool,
-    /// Not empty: the kernel's own (`[vdso]`, `[vvar]`, ...), which the receiver has too and moves there.
+    /// The name of a kernel mapping (`[vdso]`, `[vvar]`, ...), else empty. The receiver moves its own to this address.
     #[prost(string, tag = "5")]
     pub kernel: String,
 }
 
-/// Addresses that have content.
+/// An address range whose contents are sent.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Run {
-    /// The first.
+    /// The first address.
     #[prost(uint64, tag = "1")]
     pub start: u64,
-    /// How many.
+    /// The length in bytes.
     #[prost(uint64, tag = "2")]
     pub length: u64,
 }
@@ -43,10 +43,10 @@ pub struct OpenFile {
     /// Its descriptor.
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// As open(2) takes them.
+    /// Flags as for open(2).
     #[prost(uint32, tag = "2")]
     pub flags: u32,
-    /// Where it is read and written next.
+    /// The file offset.
     #[prost(uint64, tag = "3")]
     pub offset: u64,
     /// Its path.
@@ -54,28 +54,28 @@ pub struct OpenFile {
     pub path: Vec<u8>,
 }
 
-/// A process.
+/// The description of a process image.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Image {
-    /// Its parts, by address, without overlaps.
+    /// The mappings, sorted by address and disjoint.
     #[prost(message, repeated, tag = "1")]
     pub mappings: Vec<Mapping>,
-    /// What follows on the channel.
+    /// The ranges whose contents follow on the channel.
     #[prost(message, repeated, tag = "2")]
     pub runs: Vec<Run>,
-    /// Where it goes on.
+    /// The address at which the copy resumes.
     #[prost(uint64, tag = "3")]
     pub entry: u64,
-    /// What it is told there first.
+    /// The first argument of the entry point.
     #[prost(uint64, tag = "4")]
     pub argument: u64,
     /// Its thread pointer.
     #[prost(uint64, tag = "5")]
     pub thread: u64,
-    /// The code that the kernel gives to every process: the copy has addresses in it.
+    /// The vDSO's contents; the copy holds addresses into it.
     #[prost(bytes = "vec", tag = "6")]
     pub vdso: Vec<u8>,
-    /// What its processor can do: libraries have chosen their code by that.
+    /// The processor's feature flags, by which libraries have selected their code.
     #[prost(string, tag = "7")]
     pub processor: String,
     /// Open files of the shared filesystem.

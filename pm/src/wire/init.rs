@@ -1,33 +1,33 @@
-//! `ssid` and the node's `ssi-init`: frames (`base::codec`) on a Unix stream socket.
+//! The protocol between `ssid` and the node's `ssi-init`: frames (`base::codec`) on a Unix stream socket.
 //!
-//! A daemon connects and says [`Hello`]; `ssi-init` answers [`Welcome`] with the descriptors that outlive daemons
-//! attached (SCM_RIGHTS, on the first byte of that frame), in this order:
+//! A daemon connects and sends `Hello`. `ssi-init` replies `Welcome` and attaches the descriptors that outlive daemons
+//! (SCM_RIGHTS, on the first byte of that frame), in this order:
 //!
-//! - control: user-notification listener, /dev/fuse of /proc, procfs root directory (O_PATH), in-flight ledger (memfd);
+//! - control: user-notification listener, /dev/fuse of /proc, procfs root directory (O_PATH), table of pending calls (memfd);
 //! - data: /dev/fuse of /ssi;
-//! - behind these, where both ends speak [`JOURNAL_VERSION`]: the journal of that mount (memfd).
+//! - then, if both ends support `JOURNAL_VERSION`: the journal of that mount (memfd).
 //!
-//! To a control daemon it then tells every task it still has ([`TaskState`]) and sends all unacknowledged output again.
-//! A new control connection replaces the old one. `ssi-init` believes its daemons; the socket is mode 0600.
+//! It then sends a control daemon the `TaskState` of every task and all unacknowledged output. A new control connection replaces
+//! the old one. `ssi-init` trusts its daemons; the socket is mode 0600.
 
 use super::call::{Call, Called};
 use super::kin::{KinNews, KinOrder, Parting};
 use super::{Change, Failed, Mark, Piece, Signal, Started, TaskId, TaskSpec, WindowSize};
 
-/// The version of this conversation; a filter and its listener may outlive an upgrade, so both ends say theirs. Since 3 `ssi-init` leaves
-/// out what it does not know, and understands [`Request::Lease`].
+/// The protocol version. Both ends send theirs, because a filter and its listener may outlive an upgrade. Since version 3,
+/// `ssi-init` ignores unknown requests and supports `Request::Lease`.
 pub const VERSION: u32 = 4;
-/// The oldest `ssi-init` that a daemon can work with. A newer one than itself it can always.
+/// The oldest `ssi-init` that a daemon can work with. Any newer one works.
 pub const VERSION_OLDEST: u32 = 2;
 /// From this version on `ssi-init` understands [`Request::Lease`].
 pub const LEASE_VERSION: u32 = 3;
 /// From this version on a mount comes with its journal ([`fuse::Config::journal`]).
 pub const JOURNAL_VERSION: u32 = 4;
 
-/// Which daemon speaks.
+/// A daemon's first message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hello {
-    /// [`VERSION`] of the speaker.
+    /// The daemon's protocol version.
     #[prost(uint32, tag = "1")]
     pub version: u32,
     /// True: `ssid --data`.
@@ -35,37 +35,37 @@ pub struct Hello {
     pub data: bool,
 }
 
-/// The answer to [`Hello`].
+/// The reply to `Hello`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Welcome {
     /// [`VERSION`] of `ssi-init`.
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// How many descriptors ride along.
+    /// The number of attached descriptors.
     #[prost(uint32, tag = "2")]
     pub descriptors: u32,
-    /// This life of the node.
+    /// The node's incarnation.
     #[prost(uint64, tag = "3")]
     pub incarnation: u64,
-    /// The FUSE protocol minor version and flags agreed at INIT are kept by the daemon in this opaque blob
-    /// (empty: INIT has not happened yet). See [`Request::FuseState`].
+    /// An opaque blob in which the daemon saves the FUSE minor version and flags negotiated at INIT; empty before INIT. See
+    /// `Request::FuseState`.
     #[prost(bytes = "vec", tag = "4")]
     pub fuse_state: Vec<u8>,
 }
 
-/// A task as `ssi-init` has it, told to a new control daemon.
+/// A task's state in `ssi-init`, sent to a new control daemon.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TaskState {
     /// Its process.
     #[prost(message, optional, tag = "1")]
     pub started: Option<Started>,
-    /// The last change, if any (an end that was not forgotten yet, a stop).
+    /// The last status change, if any: a stop, or an exit that is not yet acknowledged.
     #[prost(message, optional, tag = "2")]
     pub change: Option<Change>,
     /// Input accepted so far, per stream.
     #[prost(message, repeated, tag = "3")]
     pub accepted: Vec<Mark>,
-    /// Its home is gone for good: nobody asks for it.
+    /// The task has lost its home node for good and has no client.
     #[prost(bool, tag = "4")]
     pub orphan: bool,
 }
@@ -76,10 +76,10 @@ pub struct Shadow {
     /// The pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// What the task did, for the shadow to mirror: a stop, a continue, an end.
+    /// The task's stop, continue or exit, for the shadow to mirror.
     #[prost(message, optional, tag = "2")]
     pub change: Option<Change>,
-    /// True: there is no task (it could not be started, or its node is DOWN): let the process go on as an ordinary one.
+    /// The task could not be started, or its node is DOWN: let the shadow continue as an ordinary process.
     #[prost(bool, tag = "3")]
     pub release: bool,
     /// Where the task runs: kept for the next control daemon.
@@ -87,19 +87,19 @@ pub struct Shadow {
     pub node: u32,
 }
 
-/// Where the supervisor sends its heartbeats.
+/// The heartbeat configuration of `ssi-init`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Heartbeat {
     /// `ip:port` of every node that watches this one.
     #[prost(string, repeated, tag = "1")]
     pub watchers: Vec<String>,
-    /// Milliseconds between two to the same watcher.
+    /// Milliseconds between two heartbeats to one observer.
     #[prost(uint32, tag = "2")]
     pub interval_ms: u32,
-    /// The watchers are served one after the other, evenly spread over the interval; else all at once.
+    /// Spread the observers' heartbeats evenly over the interval instead of sending all at once.
     #[prost(bool, tag = "4")]
     pub by_turns: bool,
-    /// Bytes of one heartbeat except its sequence number and tag, see `membership::heartbeat`.
+    /// The node id to put in each heartbeat; see `membership::heartbeat`.
     #[prost(uint32, tag = "3")]
     pub node: u32,
 }
@@ -107,13 +107,13 @@ pub struct Heartbeat {
 /// From a daemon to `ssi-init`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ToInit {
-    /// Which task it is about, where it is about one.
+    /// The task concerned, if any.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
-    /// Returned with the answer, for requests that have one (`Signal`, `Call`).
+    /// Echoed in the reply, for requests that have one (`Signal`, `Call`).
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
-    /// What is asked.
+    /// The request.
     #[prost(
         oneof = "Request",
         tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 23, 24, 25, 120"
@@ -121,19 +121,19 @@ pub struct ToInit {
     pub request: Option<Request>,
 }
 
-/// What a daemon asks of `ssi-init`.
+/// A daemon's requests to `ssi-init`.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Request {
     /// First on every connection.
     #[prost(message, tag = "3")]
     Hello(Hello),
-    /// Start `task`. A repeated one answers with what is known of it.
+    /// Start `task`. A repeated request returns the task's current state.
     #[prost(message, boxed, tag = "4")]
     Spawn(Box<TaskSpec>),
-    /// Deliver a signal; answered with [`Report::Errno`].
+    /// Deliver a signal; the reply is `Report::Errno`.
     #[prost(message, tag = "5")]
     Signal(Signal),
-    /// Input for the task; what lies below the accepted mark is dropped. Now and then answered with [`Report::Accepted`].
+    /// Input for the task; bytes below the accepted offset are dropped. Acknowledged periodically by `Report::Accepted`.
     #[prost(message, tag = "6")]
     Input(Piece),
     /// The client has this much output; it need not be kept.
@@ -142,44 +142,45 @@ pub enum Request {
     /// The pty's new size.
     #[prost(message, tag = "8")]
     Resize(WindowSize),
-    /// The end of the task was received by its client, or nobody wants it: drop its record. Kills it if it still runs.
+    /// Drop the task's record, because its client has the exit status or is gone. Kills the task if it still runs.
     #[prost(message, tag = "9")]
     Forget(()),
-    /// Send all unacknowledged output of the task again, from this mark.
+    /// Resend the task's unacknowledged output from this offset.
     #[prost(message, tag = "10")]
     Rewind(Mark),
     /// Seize the process `pid` as the shadow of `task` (no `change`), or let it mirror `change`.
     #[prost(message, tag = "11")]
     Shadow(Shadow),
-    /// Heartbeats: where and how often, from now on.
+    /// Sets the heartbeat targets and interval.
     #[prost(message, tag = "12")]
     Heartbeat(Heartbeat),
-    /// Keep this for the daemon's next life: what was agreed with the kernel on its FUSE descriptor.
+    /// Saves the negotiated FUSE state for the next daemon.
     #[prost(bytes = "vec", tag = "13")]
     FuseState(Vec<u8>),
-    /// End every process of the view, then yourself.
+    /// Kill every process in the node view, then exit.
     #[prost(message, tag = "14")]
     Shutdown(()),
     /// Sign heartbeats with this cluster key (32 bytes) from now on.
     #[prost(bytes = "vec", tag = "15")]
     Key(Vec<u8>),
-    /// Make this call as its caller would; answered with [`Report::Called`].
+    /// Make this system call with its caller's credentials; the reply is `Report::Called`.
     #[prost(message, tag = "16")]
     Call(Call),
-    /// About kin shadows and pidfds; some are answered with [`Report::Kin`], or [`Report::Errno`].
+    /// An operation on placeholders or pidfds; some get `Report::Kin` or `Report::Errno` as a reply.
     #[prost(message, tag = "17")]
     Kin(KinOrder),
-    /// New processes get their pids from these from now on; answered with [`Report::Pids`].
+    /// Allocate new pids from this range; the reply is `Report::Pids`.
     #[prost(message, tag = "23")]
     Pids(Pids),
-    /// The home of the task is gone for good. If it has detached itself it lives on without streams, else it is killed; its end is told.
-    /// Or its shadow was killed: if it survives that it lives on in the same way, and is told anew ([`Report::Task`]).
+    /// The task has lost its home for good. A detached task continues without streams; any other is killed, and its exit
+    /// reported. Also sent when the shadow was killed: a task that survives that continues likewise, and is reported again
+    /// (`Report::Task`).
     #[prost(message, tag = "24")]
     Orphan(Parting),
-    /// The node has its lease until then: CLOCK_BOOTTIME, nanoseconds. The last word counts.
+    /// The node's lease expiry: CLOCK_BOOTTIME in nanoseconds. The latest message wins.
     #[prost(uint64, tag = "25")]
     Lease(u64),
-    /// A step of a migration, encoded; answered with [`Report::Migration`].
+    /// An encoded migration step; the reply is `Report::Migration`.
     #[prost(bytes = "bytes", tag = "120")]
     Migration(bytes::Bytes),
 }
@@ -187,10 +188,10 @@ pub enum Request {
 /// Consecutive pids: the node's home region, or a spare block.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Pids {
-    /// The first.
+    /// The first pid.
     #[prost(uint32, tag = "1")]
     pub first: u32,
-    /// The one behind the last.
+    /// One past the last pid.
     #[prost(uint32, tag = "2")]
     pub end: u32,
 }
@@ -198,21 +199,21 @@ pub struct Pids {
 /// From `ssi-init` to a daemon.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FromInit {
-    /// Which task it is about, where it is about one.
+    /// The task concerned, if any.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
-    /// The `request_id` that this answers; 0 if it answers none.
+    /// The `request_id` that this replies to, or 0.
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
-    /// What is told.
+    /// The report.
     #[prost(oneof = "Report", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18, 120, 121")]
     pub report: Option<Report>,
 }
 
-/// What `ssi-init` tells.
+/// Replies and events from `ssi-init`.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Report {
-    /// The answer to Hello.
+    /// The reply to `Hello`.
     #[prost(message, tag = "3")]
     Welcome(Welcome),
     /// A task that was already here when the daemon connected.
@@ -230,31 +231,31 @@ pub enum Report {
     /// Input accepted up to here.
     #[prost(message, tag = "8")]
     Accepted(Mark),
-    /// The task stopped, went on or ended. An end is told again to each new daemon until it is forgotten.
-    /// Output that was in the pipes when the process ended still follows; `Output.end` closes each stream.
+    /// The task stopped, continued or exited. An exit is resent to each new daemon until `Forget`. Output still in the pipes
+    /// follows it; `Output.end` closes each stream.
     #[prost(message, tag = "9")]
     Changed(Change),
-    /// The answer to Signal, or to another request that failed: 0 or an errno.
+    /// The reply to `Signal`, or to another request that failed: 0 or an errno.
     #[prost(uint32, tag = "10")]
     Errno(u32),
-    /// What the shadow of `task` was sent, a piece of stream [`super::SIGNALS`]: it is for the task where it runs. Acknowledged
-    /// when that has accepted it. A new daemon is told again once it has asked for the shadow.
+    /// Signals that the shadow of `task` received, as a chunk of the `SIGNALS` stream, to be forwarded to the task. Acknowledged
+    /// once the runner accepts them. Resent to a new daemon after it has requested the shadow.
     #[prost(message, tag = "11")]
     ShadowSignals(Piece),
     /// The shadow of `task` is gone (killed by SIGKILL, or it ended): `wait_status` of the shadow.
     #[prost(uint32, tag = "12")]
     ShadowGone(u32),
-    /// The answer to Call.
+    /// The reply to `Call`.
     #[prost(message, tag = "13")]
     Called(Called),
-    /// Of kin shadows and pidfds.
+    /// An event about placeholders or pidfds.
     #[prost(message, tag = "14")]
     Kin(KinNews),
-    /// New processes get their pids from these: told to a new control daemon, after [`Request::Pids`], and each time when they were gone
-    /// through once. Whether they are short then, the daemon finds out.
+    /// The range from which pids are allocated. Sent to a new control daemon, after `Request::Pids`, and whenever the range wraps
+    /// around; the daemon then checks whether pids are running low.
     #[prost(message, tag = "17")]
     Pids(Pids),
-    /// To a new control daemon: the shadow of `task` that is here, and where that runs.
+    /// To a new control daemon: the local shadow of `task`, and the task's node.
     #[prost(message, tag = "18")]
     Shadow(Shadow),
     /// The encoded reply to a step of a migration; to a new daemon, a migration that its predecessor left unfinished.

@@ -1,29 +1,28 @@
-//! Kin shadows: processes of a node that bear the number of one that lives elsewhere, and the pidfds that `ssi-init` opens
-//! for its control daemon.
+//! Messages about placeholders and pidfd proxies, which are local processes that hold the pid of a remote one, and about the
+//! pidfds that `ssi-init` opens for its control daemon.
 //!
-//! A pidfd of `ssi-init` is told by its number there: the daemon takes a copy with pidfd_getfd(2).
+//! A pidfd is identified by its descriptor number in `ssi-init`; the daemon copies it with pidfd_getfd(2).
 
 use super::Signal;
 
-/// A process elsewhere, as the one that bears its number here has to know it.
+/// The identity of a remote process, as its local proxy needs it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Kin {
     /// Its pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Its start time, see [`Signal::start_time`].
+    /// Its start time; see `Signal::start_time`.
     #[prost(uint64, tag = "2")]
     pub start_time: u64,
-    /// Its real user id: who may signal it, may signal the shadow.
+    /// Its real user id. The proxy takes it, so that the same users may signal both.
     #[prost(uint32, tag = "3")]
     pub uid: u32,
-    /// Its saved user id, for the same.
+    /// Its saved user id, for the same reason.
     #[prost(uint32, tag = "4")]
     pub saved_uid: u32,
 }
 
-/// Where a process stands among others, by the numbers of its home node. A task that keeps its pid gets the same place
-/// where it runs.
+/// A process's parent, group and session, by their ids on its home node. A task that keeps its pid gets the same on its runner.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Family {
     /// Its parent; 1: an orphan.
@@ -43,137 +42,138 @@ pub struct Family {
     pub foreground: bool,
 }
 
-/// A shadow asks its kernel for this signal when its parent ends. Whoever does not expect it does not notice it.
+/// A shadow's parent-death signal. Its default action is to be ignored.
 pub const PARENT_DEATH: i32 = libc::SIGURG;
-/// By this `ssi-init` has a shadow stop, with the signal that has stopped the task. A shadow blocks it until its terminal is as it was before: not every
-/// shell sets that back itself.
+/// `ssi-init` sends this to make a shadow stop with the signal that stopped the task. The shadow blocks it until it has restored
+/// the terminal modes, because not every shell does so.
 pub const STOP: i32 = libc::SIGCHLD;
 
-/// True for the signals that stop who does not catch them.
+/// True for signals whose default action is to stop the process.
 pub fn stops(signal: i32) -> bool {
     matches!(signal, libc::SIGSTOP | libc::SIGTSTP) || wants_terminal(signal)
 }
 
-/// True for the signals that stop who reads or writes a terminal which others have.
+/// True for the signals that stop a background process when it uses the terminal.
 pub fn wants_terminal(signal: i32) -> bool {
     matches!(signal, libc::SIGTTIN | libc::SIGTTOU)
 }
 
-/// A process that stands for a command with our terminal blocks this signal, which nobody sends it, while the last key was the one that stops the
-/// foreground.
+/// A shadow that relays the terminal blocks this signal, which is never sent to it, as a flag that the last key was the suspend
+/// key.
 pub const KEY_PRESSED: i32 = libc::SIGPWR;
 
-/// Why nobody asks for a task any more.
+/// Why a task has lost its client.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Parting {
-    /// Somebody has killed its shadow. That is meant for the task alone, and if the shadow's owner may not kill it, it lives on.
+    /// The shadow was killed. The kill applies to the task alone, which survives if the shadow's owner may not kill it.
     #[prost(bool, tag = "1")]
     pub killed: bool,
 }
 
-/// What a daemon wants of `ssi-init`.
+/// A daemon's request about placeholders or pidfds.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KinOrder {
-    /// What.
+    /// The operation.
     #[prost(oneof = "Errand", tags = "1, 2, 3, 4, 5, 6")]
     pub errand: Option<Errand>,
 }
 
-/// The orders.
+/// Operations on placeholders and pidfds.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Errand {
-    /// Make the watch shadow of this process, or find it: answered with the number of its pidfd.
+    /// Create or find the pidfd proxy of this process; the reply is the descriptor number of its pidfd.
     #[prost(message, tag = "1")]
     Watch(Kin),
-    /// End the watch shadow with this pid.
+    /// Terminate the pidfd proxy with this pid.
     #[prost(uint32, tag = "2")]
     Release(u32),
-    /// Open a pidfd of this process of the view: answered with its number.
+    /// Open a pidfd of this local process; the reply is its descriptor number.
     #[prost(uint32, tag = "3")]
     Hold(u32),
     /// Close the pidfd with this number.
     #[prost(uint32, tag = "4")]
     Drop(u32),
-    /// These numbers of this node are not to be given out, and no others are kept for this reason. No answer.
+    /// Reserve these pids of this node, replacing the previous set. No reply.
     #[prost(message, tag = "5")]
     Keep(Numbers),
-    /// What [`News::Signal`] told by this number (of its `call`) has arrived: forget it. No answer.
+    /// The forwarded signal with this call id has been delivered; drop it. No reply.
     #[prost(fixed64, tag = "6")]
     Passed(u64),
 }
 
-/// Process groups and sessions of other nodes.
+/// Ids that process groups and sessions on other nodes still use.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Numbers {
-    /// Their numbers.
+    /// The ids.
     #[prost(uint32, repeated, tag = "1")]
     pub numbers: Vec<u32>,
 }
 
-/// What `ssi-init` tells of them.
+/// A report from `ssi-init` about placeholders or pidfds.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KinNews {
-    /// What.
+    /// The event.
     #[prost(oneof = "News", tags = "1, 2, 3, 4, 5, 6")]
     pub news: Option<News>,
 }
 
-/// The news.
+/// Events about placeholders and pidfds.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum News {
-    /// The answer to Watch and Hold: the number of the pidfd.
+    /// The reply to `Watch` and `Hold`: the pidfd's descriptor number.
     #[prost(uint32, tag = "1")]
     Held(u32),
-    /// To a new daemon: this process is watched.
+    /// To a new daemon: this process has a pidfd proxy.
     #[prost(message, tag = "2")]
     Watched(Kin),
-    /// A watch shadow was sent this signal: it is meant for the process whose number it bears.
+    /// A pidfd proxy received this signal, which is meant for the remote process.
     #[prost(message, tag = "3")]
     Signal(Signal),
-    /// A watch shadow has ended.
+    /// A pidfd proxy has exited.
     #[prost(message, tag = "4")]
     Gone(Gone),
-    /// This number is borne by a relative of a task now.
+    /// A placeholder now holds this pid.
     #[prost(uint32, tag = "5")]
     Borne(u32),
-    /// No more.
+    /// No placeholder holds this pid any longer.
     #[prost(uint32, tag = "6")]
     Free(u32),
 }
 
 impl Kin {
-    /// Whose rights somebody has at least who may signal a process of these ids, which is all that is known of him.
+    /// Gives `signal` the weakest credentials that can signal a process with these uids; no more is known of the sender.
     pub fn signalled_by(&self, signal: Signal) -> Signal {
-        // Where one of the two is root's the other is the weaker claim.
+        // If one of the two is root, the other is the weaker claim.
         let uid = self.uid.max(self.saved_uid);
         Signal { sender_euid: uid, privileged: signal.privileged || uid == 0, ..signal }
     }
 }
 
-/// The end of a watch shadow.
+/// The exit of a pidfd proxy.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Gone {
     /// Its pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Somebody has killed it: SIGKILL is meant for the process whose number it bears. Said by an earlier version; now that is a [`News::Signal`].
+    /// The proxy was killed, so the remote process must get SIGKILL. Only older versions set this; newer ones send a `Signal`
+    /// event.
     #[prost(bool, tag = "2")]
     pub killed: bool,
 }
 
-/// Between two nodes: about a process of the one that somebody watches on the other.
+/// Between two nodes: a subscription to a process's exit, or the notification of that exit.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Watch {
     /// Its pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Its start time; 0: whoever has the pid, to begin with.
+    /// Its start time; 0 in the first request, matching any process with the pid.
     #[prost(uint64, tag = "2")]
     pub start_time: u64,
     /// The node that watches.
     #[prost(uint32, tag = "3")]
     pub watcher: u32,
-    /// From the node where it ran: it has ended.
+    /// Set by the process's node when it has exited.
     #[prost(bool, tag = "4")]
     pub ended: bool,
 }

@@ -1,8 +1,8 @@
-//! The modes of a terminal, termios(3), on their way to another node. All Linux machines that we run on number them alike.
+//! Terminal modes (termios(3)) in wire form. Their values are the same on all supported Linux architectures.
 
 use rustix::termios::{ControlModes, InputModes, LocalModes, OutputModes, SpecialCodeIndex, Termios};
 
-/// Every key and number that a terminal can be set to, in the order in which they travel.
+/// The control characters, in wire order.
 const CODES: [SpecialCodeIndex; 16] = [
     SpecialCodeIndex::VINTR,
     SpecialCodeIndex::VQUIT,
@@ -43,7 +43,7 @@ pub struct TerminalModes {
 }
 
 impl TerminalModes {
-    /// Those of a terminal here.
+    /// Converts a local terminal's modes.
     pub fn of(modes: &Termios) -> TerminalModes {
         TerminalModes {
             input: modes.input_modes.bits(),
@@ -54,7 +54,7 @@ impl TerminalModes {
         }
     }
 
-    /// Puts them in the place of others.
+    /// Applies these modes to `modes`.
     pub fn set(&self, modes: &mut Termios) {
         modes.input_modes = InputModes::from_bits_retain(self.input);
         modes.output_modes = OutputModes::from_bits_retain(self.output);

@@ -1,25 +1,25 @@
-//! Where the processes are that run elsewhere than on the node which hands out their numbers, as the nodes that run them tell it.
+//! Runners' reports of the processes that run away from their origin, the node that allocated their pids.
 //!
-//! Both messages go to whoever keeps the book of that node's numbers (`control::origin`), in the order in which things happen.
+//! Both messages go, in order, to the owner of that origin's location directory (`control::location_directory`).
 
 use super::Started;
 
-/// All processes with numbers of one origin that run on the sender's node: what it told before is void.
+/// All processes on the sender whose pids belong to one origin. Replaces earlier reports.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Roll {
-    /// The node that hands out these numbers.
+    /// The node that allocates these pids.
     #[prost(uint32, tag = "1")]
     pub origin: u32,
-    /// The term of the book's keeper, and the view from which the sender has it (`control::nodes`).
+    /// The directory owner's term, as the sender knows it (`control::nodes`).
     #[prost(fixed64, tag = "2")]
     pub term: u64,
-    /// That view's number.
+    /// The epoch of the membership view that the term comes from.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
     /// The processes.
     #[prost(message, repeated, tag = "4")]
     pub processes: Vec<Started>,
-    /// The numbers of it that process groups or sessions have there.
+    /// The origin's ids that process groups or sessions use on the sender.
     #[prost(uint32, repeated, tag = "5")]
     pub groups: Vec<u32>,
 }
@@ -27,10 +27,10 @@ pub struct Roll {
 /// One process has come to the sender's node, or has ended there.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Moved {
-    /// Which.
+    /// The process.
     #[prost(message, optional, tag = "1")]
     pub process: Option<Started>,
-    /// It has ended.
+    /// True for an exit, false for an arrival.
     #[prost(bool, tag = "2")]
     pub ended: bool,
 }

@@ -1,4 +1,4 @@
-//! `ssid` and `ssid`, as heads of fabric requests to `fabric::service::PROCESSES`. Every request is answered.
+//! The protocol between two `ssid`s: heads of fabric requests to `fabric::service::PROCESSES`. Every request gets a reply.
 
 use super::call::{Call, Called};
 use super::group::{Group, Members};
@@ -13,7 +13,7 @@ use prost::Message as _;
 /// One task of a batch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SpawnOne {
-    /// Who it is.
+    /// The task's id.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
     /// What to start.
@@ -29,33 +29,33 @@ pub struct SpawnMany {
     pub tasks: Vec<SpawnOne>,
 }
 
-/// About one task, from its home to where it runs.
+/// A message about one task, from its home to its runner.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Command {
-    /// Which.
+    /// The task's id.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
-    /// What.
+    /// The operation.
     #[prost(oneof = "Order", tags = "2, 3, 4, 5, 6, 7")]
     pub order: Option<Order>,
 }
 
-/// What a home node tells the node that runs a task.
+/// What a home node requests of a task's runner.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Order {
-    /// Input.
+    /// Data for an input stream.
     #[prost(message, tag = "2")]
     Input(Piece),
-    /// The client has this much.
+    /// The client has received output up to this offset.
     #[prost(message, tag = "3")]
     Acknowledge(Mark),
     /// The terminal's size.
     #[prost(message, tag = "4")]
     Resize(WindowSize),
-    /// A signal for it.
+    /// A signal for the task.
     #[prost(message, tag = "5")]
     Signal(Signal),
-    /// The client is connected again and has this much; send the rest again, and the task's state.
+    /// The client has reconnected with these offsets; resend the remaining output and the task's state.
     #[prost(message, tag = "6")]
     Resume(super::client::Resume),
     /// Drop it, and kill it if it still runs.
@@ -63,33 +63,33 @@ pub enum Order {
     Forget(Parting),
 }
 
-/// About one task, from where it runs to its home.
+/// A message about one task, from its runner to its home.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Notice {
-    /// Which.
+    /// The task's id.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
-    /// What.
+    /// The event.
     #[prost(oneof = "News", tags = "2, 3, 4, 5, 6")]
     pub news: Option<News>,
 }
 
-/// What the node that runs a task tells its home.
+/// What a task's runner reports to its home.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum News {
-    /// It runs.
+    /// The task is running.
     #[prost(message, tag = "2")]
     Started(Started),
-    /// It could not be started.
+    /// The task could not be started.
     #[prost(message, tag = "3")]
     Failed(Failed),
-    /// Output.
+    /// Data from an output stream.
     #[prost(message, tag = "4")]
     Output(Piece),
     /// Input accepted.
     #[prost(message, tag = "5")]
     Accepted(Mark),
-    /// It stopped, went on or ended.
+    /// The task stopped, continued or exited.
     #[prost(message, tag = "6")]
     Changed(Change),
 }
@@ -121,27 +121,28 @@ pub struct ProcessRow {
     /// Start time, clock ticks since boot.
     #[prost(uint64, tag = "8")]
     pub start_time: u64,
-    /// The file that [`TableFrom::file`] names.
+    /// The contents of the file that `TableRequest::file` names.
     #[prost(bytes = "bytes", tag = "9")]
     pub content: Bytes,
-    /// Why there is no such content; 0: there is.
+    /// The error from reading that file, or 0.
     #[prost(uint32, tag = "10")]
     pub errno: u32,
 }
 
-/// A part of a node's table: its processes, or the threads of one, ascending by id, with content until the answer is full.
+/// Requests part of a node's process table, or of a process's threads, in ascending id order, with file contents until the reply
+/// is full.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TableFrom {
     /// The first id.
     #[prost(uint32, tag = "1")]
     pub from: u32,
-    /// The id behind the last; 0: no end.
+    /// One past the last id; 0: unbounded.
     #[prost(uint32, tag = "2")]
     pub until: u32,
-    /// Whose threads; 0: processes.
+    /// The process whose threads to list; 0: list processes.
     #[prost(uint32, tag = "3")]
     pub process: u32,
-    /// The file wanted of each; empty: `stat`, `statm`, `status` and `cmdline`.
+    /// The file to read for each; empty: `stat`, `statm`, `status` and `cmdline`.
     #[prost(string, tag = "4")]
     pub file: String,
     /// The reader's uid.
@@ -150,42 +151,42 @@ pub struct TableFrom {
     /// The reader's gid.
     #[prost(uint32, tag = "6")]
     pub gid: u32,
-    /// Bytes of content, after which the answer is full; the first row comes whole.
+    /// The reply is full after this many bytes of contents; the first row is always complete.
     #[prost(uint32, tag = "7")]
     pub bytes: u32,
-    /// What is behind the content is listed too: id and owner.
+    /// Also list the id and owner of the rows beyond that limit.
     #[prost(bool, tag = "8")]
     pub rest: bool,
-    /// See [`FileOf::booted_ms`].
+    /// See `FileRequest::booted_ms`.
     #[prost(uint64, tag = "9")]
     pub booted_ms: u64,
 }
 
 impl TableFrom {
-    /// True if only the id `from` is asked for.
+    /// True if the request covers only the id `from`.
     pub(crate) fn is_one(&self) -> bool {
         self.until == self.from.saturating_add(1)
     }
 }
 
-/// Between two `ssid`s.
+/// A request from one `ssid` to another.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    /// What is asked.
+    /// The operation.
     #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 19, 20")]
     pub body: Option<Body>,
-    /// Which run of numbered requests this belongs to (`control::lane`); larger than any that this sender used before.
+    /// The id of the ordered channel (`control::ordered_channel`); larger than any that this sender used before.
     #[prost(uint64, tag = "8")]
     pub lane: u64,
-    /// The request's number in its lane, from 1; 0: it stands for itself (`Kill`, `Table`, `File`,
-    /// `Where`, `Call`, `Group`, `TableFrom`, `Usage`, `Watch`).
+    /// The sequence number in the channel, from 1; 0: an unordered request (`Kill`, `Table`, `File`, `Where`, `Call`, `Group`,
+    /// `TableFrom`, `Usage`, `Watch`).
     #[prost(uint64, tag = "9")]
     pub sequence: u64,
 }
 
 impl Request {
-    /// What the fabric carries. The bytes of a long piece are its bulk, so that they are not copied: only who has agreed to a wide window is sent one.
-    /// Never those of the last: should an earlier version be put back meanwhile, it must not see an end without them.
+    /// Converts to a fabric message. A long chunk's data travels as bulk to avoid a copy; only peers that agreed to a wide window
+    /// get one. A final chunk never does: after a downgrade, an older peer must not see the end of the stream without its data.
     pub fn into_message(mut self) -> fabric::Message {
         let long = self.piece().filter(|piece| piece.data.len() > Window::NARROW.piece && !piece.end);
         let bulk = long.map(|piece| std::mem::take(&mut piece.data)).unwrap_or_default();
@@ -219,16 +220,16 @@ pub enum Body {
     /// Start these.
     #[prost(message, tag = "1")]
     Spawn(SpawnMany),
-    /// To a task.
+    /// From a task's home to its runner.
     #[prost(message, tag = "2")]
     Command(Command),
-    /// From a task.
+    /// From a task's runner to its home.
     #[prost(message, tag = "3")]
     Notice(Notice),
     /// kill(2) of a process whose origin the receiver is, or that runs there; or of the receiver's part of a group.
     #[prost(message, tag = "4")]
     Kill(Signal),
-    /// As `TableFrom` from the first on: a node of the last version asks so.
+    /// As `TableFrom` from the first pid; sent by nodes of the previous version.
     #[prost(message, tag = "5")]
     Table(()),
     /// A file of one process: `environ`, `task/N/stat`, ...
@@ -237,31 +238,31 @@ pub enum Body {
     /// Where does this process (whose origin the receiver is) run?
     #[prost(uint32, tag = "7")]
     Where(u32),
-    /// First in the sender's lane after its start: it has forgotten what it was told; tell it again.
+    /// The first message in the sender's channel after a restart: it has lost its state, so resend it.
     #[prost(message, tag = "10")]
     Greet(()),
     /// A call on a process whose origin the receiver is, or that runs there; or on the receiver's part of a group.
     #[prost(message, tag = "11")]
     Call(Call),
-    /// All processes with numbers of one node that run on the sender's, to whoever knows where that node's numbers are.
+    /// All processes on the sender with one origin's pids; sent to the owner of that origin's directory.
     #[prost(message, tag = "13")]
     Roll(Roll),
-    /// One more of them, or one less.
+    /// One such process has arrived or exited.
     #[prost(message, tag = "14")]
     Moved(Moved),
     /// Processes of the receiver's view that have cluster pids, or threads of one.
     #[prost(message, tag = "15")]
     TableFrom(TableFrom),
-    /// Who of a group is there, or is known there to run elsewhere?
+    /// Lists a process group's members on the receiver, and those that it knows to run elsewhere.
     #[prost(message, tag = "12")]
     Group(Group),
     /// What finished commands of the receiver's clients have used.
     #[prost(message, tag = "16")]
     Usage(UsageWanted),
-    /// Somebody there has a pidfd of a process here; or the process has ended.
+    /// The sender has a pidfd of one of the receiver's processes, or a watched process has exited.
     #[prost(message, tag = "19")]
     Watch(Watch),
-    /// The receiver's processes in brief, shadows too.
+    /// A summary of the receiver's processes, including shadows.
     #[prost(message, tag = "20")]
     Census(ProcessesWanted),
 }
@@ -269,7 +270,7 @@ pub enum Body {
 /// A file below /proc/PID of a process of the receiver's view, or of /proc itself.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FileOf {
-    /// The process; 0: a file of /proc that tells of the machine, as `meminfo`.
+    /// The process; 0: a machine-wide file of /proc, such as `meminfo`.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
     /// The file's name below /proc/PID.
@@ -281,12 +282,12 @@ pub struct FileOf {
     /// The reader's gid.
     #[prost(uint32, tag = "4")]
     pub gid: u32,
-    /// When the reader's node booted, milliseconds since the epoch: start times count from there. 0: it does not say.
+    /// Boot time of the reader's node in milliseconds since the epoch, the base for start times; 0: not given.
     #[prost(uint64, tag = "5")]
     pub booted_ms: u64,
 }
 
-/// The answer.
+/// The reply to a peer's request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Answer {
     /// 0 or an errno.
@@ -301,19 +302,19 @@ pub struct Answer {
     /// `Where`: the node; 0 if there is no such process.
     #[prost(uint32, tag = "4")]
     pub node: u32,
-    /// `Call`: what came of it.
+    /// `Call`: the result.
     #[prost(message, optional, tag = "5")]
     pub called: Option<Called>,
     /// `Watch`: the process.
     #[prost(message, optional, tag = "6")]
     pub kin: Option<Kin>,
-    /// `Group`: its part.
+    /// `Group`: the receiver's members.
     #[prost(message, optional, tag = "7")]
     pub members: Option<Members>,
     /// `Usage`: the records, oldest first.
     #[prost(message, repeated, tag = "16")]
     pub finished: Vec<Finished>,
-    /// `Census`.
+    /// `Census`: a page of processes.
     #[prost(message, optional, tag = "20")]
     pub census: Option<Processes>,
 }

@@ -1,15 +1,15 @@
-//! A signal that a shadow was sent, as 32 bytes of stream [`super::SIGNALS`]:
+//! A signal that a shadow received, as 32 bytes of the `SIGNALS` stream:
 //!
 //! ```text
 //!  0        2       4       8        12      16      20        24        32
 //!  | number | flags | code  | sender | uid   | euid  | 0       | value   |    little-endian
 //! ```
 //!
-//! Invariant: any 32 bytes are a record; what makes no sense is refused where it is delivered.
+//! Invariant: any 32 bytes decode; invalid values are rejected at delivery.
 
 use super::Signal;
 
-/// Bytes of one record. Pieces of streams are cut at multiples of it.
+/// The size of one record. Stream chunks are cut at multiples of it.
 pub const BYTES: usize = 32;
 
 const PRIVILEGED: u16 = 1;
@@ -17,17 +17,17 @@ const KINDRED: u16 = 2;
 const FOREGROUND: u16 = 4;
 const ORPHANED: u16 = 8;
 
-/// What happened to the shadow.
+/// A signal that the shadow received, or the death of its parent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Record {
     /// The signal, without a target: that is the task.
     pub signal: Signal,
-    /// No signal: its parent has ended.
+    /// The shadow's parent has exited; there is no signal.
     pub orphaned: bool,
 }
 
 impl Record {
-    /// As bytes of the stream.
+    /// Encodes the record.
     pub fn encode(&self) -> [u8; BYTES] {
         let Signal { number, code, sender, sender_uid, sender_euid, value, .. } = self.signal;
         let number = u16::try_from(number).unwrap_or(u16::MAX);
@@ -47,7 +47,7 @@ impl Record {
         bytes
     }
 
-    /// From bytes of the stream.
+    /// Decodes a record.
     pub fn decode(bytes: &[u8; BYTES]) -> Record {
         let [n0, n1, f0, f1, ..] = *bytes;
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);

@@ -1,4 +1,4 @@
-//! What a task is to be, as its client says it and `ssid` fills it in.
+//! The specification of a task, written by its client and completed by `ssid`.
 
 use super::kin::Family;
 use super::modes::TerminalModes;
@@ -31,8 +31,7 @@ pub enum Stdio {
     Merged = 2,
 }
 
-/// Whose rights a task runs with. Filled in by `ssid` from the peer credentials of the client's socket:
-/// what a client writes here is overwritten.
+/// The ids that a task runs with. `ssid` overwrites them with the peer credentials of the client's socket.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Credentials {
     /// User id.
@@ -46,7 +45,7 @@ pub struct Credentials {
     pub groups: Vec<u32>,
 }
 
-/// What all tasks of one client may use together on a node; 0: as much as there is.
+/// The cgroup limits that a client's tasks share on each node; 0: unlimited.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Allowance {
     /// Memory, bytes.
@@ -58,14 +57,14 @@ pub struct Allowance {
     /// Processes and threads.
     #[prost(uint32, tag = "3")]
     pub processes: u32,
-    /// The command (its session's number) whose tasks share it on each node; 0: that of the task. So whatever a bounded command starts elsewhere is
-    /// bounded, too.
+    /// The session id of the command whose cgroup the task joins on each node; 0: the task's own. This keeps a limited command's
+    /// remote children under its limits.
     #[prost(fixed64, tag = "4")]
     pub command: u64,
 }
 
 impl Allowance {
-    /// The tighter of each, for a command that is bounded already and is to have no more than this.
+    /// The lower of each pair of limits, for a command that already runs under `bounds`.
     pub fn within(self, bounds: Allowance) -> Allowance {
         let tighter = |one: u64, other: u64| if one == 0 || other != 0 && other < one { other } else { one };
         let narrow =
@@ -79,7 +78,7 @@ impl Allowance {
     }
 }
 
-/// Encoded bytes of a [`TaskSpec`]; what surrounds it fits beside it into one frame.
+/// Largest encoded `TaskSpec`; leaves room for its envelope in one frame.
 pub const SPEC_BYTES_MAX: usize = base::limits::FRAME_BYTES_MAX - (64 << 10);
 
 /// Everything that a process inherits from the one that starts it.
@@ -88,22 +87,22 @@ pub struct TaskSpec {
     /// The program and its arguments. The program is looked up in the `PATH` of `env` if it holds no slash.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub argv: Vec<Bytes>,
-    /// `NAME=value`, all of it.
+    /// The whole environment, as `NAME=value`.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub env: Vec<Bytes>,
-    /// Working directory; empty: one that the user may not enter, as his own.
+    /// Working directory; empty if the user may not enter the client's, which selects an inaccessible one.
     #[prost(bytes = "vec", tag = "3")]
     pub cwd: Vec<u8>,
     /// umask(2).
     #[prost(uint32, tag = "4")]
     pub umask: u32,
-    /// Limits to set; others stay as the view has them. Filled in by `ssid` with those that the client has.
+    /// Resource limits; others keep the node view's values. `ssid` fills in the client's.
     #[prost(message, repeated, tag = "5")]
     pub limits: Vec<Limit>,
-    /// See [`Credentials`].
+    /// Filled in by `ssid`.
     #[prost(message, optional, tag = "6")]
     pub credentials: Option<Credentials>,
-    /// See [`Stdio`].
+    /// A `Stdio` value.
     #[prost(enumeration = "Stdio", tag = "7")]
     pub stdio: i32,
     /// Terminal rows, with a pty.
@@ -119,17 +118,16 @@ pub struct TaskSpec {
     /// Run it with the node's own procfs at /proc instead of the cluster's (`localview`).
     #[prost(bool, tag = "11")]
     pub local_view: bool,
-    /// The pid that the task must have (a shadow with that pid stands on the home node); 0: a fresh one.
+    /// The pid that the task must have, which its shadow holds on the home node; 0: a new one.
     #[prost(uint32, tag = "12")]
     pub keep_pid: u32,
     /// Signals ignored at the start, bit n-1 for signal n (nohup, `trap ''`).
     #[prost(fixed64, tag = "13")]
     pub ignored_signals: u64,
-    /// The place among other processes that a task with `keep_pid` has. Filled in by `ssid`: what a client writes here is
-    /// overwritten.
+    /// The parent, group and session of a task with `keep_pid`. `ssid` overwrites the client's value.
     #[prost(message, optional, tag = "14")]
     pub family: Option<Family>,
-    /// See [`Allowance`].
+    /// The command's cgroup limits.
     #[prost(message, optional, tag = "15")]
     pub allowance: Option<Allowance>,
     /// The file to execute, as execve(2) takes it; empty: the one that the first argument names.
@@ -138,45 +136,46 @@ pub struct TaskSpec {
     /// Signals blocked at the start, bit n-1 for signal n.
     #[prost(fixed64, tag = "18")]
     pub blocked_signals: u64,
-    /// Run it with what the whole cluster has in `/proc/stat`, `meminfo`, `loadavg`, `cpuinfo` and `uptime`.
+    /// Show cluster-wide totals in `/proc/stat`, `meminfo`, `loadavg`, `cpuinfo` and `uptime`.
     #[prost(bool, tag = "16")]
     pub cluster_resources: bool,
-    /// Its client has left every terminal behind (setsid): the end of the client's node is no hang-up for the task.
+    /// The client has detached from its terminal (setsid), so the loss of its node does not hang up the task.
     #[prost(bool, tag = "19")]
     pub detached: bool,
-    /// What the client had given up or was denied; filled in by `ssid` as the kernel says it.
+    /// The client's restrictions and scheduling attributes, which `ssid` reads from the kernel.
     #[prost(message, optional, tag = "20")]
     pub standing: Option<Standing>,
-    /// The signal that it gets at its parent's end (PR_SET_PDEATHSIG); 0: none.
+    /// The parent-death signal (PR_SET_PDEATHSIG); 0: none.
     #[prost(uint32, tag = "21")]
     pub death_signal: u32,
-    /// Without a pty: which of the three standard streams are the terminal of the client's session, bit n for stream n. They are that of the task's
-    /// session then, if it has one, which goes by stream [`TERMINAL`]. See [`TaskSpec::has_keys`]. Absent: the client has none, or does not know of this.
+    /// Without a pty: the standard streams that are the client's controlling terminal, bit n for stream n. They are connected to
+    /// the terminal of the task's session, if any, which is relayed as stream `TERMINAL`. See `has_keys`. Absent if the client
+    /// has no terminal or predates this field.
     #[prost(uint32, optional, tag = "22")]
     pub on_terminal: Option<u32>,
-    /// Its stdin is a pipe that others may read after it: its client wants to hear at once when the first piece was read ([`Piece`]), which it has only
-    /// looked at until then.
+    /// Stdin is a pipe that other processes may read later. The client only peeks at the first chunk, and wants an immediate
+    /// acknowledgement when the task has read it.
     #[prost(bool, tag = "23")]
     pub sips: bool,
-    /// Without a pty: which of the three standard streams are the client's /dev/null, bit n for stream n. They are that of the task's node then, and
-    /// nothing travels.
+    /// Without a pty: the standard streams that are /dev/null at the client, bit n for stream n. The runner opens its own, and
+    /// nothing is relayed.
     #[prost(uint32, tag = "24")]
     pub on_null: u32,
-    /// If not empty: a file that must be there and executable for the user. Whoever waits for the task hears that it runs as soon as this is known, and does
-    /// not wait for execve(2): should that fail, the task says why and ends as a shell's command does.
+    /// If not empty: a file that must exist and be executable by the user. The task is reported as started once that is checked,
+    /// before execve(2); if that fails, the task prints the error and exits as a shell's command does.
     #[prost(bytes = "vec", tag = "25")]
     pub needs: Vec<u8>,
-    /// With stdin in `on_null`: it is a directory, which cannot be read but can be had. One of the task's node takes its place.
+    /// With stdin in `on_null`: it is a directory, which is open but unreadable. A directory on the runner replaces it.
     #[prost(bool, tag = "26")]
     pub from_directory: bool,
-    /// How the terminal of the client is set, of which the task has all or a part. Absent: as a new one is.
+    /// The modes of the client's terminal, if the task uses it. Absent: the defaults of a new terminal.
     #[prost(message, optional, tag = "27")]
     pub modes: Option<TerminalModes>,
     /// personality(2).
     #[prost(uint32, tag = "28")]
     pub personality: u32,
-    /// It may become [wide](super::Started::wide). Where this arrives, all on the way know of that: a daemon passes on only what it understands. Not for
-    /// output to a terminal, nor for one of many tasks of a client, which would have to hold that much for each.
+    /// The task may switch to the wide window. A daemon forwards only fields that it knows, so if this arrives, every hop
+    /// supports it. Unset for terminal output, and for a client with many tasks, which would have to buffer that much for each.
     #[prost(bool, tag = "29")]
     pub may_widen: bool,
     /// Set if the task is a job agent.
@@ -191,7 +190,8 @@ pub struct TaskSpec {
     /// Clocks that continue in the task.
     #[prost(message, optional, tag = "121")]
     pub clocks: Option<Clocks>,
-    /// With `sips`: other processes at home hold that pipe, so every piece stays in it until the task has read it, not only the first.
+    /// With `sips`: other processes at home hold the pipe, so every chunk, not only the first, stays in it until the task has
+    /// read it.
     #[prost(bool, tag = "122")]
     pub shares_input: bool,
 }
@@ -199,13 +199,13 @@ pub struct TaskSpec {
 /// CLOCK_MONOTONIC and CLOCK_BOOTTIME of a process.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Clocks {
-    /// The boot of the machine that it ran on.
+    /// The boot id of the machine that the process ran on.
     #[prost(string, tag = "1")]
     pub boot_id: String,
-    /// How far they are ahead of that machine's.
+    /// The clocks' offsets from that machine's.
     #[prost(sint64, repeated, tag = "2")]
     pub offsets_ns: Vec<i64>,
-    /// What they read.
+    /// The clocks' values.
     #[prost(sint64, repeated, tag = "3")]
     pub values_ns: Vec<i64>,
 }
@@ -225,9 +225,9 @@ pub struct JobAgent {
 }
 
 impl TaskSpec {
-    /// True if the task has its terminal from the start, when its group is in the foreground. One that has neither stdin nor stdout there, or only one of
-    /// the two, has neighbours in a pipeline, and less(1) may be among them: it waits in the background until it wants to read
-    /// ([`Change::wants_terminal`](super::Change::wants_terminal)).
+    /// True if the task gets the terminal from the start, when its group is in the foreground. A task without both stdin and
+    /// stdout on the terminal is part of a pipeline, perhaps with less(1), and stays in the background until it tries to read
+    /// (`StatusChange::wants_terminal`).
     pub fn has_keys(&self) -> bool {
         const BOTH: u32 = 1 << STDIN | 1 << STDOUT;
         self.stdio() == Stdio::Pty || self.on_terminal() & BOTH == BOTH
@@ -239,13 +239,13 @@ impl TaskSpec {
     }
 }
 
-/// What a process keeps over execve(2), and may not shake off by having another node start its program.
+/// Attributes that survive execve(2), and that a process must not escape by starting its program on another node.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Standing {
     /// Its nice value.
     #[prost(sint32, tag = "1")]
     pub nice: i32,
-    /// No program gives it more rights (PR_SET_NO_NEW_PRIVS).
+    /// PR_SET_NO_NEW_PRIVS is set.
     #[prost(bool, tag = "2")]
     pub no_new_privs: bool,
     /// Its capability bounding set, bit n for number n of capabilities(7).
@@ -254,7 +254,7 @@ pub struct Standing {
     /// How it is scheduled.
     #[prost(message, optional, tag = "4")]
     pub schedule: Option<Schedule>,
-    /// Who it really is: a program that runs as somebody else (set-user-id) may go back to that.
+    /// The real uid, to which a set-user-id program may switch back.
     #[prost(uint32, optional, tag = "5")]
     pub real_uid: Option<u32>,
     /// Its real group.
@@ -262,7 +262,7 @@ pub struct Standing {
     pub real_gid: Option<u32>,
 }
 
-/// Whose turn it is. All zero: like most.
+/// CPU and I/O scheduling attributes. All zero: the defaults.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Schedule {
     /// sched_setscheduler(2): the policy and its flags.

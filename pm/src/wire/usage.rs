@@ -1,20 +1,20 @@
-//! What finished commands have used: the records that the node of the client keeps, and how they are asked for.
+//! Accounting records of finished commands, which the client's node keeps, and the request for them.
 
 /// Bytes of a command line that are kept.
 pub const COMMAND_BYTES_MAX: usize = 256;
-/// Records of one node in an answer; the newest are told.
+/// Most records in one node's reply; the newest are sent.
 pub const RECORDS_MAX: usize = 10_000;
 
 /// A command that has ended: all tasks of one client (`onnode`, `ssirun`, ...) together.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Finished {
-    /// When, milliseconds since 1970.
+    /// The end time, in milliseconds since 1970.
     #[prost(fixed64, tag = "1")]
     pub ended_ms: u64,
     /// The node where the command was given.
     #[prost(uint32, tag = "2")]
     pub home: u32,
-    /// Whose it was.
+    /// The user who ran it.
     #[prost(uint32, tag = "3")]
     pub uid: u32,
     /// Program and arguments, as far as [`COMMAND_BYTES_MAX`] goes; empty if `ssid` was restarted meanwhile.
@@ -26,7 +26,7 @@ pub struct Finished {
     /// Tasks that ran.
     #[prost(uint32, tag = "6")]
     pub tasks: u32,
-    /// Those of them whose end nobody saw: their node went down, or their client left them.
+    /// Tasks with unknown exit status: their node went down, or their client abandoned them.
     #[prost(uint32, tag = "7")]
     pub lost: u32,
     /// How long the longest ran, milliseconds.
@@ -46,13 +46,13 @@ pub struct Finished {
     pub wait_status: u32,
 }
 
-/// Which records are wanted.
+/// Selects accounting records.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct UsageWanted {
     /// Of this user only.
     #[prost(uint32, optional, tag = "1")]
     pub uid: Option<u32>,
-    /// The newest so many.
+    /// At most this many, the newest.
     #[prost(uint32, tag = "2")]
     pub max: u32,
 }

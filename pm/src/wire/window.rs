@@ -1,45 +1,45 @@
-//! How much of a stream may be under way.
+//! Flow-control windows of task streams.
 //!
 //! ```text
-//!  NARROW --its task is wide, and WIDE_FROM bytes have arrived--> WIDE
+//!  NARROW --the task is wide, and WIDE_FROM bytes have arrived--> WIDE
 //! ```
 //!
-//! A narrow window reads little ahead of a command, and costs little for each of thousands of ranks. But it holds two pieces, and a stream passes
-//! four processes: they would work by turns. `ssi-init` decides which tasks are wide.
+//! A narrow window reads little ahead of a command, and is cheap for thousands of ranks. But it holds only two chunks, so the
+//! four processes that a stream passes would run in turn instead of in parallel. `ssi-init` decides which tasks are wide.
 //!
-//! Invariant: the receiver's credit is that of the offset which it told last, and the sender's window that of the offset which it heard last. Windows
-//! never shrink. So a sender who has heard all never waits for an acknowledgement that is not due.
+//! Invariant: the receiver's credit follows the offset that it last acknowledged, and the sender's window the last
+//! acknowledgement received. Windows never shrink, so a sender that has all acknowledgements never waits for one that is not due.
 
 use super::CHANNEL;
 
-/// A stream of which so much has arrived is likely to go on.
+/// The offset from which a stream counts as bulk.
 pub const WIDE_FROM: u64 = 4 << 20;
 
-/// The measures of a stream, in bytes.
+/// A stream's flow-control limits, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// What its sender keeps until it is acknowledged, at most.
+    /// The most unacknowledged data that the sender retains.
     pub bytes: usize,
-    /// What may arrive without the sender being told: a command that says little costs no acknowledgement.
+    /// Data that may arrive before an acknowledgement is due, so that short output needs none.
     pub credit: usize,
-    /// One [`Piece`](super::Piece), at most.
+    /// The largest chunk.
     pub piece: usize,
-    /// What is read at once, at most. A pipe that carries much is made to hold that.
+    /// The largest single read. A busy pipe is enlarged to this size.
     pub batch: usize,
 }
 
 impl Window {
-    /// What every stream begins with, and all that earlier versions know.
+    /// Every stream's initial window, and the only one that older versions support.
     pub const NARROW: Window =
         Window { bytes: 256 << 10, credit: 32 << 10, piece: 128 << 10, batch: 256 << 10 };
-    /// For bulk. A piece and its message fit into one frame of the fabric, so nobody has to put them together.
+    /// For bulk data. A chunk and its envelope fit in one fabric frame, which avoids reassembly.
     pub const WIDE: Window = {
         let piece = 252 << 10;
         Window { bytes: 16 * piece, credit: 4 * piece, piece, batch: 4 * piece }
     };
 
-    /// That of a stream which is acknowledged up to `offset`; `wide`: see [`Started::wide`](super::Started::wide). Signals and the terminal stay narrow:
-    /// whatever is under way is still shown after ^C.
+    /// The window of a stream acknowledged up to `offset`; for `wide`, see `StartedTask::wide`. Signals and the terminal stay
+    /// narrow, because data in flight is still shown after ^C.
     pub fn of(wide: bool, stream: u32, offset: u64) -> Window {
         if wide && stream <= CHANNEL && offset >= WIDE_FROM { Window::WIDE } else { Window::NARROW }
     }

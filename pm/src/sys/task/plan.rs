@@ -1,4 +1,4 @@
-//! What a task is to be, made before it is born.
+//! The launch parameters of a task, prepared before its fork.
 
 use crate::wire::{Limit, Standing};
 use bytes::Bytes;
@@ -8,18 +8,18 @@ use std::os::fd::OwnedFd;
 /// Everything that the child needs.
 #[derive(Debug)]
 pub struct Plan {
-    /// What can be written down.
+    /// The serialisable part.
     pub recipe: Recipe,
     /// Descriptors 0, 1, 2, ... of the task.
     pub streams: Vec<OwnedFd>,
     /// Session and process group.
     pub seat: Seat,
-    /// Where a process enters a control group by writing `0`.
+    /// The cgroup files to which the child writes `0` to join them.
     pub doors: Vec<OwnedFd>,
 }
 
-/// The part of a plan that a relative gets as a file. Strings lie one behind another, each with a zero byte at its end ([`join`]): a process
-/// that was forked pays for every page that it writes to, so they stay where they were read.
+/// The part of a plan that a placeholder receives as a file. Strings are concatenated, each NUL-terminated (`join`), and used in
+/// place, because a forked process pays for every page that it writes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Recipe {
     /// Paths to try, in this order, as execvp(3) does.
@@ -61,10 +61,10 @@ pub struct Recipe {
     /// Signals to block, bit n-1 for signal n.
     #[prost(fixed64, tag = "13")]
     pub blocked_signals: u64,
-    /// What it is not to shake off.
+    /// Attributes inherited from the client.
     #[prost(message, optional, tag = "14")]
     pub standing: Option<Standing>,
-    /// What it gets at its parent's end; 0: nothing.
+    /// The parent-death signal; 0: none.
     #[prost(uint32, tag = "15")]
     pub death_signal: u32,
     /// See [`TaskSpec::needs`](crate::wire::TaskSpec::needs).
@@ -86,32 +86,32 @@ pub enum Seat {
         /// Descriptor 0 becomes its controlling terminal.
         terminal: bool,
     },
-    /// It is in the session of whoever starts it.
+    /// It stays in its parent's session.
     Member {
         /// A group of that session; 0: one of its own.
         group: u32,
-        /// What becomes of the session's terminal; as it is, if nothing is said.
+        /// What to do with the session's terminal; `None` leaves it alone.
         terminal: Option<Controlling>,
     },
 }
 
-/// What a task does about the controlling terminal that it was born with.
+/// What a task does with its inherited controlling terminal.
 #[derive(Debug)]
 pub enum Controlling {
     /// Its group goes to the foreground. SIGTTOU is blocked.
     Take(OwnedFd),
-    /// It has none: /dev/tty says so.
+    /// It gives up the terminal, so that opening /dev/tty fails.
     Leave(OwnedFd),
 }
 
-/// A string holds a zero byte, which would end it.
+/// A string contains a NUL byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HoldsZero;
 
-/// Strings, each made of its parts, as a [`Recipe`] has them.
+/// Joins each string's parts, and concatenates the NUL-terminated results as in `ExecParams`.
 ///
 /// # Errors
-/// One of them holds a zero byte.
+/// A string contains a NUL byte.
 pub fn join<'a, const PARTS: usize>(
     strings: impl Iterator<Item = [&'a [u8]; PARTS]>,
 ) -> Result<Bytes, HoldsZero> {

@@ -1,17 +1,17 @@
-//! What a task keeps of its client as over execve(2): how nice it is, and what it may never do.
+//! Applies the attributes that a task inherits from its client: its priority and its restrictions.
 //!
-//! Invariant: what cannot be taken away from it is a reason not to start it.
+//! Invariant: if a restriction cannot be applied, the task does not start.
 
 use super::{Failure, Recipe, Step, checked};
 use crate::wire::Schedule;
 
-/// The nice value, the schedule and the bounding set: an ordinary user may not change these as he likes.
+/// Sets the nice value, scheduling attributes and bounding set, which need privilege.
 pub(super) fn take(recipe: &Recipe) -> Result<(), Failure> {
     let Some(standing) = recipe.standing else { return Ok(()) };
     standing.schedule.iter().for_each(Schedule::take);
     // SAFETY: plain numbers.
     unsafe {
-        // Refused where this node's root may not do it: then it is as nice as others.
+        // If this node's root may not set it, the default stays.
         libc::setpriority(libc::PRIO_PROCESS as _, 0, standing.nice);
         for capability in (0..64).filter(|number| standing.bounding >> number & 1 == 0) {
             match libc::prctl(libc::PR_CAPBSET_READ, capability, 0, 0, 0) {
@@ -19,7 +19,7 @@ pub(super) fn take(recipe: &Recipe) -> Result<(), Failure> {
                 1 => {
                     checked(Step::User, libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0).into())?;
                 }
-                // The kernel knows no more of them.
+                // Past the kernel's last capability.
                 _ => break,
             }
         }
@@ -27,12 +27,12 @@ pub(super) fn take(recipe: &Recipe) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a change of users would undo, or what would be in its way.
+/// Sets the attributes that a change of user would reset, or that would obstruct it.
 pub(super) fn take_last(recipe: &Recipe) -> Result<(), Failure> {
     // SAFETY: plain numbers.
     unsafe {
         if recipe.personality != 0 {
-            // Not every processor runs all that another one does.
+            // May fail: not every processor supports every personality.
             libc::personality(recipe.personality.into());
         }
         if recipe.death_signal != 0 {
