@@ -1,16 +1,16 @@
-//! Process control in `ssid`: which client has which task where, and everything that travels between them.
+//! Process control in `ssid`: tracks each client's tasks and their nodes, and relays all traffic between them.
 //!
-//! [`Core`] is pure: [`Core::handle`] takes an [`Event`] and gives back [`Effect`]s. The shell ([`Pm`]) carries them out:
-//! clients' sockets, the link to `ssi-init`, the fabric. docs/design/processes.md has the states, messages and failure cases.
+//! `Core` is a pure state machine: `Core::handle` takes an `Event` and returns `Effect`s. The runtime (`Pm`) executes them on the
+//! clients' sockets, the link to `ssi-init` and the fabric. docs/design/processes.md describes the design.
 //!
 //! ```text
-//!   client --ClientSaid--> [ home part: sessions, tasks ] --orders--> lane --> peer --> [ runner part ] --> ssi-init
-//!          <-----Client--- [ shadows, grace             ] <--news---- lane <-- peer <-- [ hosted      ] <-- ssi-init
+//!   client --ClientSaid--> [ home part: sessions, tasks ] --commands--> channel --> peer --> [ runner part ] --> ssi-init
+//!          <-----Client--- [ shadows, grace             ] <--notices--- channel <-- peer <-- [ hosted      ] <-- ssi-init
 //! ```
 //!
-//! Both parts run on every node. Between two parts of one node, orders and news go through a queue inside the core.
+//! Both parts run on every node. Within one node they communicate through a queue inside the core.
 //!
-//! Invariant: a task of this node is known to its home, or its home is within its grace time, or it is being killed.
+//! Invariant: a local task is known to its home, or its home is within its grace period, or it is being killed.
 
 pub mod caller;
 pub mod event;
@@ -68,7 +68,7 @@ use session::{Session, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What may be due at some time.
+/// The kinds of timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     Lane(NodeId, Track),
@@ -79,19 +79,19 @@ enum Due {
     Rolls,
 }
 
-/// A task that a runner told of and no client has claimed since this daemon's start.
+/// A task that a runner reported and no client has claimed since this daemon started.
 #[derive(Clone, Copy, Debug)]
 struct Unclaimed {
     node: NodeId,
     until: Time,
 }
 
-/// A place in a queue to another node.
+/// Identifies an ordered channel to another node.
 type LaneKey = (NodeId, Track);
-/// `request_id` of the question whose answer says that `ssi-init` has told all its tasks.
+/// The `request_id` of the barrier request, whose reply means that `ssi-init` has reported all its tasks.
 const FENCE: u64 = u64::MAX;
 
-/// The core. See the module's description.
+/// The process-control state machine of one node.
 #[derive(Debug)]
 pub struct Core {
     config: CoreConfig,
@@ -118,7 +118,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// A core that has just started, and what to do first.
+    /// Creates the core and returns its initial effects.
     pub fn start(config: CoreConfig, now: Time) -> (Core, Vec<Effect>) {
         let core = Core {
             config,
@@ -146,7 +146,7 @@ impl Core {
         (core, vec![Effect::Init(fence)])
     }
 
-    /// Takes one event and says what is to be done.
+    /// Handles one event and returns its effects.
     pub fn handle(&mut self, now: Time, event: Event) -> Vec<Effect> {
         self.now = self.now.max(now);
         self.dispatch(event);
@@ -171,7 +171,7 @@ impl Core {
         self.routes_version
     }
 
-    /// True once it is known what runs here, and of this node's numbers elsewhere, or enough time was given to others to tell.
+    /// True once the local processes and this node's remote pids are known, or the wait for other nodes' reports has timed out.
     pub fn knows_processes(&self) -> bool {
         self.rolls.knows()
     }
@@ -229,17 +229,17 @@ impl Core {
         }
     }
 
-    /// `ssi-init` has told all its tasks.
+    /// `ssi-init` has reported all its tasks.
     fn settled(&mut self) {
         self.settled = true;
-        // Not at once: the first view may be one of before the restart.
+        // Wait for the grace period: the first membership view may predate the restart.
         self.due.insert((self.now + home::GRACE, Due::Homes));
         self.await_rolls();
     }
 
     fn take_request(&mut self, from: NodeId, request: Request) {
         let track = request.body.as_ref().map_or(Track::Control, Track::of);
-        // A node that this one's view does not hold for alive, yet or any more, may try again later.
+        // A node that is not alive in our membership view may retry later.
         let ready = self.settled && self.routes.nodes.is_alive(from);
         let errno = match (ready, request.body) {
             (false, _) => Errno::AGAIN.raw_os_error() as u32,
@@ -278,7 +278,7 @@ impl Core {
             }
             Body::Roll(roll) => self.take_roll(from, &roll),
             Body::Moved(moved) => self.take_moved(from, &moved),
-            // The rest are questions, which the shell answers, or nonsense of a peer, which changes nothing.
+            // Other requests are unordered ones, which the runtime handles, or invalid ones, which are ignored.
             _ => {}
         }
     }
@@ -294,7 +294,7 @@ impl Core {
         }
     }
 
-    /// As [`Core::post`] for what nobody waits for: with the next that goes there, or with others of its kind.
+    /// As `post` for non-urgent messages, which are batched or sent with the next urgent one.
     fn post_by_and_by(&mut self, node: NodeId, body: Body) {
         let track = Track::of(&body);
         if node == self.config.node || !self.routes.nodes.is_alive(node) {
@@ -308,7 +308,7 @@ impl Core {
     fn lane(&mut self, node: NodeId, track: Track) -> &mut Lane {
         let (life, used) = (self.config.life, &mut self.lanes_used);
         self.lanes.entry((node, track)).or_insert_with(|| {
-            // A lane that counts anew takes the next id, so lanes begin far from each other.
+            // A channel that restarts its numbering takes the next id, so initial ids are spaced apart.
             *used += 1;
             Lane::new(life + (*used << 16))
         })

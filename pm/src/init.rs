@@ -1,10 +1,10 @@
-//! `ssi-init`: pid 1 of the view and the node's supervisor.
+//! `ssi-init`: pid 1 of the node view.
 //!
-//! It starts and reaps, and it holds what must outlive a daemon: the listener of the filter, the FUSE descriptors,
-//! the in-flight ledger, every task's streams and terminals, the shadows. It heartbeats for the node.
+//! It spawns and reaps processes, sends the node's heartbeats, and holds what must outlive a daemon: the seccomp listener, the
+//! FUSE descriptors, the table of pending calls, every task's streams and terminals, and the shadows.
 //!
-//! Invariants: one thread, one loop, no waiting except in that loop; no file below /proc or /ssi of the view is ever
-//! named by it; what a client has not acknowledged is kept; an end that was not forgotten is told to each new daemon.
+//! Invariants: it has one thread, and waits only in its event loop. It never accesses a path below the view's /proc or /ssi. It
+//! retains output until the client acknowledges it, and reports an exit to each new daemon until told to forget it.
 //!
 //! ```text
 //!  keeper --spawn--> [new namespaces] main: bind the socket, enter the view, install the filter, serve
@@ -73,17 +73,18 @@ use std::rc::Rc;
 pub const NAME: &str = "ssi-init";
 /// Exit status when the view could not be made.
 pub const EXIT_FAILED: i32 = 1;
-/// Exit status when the view stood, but could not be served any longer.
+/// Exit status when the event loop failed after start-up.
 const EXIT_BROKEN: i32 = 2;
 /// Connections that may wait to be accepted.
 const DAEMONS_WAITING_MAX: i32 = 16;
 
-/// Starts `ssi-init` as pid 1 of new namespaces and gives back its pid as the caller sees it: executes
-/// `config.quick`, or else `config.binary`, under the name [`NAME`], whose verb is to call [`main`]. The child lives on if the caller dies.
-/// When `config.init_socket` can be connected to, all stands. It ends by exit status 0 when it was told to shut down, [`EXIT_FAILED`] (told on stderr) when it could not start.
+/// Starts `ssi-init` as pid 1 of new namespaces and returns its pid in the caller's. It executes `config.quick`, or else
+/// `config.binary`, under the name `NAME`, which must call `main`. The child outlives the caller, and is ready once
+/// `config.init_socket` accepts connections. It exits with 0 after a shutdown request, or with `EXIT_FAILED` and a message on
+/// stderr if it cannot start.
 ///
 /// # Errors
-/// The configuration cannot be handed over, or clone3(2) refused: EPERM without CAP_SYS_ADMIN.
+/// The configuration cannot be passed, or clone3(2) failed: EPERM without CAP_SYS_ADMIN.
 pub fn spawn(config: &InitConfig) -> io::Result<u32> {
     let memory = config.to_memory()?;
     let binary = config.quick.as_ref().unwrap_or(&config.binary);
@@ -91,7 +92,7 @@ pub fn spawn(config: &InitConfig) -> io::Result<u32> {
     crate::sys::clone::spawn_in_namespaces(&binary, &CString::new(NAME)?, memory.as_fd())
 }
 
-/// The verb `ssi-init`: takes over the configuration that [`spawn`] handed down, and serves.
+/// The entry point of `ssi-init`: reads the configuration that `spawn` passed, and serves.
 pub fn main() -> ! {
     let inherited =
         crate::sys::clone::inherited_config().ok_or_else(|| Error::Config("none was inherited".into()));
@@ -131,7 +132,7 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     // Tasks join this session, each with a group of its own: so SIGTSTP finds no orphaned group.
     let _ = rustix::process::setsid();
     crate::sys::signal::supervise();
-    // While /proc is still that of outside. If it cannot be, each task only begins a little later.
+    // Do this while /proc is still the host's. A failure only slows each task's start a little.
     let _ = crate::sys::memory::hand_down_program();
     crate::sys::memory::keep_for_streams();
     // Before Linux 6.4 rustix reads /proc/self/auxv the first time that it needs a clock. In the view it would wait for a daemon that waits for us.
@@ -169,8 +170,8 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     Ok(server)
 }
 
-/// Binds the socket without listening yet: nobody can connect before everything stands. What stood there is of a
-/// former life: the keeper starts one supervisor at a time.
+/// Binds the socket without listening, so that no daemon connects before start-up completes. An existing file is from a previous
+/// incarnation: the supervisor runs one `ssi-init` at a time.
 fn bind(config: &InitConfig) -> io::Result<UnixListener> {
     match fs::remove_file(&config.init_socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

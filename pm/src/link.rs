@@ -1,7 +1,6 @@
-//! The connection of a daemon to the `ssi-init` of its node, and the descriptors that come with it.
+//! A daemon's connection to its node's `ssi-init`: the handshake and the descriptors that come with it.
 //!
-//! Owns: the socket and the handshake on it. Invariant: a [`Link`] exists only after `ssi-init` said Welcome and handed
-//! over as many descriptors as it announced.
+//! Invariant: a `Link` exists only after `ssi-init` has sent `Welcome` and all the descriptors that it announced.
 
 use crate::wire::init::{FromInit, Hello, Report, Request, ToInit, VERSION, VERSION_OLDEST, Welcome};
 use base::{FrameError, FrameReader, encode_frame};
@@ -15,24 +14,24 @@ use std::time::Duration;
 
 /// Descriptors in one welcome, at most.
 const DESCRIPTORS_MAX: usize = 16;
-/// How long `ssi-init` may take to say welcome.
+/// The handshake timeout.
 const WELCOME_LONGEST: Duration = Duration::from_secs(5);
 
 /// Why there is no link to `ssi-init`.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nobody answers at the socket.
+    /// The connection attempt failed.
     #[error("ssi-init does not answer at {path}: {source}")]
     Connect {
         /// The socket.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// The connection broke.
     #[error("the connection to ssi-init broke: {0}")]
     Broken(#[from] std::io::Error),
-    /// What came is no frame of the conversation.
+    /// A malformed frame arrived.
     #[error("ssi-init sent a malformed frame: {0}")]
     Frame(#[from] FrameError),
     /// The other end is too old.
@@ -43,7 +42,7 @@ pub enum Error {
         /// Its version.
         theirs: u32,
     },
-    /// The first answer was no welcome, or the descriptors did not come with it.
+    /// The first reply was not `Welcome`, or its descriptors were missing.
     #[error("incomplete handshake from ssi-init: {0}")]
     Welcome(&'static str),
 }
@@ -103,7 +102,7 @@ impl Link {
         Ok(self.stream.write_all(&frame)?)
     }
 
-    /// Waits for the next report. `None`: `ssi-init` closed the connection (it ended, or welcomed another daemon).
+    /// Waits for the next report. `None`: `ssi-init` closed the connection, because it exited or accepted another daemon.
     ///
     /// # Errors
     /// See [`Error`].
@@ -120,13 +119,13 @@ impl Link {
         }
     }
 
-    /// The stream and what was read from it beyond the welcome, for an asynchronous shell.
+    /// The stream and the bytes read beyond the welcome, for use in an async runtime.
     pub fn into_parts(self) -> (UnixStream, FrameReader) {
         (self.stream, self.reader)
     }
 }
 
-/// One read with the descriptors that ride along.
+/// One read, collecting any attached descriptors.
 fn receive(stream: &UnixStream, descriptors: &mut Vec<OwnedFd>) -> Result<Vec<u8>, Error> {
     let mut bytes = vec![0; 16 << 10];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];

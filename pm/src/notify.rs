@@ -1,15 +1,14 @@
-//! Trapped calls: what a program of the view does to a process of another node, answered as a local call would be.
+//! Serves trapped system calls on remote processes, with the results that a local call would have.
 //!
-//! Owns: the listener, the ledger, and the thread `ssi-notify` ([`desk`]) that takes calls eagerly (only a taken call is
-//! protected from signals). [`call`] says what a call asks, [`memory`] reads what its arguments point to. A call that
-//! needs another node is answered from a task; the thread goes on.
+//! The thread `ssi-notify` (`handler`) receives notifications eagerly, because only a received call is protected from signals.
+//! `call` decodes a call, and `memory` reads its pointer arguments. A call that needs another node is completed by an async task.
 //!
-//! Invariants: every call that was taken is in the ledger until it is answered, so a successor of this daemon answers
-//! it, under the same name: what was carried out already is not carried out again (`wire::call::CallId`). Arguments are read once: what was
-//! checked is what is sent. "Continue" is answered only where the kernel's own check of the caller's own rights follows.
+//! Invariants: every received call stays in the table of pending calls until it is completed, so a restarted daemon completes it
+//! under the same `CallId`, and it is executed once. Arguments are read once, so what was checked is what is sent. "Continue" is
+//! used only where the kernel then checks the caller's own permissions.
 //!
-//! The order of checks is kill(2)'s: ESRCH, then EINVAL, then EPERM. What makes a number foreign is the filter's
-//! business (`filter`); where it goes is `control::routes`'.
+//! Errors follow kill(2)'s order: ESRCH, EINVAL, EPERM. `filter` decides which pids are trapped, and `control::routes` where they
+//! go.
 
 mod advice;
 mod call;

@@ -1,13 +1,14 @@
-//! The processes of the other nodes, asked for when /proc is read.
+//! Fetches other nodes' processes on demand, when /proc is read.
 //!
 //! ```text
-//!   reader of /proc: lists it -----> one question to each node: ids, owners, content of the first megabyte
-//!                    goes on  -----> the next megabyte of the node that it has come to
-//!                    one file -----> one question to the node that the number names, which passes it on to where the process runs
+//!   a reader lists /proc -----> one request to each node: ids, owners, the first megabyte of contents
+//!            reads on    -----> the next megabyte from the node that it has reached
+//!            one file    -----> one request to the pid's origin, which forwards it to the runner
 //! ```
 //!
-//! Invariant: a row is shown only while its node lives in the newest view. A node that does not answer is shown as it was
-//! last for [`TABLE_KEPT`], and asked with little patience until it answers again: nobody waits for it at every process.
+//! Invariant: a row is shown only while its node is alive in the latest membership view. An unresponsive node's last rows are
+//! shown for `TABLE_KEPT`, and requests to it get a short timeout until it replies, so that a reader does not wait for each of
+//! its processes.
 
 use crate::control::Shared;
 use crate::control::limits::{
@@ -32,14 +33,14 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Semaphore;
 
-/// What a node said, and when.
+/// A node's rows and when they were fetched.
 type Said = (Instant, Arc<Vec<ProcessRow>>);
 
 struct Inner {
     shared: Arc<Shared>,
-    /// What each node said last.
+    /// Each node's latest rows.
     last: Mutex<BTreeMap<NodeId, Said>>,
-    /// Nodes that let a question go unanswered, since when.
+    /// The unresponsive nodes, and since when.
     silent: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
@@ -64,7 +65,7 @@ impl Inner {
         let answers = others.into_iter().map(async |node| {
             loop {
                 let answer = self.part(node, part.clone()).await;
-                // What it said last stands for it.
+                // Its cached rows can stand in.
                 let is_known = answer.is_ok() || self.last.lock().contains_key(&node);
                 if is_known || !self.may_come_back(node).await {
                     break (node, answer);
@@ -85,7 +86,7 @@ impl Inner {
                 rows
             } else {
                 let Some((_, rows)) = last.get(&node) else { continue };
-                // They were told to somebody else, who may have seen more.
+                // They were fetched for another user, who may have been allowed to see more.
                 Arc::new(rows.iter().map(|row| shown_to(row.clone(), uid)).collect())
             };
             told.push(NodeRows { node, rows });
@@ -98,12 +99,12 @@ impl Inner {
         told
     }
 
-    /// Asks `node`, with the patience that it has earned.
+    /// Sends a request to `node`, with a short timeout if it was recently unresponsive.
     async fn ask(&self, node: NodeId, body: Body) -> Result<Answer, Errno> {
         let hurried = self.silent.lock().get(&node).is_some_and(|since| since.elapsed() < HURRIED_FOR);
         let longest = if hurried { HURRIED_LONGEST } else { TABLE_LONGEST };
         let mut answer = self.shared.ask(node, body.clone(), longest).await;
-        // It has answered another request meanwhile, so it is back and this one was given up too early.
+        // The node replied to another request meanwhile, so the short timeout was premature.
         let is_back = hurried && answer.is_err() && !self.silent.lock().contains_key(&node);
         if is_back {
             answer = self.shared.ask(node, body, TABLE_LONGEST).await;
@@ -128,7 +129,7 @@ impl Inner {
         let everything = part.rest && part.from == 0;
         let part = TableFrom { booted_ms: booted_ms(), ..part };
         let mut rows = match self.ask(node, Body::TableFrom(part)).await {
-            // A node of the last version knows the whole table only.
+            // A node of the previous version serves only the whole table.
             Err(Errno::INVAL) if everything => self.ask(node, Body::Table(())).await?.rows,
             answer => answer?.rows,
         };
@@ -136,7 +137,7 @@ impl Inner {
         Ok(rows)
     }
 
-    /// What is seen of a process elsewhere whose shadow is here.
+    /// Gives a remote task the terminal fields of its local shadow.
     fn at_home(&self, pid: u32, stat: &mut Bytes) {
         let shadow = || {
             let procfs = self.shared.procfs.as_ref().filter(|_| self.shared.routes().is_shadow(pid))?;
@@ -147,7 +148,7 @@ impl Inner {
         }
     }
 
-    /// The node to ask about a foreign process.
+    /// The node to query about a remote process.
     fn holder(&self, pid: u32) -> Option<NodeId> {
         let routes = self.shared.routes();
         if has_ended(&routes, self.shared.node(), pid) {
@@ -165,7 +166,7 @@ impl Inner {
         Ok(row)
     }
 
-    /// Asks about one process.
+    /// Sends a request about one process, retrying across a daemon restart.
     async fn ask_for(&self, pid: u32, body: Body) -> Result<Answer, Errno> {
         loop {
             let node = self.holder(pid).ok_or(Errno::SRCH)?;
@@ -176,7 +177,7 @@ impl Inner {
         }
     }
 
-    /// True, a moment later, if the node has been silent for so short a time that its daemon may only be replaced: it is worth another question.
+    /// True, after a short delay, if the node has been silent so briefly that its daemon may only be restarting.
     async fn may_come_back(&self, node: NodeId) -> bool {
         let silence = self.silent.lock().get(&node).map(Instant::elapsed);
         let is_short = silence.is_some_and(|silence| silence < REPLACED_WITHIN);
@@ -208,12 +209,12 @@ impl Inner {
     }
 }
 
-/// A number of ours without a shadow here has ended.
+/// One of this node's pids without a local shadow has exited.
 fn has_ended(routes: &Routes, own: NodeId, pid: u32) -> bool {
     routes.origin(pid) == Some(own) && !routes.is_shadow(pid)
 }
 
-/// What nodes said is kept for the case that they fall silent, but not for long: it is much. Goes on until nothing is kept.
+/// Expires the cached rows, which are large. Runs until the cache is empty.
 async fn forget(inner: Arc<Inner>) {
     loop {
         tokio::time::sleep(TABLE_KEPT).await;
@@ -263,7 +264,7 @@ impl ProcessTable for ForeignProcesses {
 
     fn has_ended(&self, pid: u32) -> bool {
         let (shared, routes) = (&self.inner.shared, self.inner.shared.routes());
-        // Whoever stood for it was killed, and waited for: the news of that is still under way.
+        // Its shadow was killed and reaped, but the report is still in transit.
         let is_here = |procfs| accessat(procfs, pid.to_string(), Access::EXISTS, AtFlags::empty()).is_ok();
         let is_lost = routes.is_seized(pid) && shared.procfs.as_ref().is_some_and(|procfs| !is_here(procfs));
         is_lost || has_ended(&routes, shared.node(), pid)
@@ -287,15 +288,15 @@ impl ProcessTable for ForeignProcesses {
     }
 }
 
-/// Readers of whole tables; more wait.
+/// Limits concurrent reads of the whole table.
 static READERS: Semaphore = Semaphore::const_new(TABLE_READERS_MAX);
 
-/// The node to pass a question on to: this one keeps the book of the number, and the process runs there.
+/// The runner to forward a request to, according to this node's location directory.
 fn elsewhere(shared: &Shared, pid: u32) -> Option<NodeId> {
     shared.routes().place(pid).filter(|node| *node != shared.node())
 }
 
-/// The answer to a peer's [`Body::TableFrom`]: processes here that the cluster can name, except shadows.
+/// Handles a peer's `TableFrom` request: local processes with cluster-wide pids, except shadows.
 pub(crate) async fn local_part(shared: &Arc<Shared>, part: TableFrom) -> Answer {
     let of_one = if part.process > 0 { part.process } else { part.from };
     if let Some(node) = elsewhere(shared, of_one).filter(|_| part.process > 0 || part.is_one()) {
@@ -326,12 +327,12 @@ pub(crate) async fn local_part(shared: &Arc<Shared>, part: TableFrom) -> Answer 
     }
 }
 
-/// What a node of the last version asks for: as much as fits.
+/// Handles the previous version's `Table` request: as many rows as fit.
 pub(crate) async fn local_rows(shared: &Arc<Shared>) -> Answer {
     local_part(shared, TableFrom { bytes: PART_BYTES_MAX as u32, ..TableFrom::default() }).await
 }
 
-/// The answer to a peer's [`Body::File`].
+/// Handles a peer's `File` request.
 pub(crate) async fn local_file(shared: &Arc<Shared>, file: FileOf) -> Answer {
     if let Some(node) = elsewhere(shared, file.pid).filter(|_| file.pid > 0) {
         return passed_on(shared, node, Body::File(file)).await;
@@ -342,8 +343,7 @@ pub(crate) async fn local_file(shared: &Arc<Shared>, file: FileOf) -> Answer {
     answer(content.await.unwrap_or(Err(Errno::IO)))
 }
 
-/// The answer to a peer's [`Body::File`] if nothing can hold it up: the kernel makes these without waiting for the
-/// process.
+/// Handles a `File` request inline if it cannot block: the kernel generates these files without waiting for the process.
 pub(crate) fn quick_file(shared: &Shared, file: &FileOf) -> Option<Answer> {
     let quick = ["stat", "statm", "status", "comm"].contains(&file.name.as_str());
     if !quick || !shared.knows_processes() || file.pid == 0 || elsewhere(shared, file.pid).is_some() {

@@ -1,6 +1,6 @@
 //! The cgroups in which a node was started. Its own groups go below them, so that the site's limits and accounting hold.
 //!
-//! The supervisor records them in the state directory, for the daemons and for whoever cleans up after a crash.
+//! The supervisor records them in the state directory, for the daemons and for cleanup after a crash.
 
 use super::ROOT;
 use std::fs;
@@ -23,7 +23,7 @@ fn own_text() -> String {
 /// If the caller is alone in its version 2 group, as in a systemd unit, moves it into a child of that group. Call this
 /// before starting any other process.
 pub fn claim_origin() {
-    // Without permission, the node does as in a shared group.
+    // Without permission, the node behaves as in a shared group.
     let _ = Origin(own_text()).enter_leaf(ROOT.as_ref(), std::process::id());
 }
 

@@ -1,9 +1,9 @@
-//! The book of finished commands: those of this node's clients, in memory and in a file that outlives the daemon.
+//! The accounting log of this node's finished commands, in memory and in a file that outlives the daemon.
 //!
-//! The file is a row of frames, one a record, appended to; when it holds twice what is kept it is written anew. A
-//! record that a crash has cut off is dropped with what follows it; those of the last moment before one may be missing.
+//! The file holds one frame per record. It is appended to, and rewritten when it reaches twice the retained count. A record torn
+//! by a crash is dropped with all that follows, and the last records before a crash may be missing.
 //!
-//! Invariant: at most [`RECORDS_MAX`] records are kept, the newest; nobody waits for the disk.
+//! Invariant: only the newest `RECORDS_MAX` records are kept, and no caller waits for the disk.
 
 use super::limits::TABLE_LONGEST;
 use super::shell::Shared;
@@ -20,19 +20,19 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-/// How long records are gathered before they are written. To write each takes a tenth of the time of a short command, and that is run in loops.
+/// How long records are batched. Writing each singly would add a tenth to a short command, and those run in loops.
 const GATHERED: Duration = Duration::from_millis(20);
 /// Records that may wait for the disk; more are kept in memory alone.
 const UNWRITTEN_MAX: usize = 1_024;
 
-/// The book of one node.
+/// One node's accounting log.
 #[derive(Debug)]
 pub(super) struct Accounts {
     records: Mutex<VecDeque<Finished>>,
     unwritten: Sender<Finished>,
 }
 
-/// What writes the file.
+/// The task that writes the file.
 #[derive(Debug)]
 pub(super) struct Scribe {
     file: Option<PathBuf>,
@@ -42,7 +42,7 @@ pub(super) struct Scribe {
 }
 
 impl Accounts {
-    /// Reads what an earlier life of the daemon has left in `file`.
+    /// Loads the records that an earlier daemon left in `file`.
     pub fn open(file: Option<PathBuf>) -> (Accounts, Scribe) {
         let mut records = file.as_deref().map(load).unwrap_or_default();
         let written = records.len();
@@ -52,7 +52,7 @@ impl Accounts {
         (Accounts { records: Mutex::new(records.into()), unwritten }, scribe)
     }
 
-    /// A command has ended, now.
+    /// Adds the record of a command that has just ended.
     pub fn add(&self, finished: Finished) {
         let age = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let finished = Finished { ended_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX), ..finished };
@@ -73,7 +73,7 @@ impl Accounts {
     }
 }
 
-/// All records of a file, up to the first that is no record.
+/// A file's records, up to the first invalid one.
 fn load(file: &Path) -> Vec<Finished> {
     let mut reader = FrameReader::default();
     reader.push(&std::fs::read(file).unwrap_or_default());
@@ -81,7 +81,7 @@ fn load(file: &Path) -> Vec<Finished> {
 }
 
 impl Scribe {
-    /// Writes until the book is gone.
+    /// Writes records until the log is dropped.
     pub async fn write(mut self) {
         let mut told = false;
         while let Some(first) = self.records.recv().await {
@@ -91,7 +91,7 @@ impl Scribe {
                     batch.push(next);
                 }
             };
-            // (The book is gone, or it is time.)
+            // Ends when the log is dropped or the batch is due.
             let _ = tokio::time::timeout(GATHERED, gather).await;
             let Some(file) = self.file.clone() else { continue };
             let (anew, count) = (self.written >= 2 * RECORDS_MAX, batch.len());
@@ -109,7 +109,7 @@ impl Scribe {
     }
 }
 
-/// Appends records, or writes the newest ones anew with them; how many it wrote.
+/// Appends `batch`, or rewrites the file with it and the newest records. Returns the number written.
 fn store(file: &Path, batch: &[Finished], anew: bool) -> std::io::Result<usize> {
     let mut records = if anew { load(file) } else { Vec::new() };
     records.drain(..records.len().saturating_sub(RECORDS_MAX - batch.len().min(RECORDS_MAX)));
@@ -141,7 +141,7 @@ impl Shared {
         records
     }
 
-    /// What another node is told.
+    /// Handles a peer's `Usage` request.
     pub(super) fn usage_from_peer(&self, wanted: UsageWanted) -> Answer {
         let max = wanted.max.min(RECORDS_MAX as u32);
         Answer { finished: self.accounts.newest(UsageWanted { max, ..wanted }), ..Answer::default() }

@@ -1,4 +1,4 @@
-//! Clients' connections: who they are, what they say, in batches as the socket brings them.
+//! Client connections: identifies the client, and passes its messages to the core in batches.
 
 use super::caller::{Caller, credentials};
 use super::outbox::Outbox;
@@ -22,15 +22,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::UnixStream;
 
-/// How long a client may take to say hello.
+/// The timeout for a client's `Hello`.
 const HELLO_LONGEST: Duration = Duration::from_secs(5);
 
-/// How long a client that is turned away may take to read what it was told.
+/// How long a disconnected client may take to read its remaining messages.
 const FLUSH_LONGEST: Duration = Duration::from_secs(1);
 
 static CLIENTS: AtomicU64 = AtomicU64::new(1);
 
-/// Takes a client over; one of whom the kernel does not say who it is is dropped.
+/// Takes over a client's connection, or drops it if the kernel cannot identify the peer.
 pub(super) fn attach(shared: &Arc<Shared>, stream: UnixStream, read: FrameReader) {
     if let Err(error) = identify(shared, stream, read) {
         tracing::warn!("client rejected: {error}");
@@ -42,8 +42,8 @@ fn identify(shared: &Arc<Shared>, stream: UnixStream, read: FrameReader) -> Resu
     let stream = stream.into_std().and_then(Stream::new).map_err(machine("the socket of a client"))?;
     let groups = peer_groups(&stream).map_err(machine("a client's groups"))?;
     let outside = u32::try_from(peer.pid().unwrap_or(0)).unwrap_or(0);
-    // The kernel's word on the pid is as old as the connection: by now the number may be another user's process, which
-    // must not become this client's shadow.
+    // The peer pid dates from connect(2). It may now belong to another user's process, which must not become this client's
+    // shadow.
     let itself = |caller: &Caller| !caller.nested && caller.who.euid == peer.uid();
     let caller = Caller::read(outside);
     if outside != 0 && caller.is_none() {
@@ -75,7 +75,7 @@ fn identify(shared: &Arc<Shared>, stream: UnixStream, read: FrameReader) -> Resu
     Ok(())
 }
 
-/// Whoever has its socket now must not do what he may not do himself.
+/// The error for a client that has exited: the process that now holds its socket must not escape its restrictions.
 fn gone() -> Error {
     machine("a client's saved identity")(Errno::SRCH.into())
 }
@@ -87,10 +87,10 @@ struct Conversation {
     reader: FrameReader,
     credentials: Credentials,
     pid: u32,
-    /// As this daemon's pid namespace numbers it.
+    /// The client's pid in this daemon's namespace.
     outside: u32,
     standing: Option<Standing>,
-    /// What bounds the command that it belongs to.
+    /// The cgroup limits of the command that the client belongs to.
     bounds: Option<Allowance>,
     confined: bool,
 }
@@ -131,7 +131,7 @@ impl Conversation {
         };
         outbox.close();
         if !broken {
-            // What was told before the end still goes out, if the client reads it.
+            // Flush the queued messages, if the client reads them.
             let _ = tokio::time::timeout(FLUSH_LONGEST, writing).await;
         }
         shared.clients.lock().remove(&client);
@@ -153,14 +153,14 @@ impl Conversation {
         }
     }
 
-    /// What follows for other nodes leaves first: `ssi-init` takes the processor from us as soon as it is told something.
+    /// Passes a batch to the core. Messages for other nodes leave first, because `ssi-init` preempts us as soon as it gets one.
     async fn say(&self, batch: Vec<ToDaemon>) {
         self.shared.take(Event::ClientSaid { client: self.client, batch });
         tokio::task::yield_now().await;
         self.shared.send_frames();
     }
 
-    /// All whole messages that are there, at least one. `None`: the client is gone or talks nonsense.
+    /// All complete messages available, at least one. `None`: the client is gone or sent a malformed message.
     async fn batch(&mut self) -> Option<Vec<ToDaemon>> {
         loop {
             let mut batch = Vec::new();
@@ -181,14 +181,14 @@ impl Conversation {
 }
 
 impl Conversation {
-    /// A task that keeps this client's pid stands where the client stands; none may do more than it.
+    /// Completes each spawn with the client's limits and restrictions, and with its ancestry if the task keeps its pid.
     fn place(&self, batch: &mut [ToDaemon]) -> Result<(), Error> {
         for ToDaemon { request, .. } in batch {
             let Some(Request::Spawn(spawn)) = request else { continue };
             if let Some(spec) = &mut spawn.spec {
                 let own = spec.keep_pid != 0 && spec.keep_pid == self.pid;
                 spec.family = own.then(|| self.family()).flatten();
-                // Others may have changed it since it connected.
+                // Other processes may have changed these since the client connected.
                 spec.standing = self.standing.map(|standing| standing.now(self.outside));
                 spec.limits = match self.outside {
                     0 => Vec::new(),
@@ -215,7 +215,7 @@ impl Conversation {
 }
 
 impl Standing {
-    /// With what others can change of the process `pid`.
+    /// Refreshes the attributes of process `pid` that other processes can change.
     fn now(self, pid: u32) -> Standing {
         let nice = Pid::from_raw(pid.cast_signed()).and_then(|pid| getpriority_process(Some(pid)).ok());
         let schedule = Some(Schedule::of(pid)).filter(|schedule| *schedule != Schedule::default());

@@ -1,4 +1,4 @@
-//! Who a process of the view is, from outside of it: what the kernel says in /proc/PID/status.
+//! The identity of a process in the node view, read from outside through /proc/PID/status.
 //!
 //! ```text
 //!  NStgid: 4711  16400  12      in the daemons' pid namespace, in the view, in a container inside the view
@@ -16,13 +16,13 @@ const CAP_KILL: u32 = 5;
 /// A process as its status file describes it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Caller {
-    /// True if ids that it names are not the cluster's: it lives in a pid namespace of its own inside the view, or may not see the cluster.
+    /// True if its pids are not cluster pids: it is in a nested pid namespace, or lacks the right to see the cluster.
     pub nested: bool,
     /// Its process group in the view; 0 if that was made outside.
     pub group: u32,
-    /// Who it is to the kernel of any node.
+    /// Its credentials, as forwarded to other nodes.
     pub who: call::Caller,
-    /// No program gives it more rights.
+    /// PR_SET_NO_NEW_PRIVS is set.
     pub no_new_privs: bool,
     /// Its capability bounding set.
     pub bounding: u64,
@@ -43,7 +43,7 @@ impl Caller {
         Some(caller)
     }
 
-    /// Understands the text of a status file: each trapped call waits for this, so its lines are looked at once.
+    /// Parses a status file in one pass, since every trapped call waits for this.
     pub fn parse(status: &str) -> Option<Caller> {
         let [mut uids, mut gids, mut ids, mut groups, mut sessions] = [None; 5];
         let (mut capabilities, mut bounding, mut no_new_privs) = (None, u64::MAX, false);

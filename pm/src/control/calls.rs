@@ -1,4 +1,4 @@
-//! The fabric side of the shell: numbered requests in their order, questions, and the answers to both.
+//! The runtime's RPC with other nodes: ordered and unordered requests, and their replies.
 
 use super::Event;
 use super::errand::{Patience, UNKNOWN};
@@ -25,7 +25,7 @@ pub(super) fn raw(errno: Errno) -> u32 {
     errno.raw_os_error() as u32
 }
 
-/// The errno that a peer told; what is none counts as ESRCH.
+/// Converts a peer's errno; an invalid one becomes ESRCH.
 pub(super) fn told(errno: u32) -> Errno {
     match i32::try_from(errno) {
         Ok(errno @ 1..4096) => Errno::from_raw_os_error(errno),
@@ -37,13 +37,13 @@ pub(super) fn answer_of(errno: Errno) -> Answer {
     Answer { errno: raw(errno), ..Answer::default() }
 }
 
-/// A numbered request on its way to a poster.
+/// An ordered request queued for its channel's sender.
 pub(super) struct Outgoing {
     pub(super) ticket: Ticket,
     pub(super) request: Request,
 }
 
-/// One task for each lane, so that the fabric gets its requests in order. Bounded by the lanes' windows.
+/// One sender task per channel, so that requests reach the fabric in order. Bounded by the channels' windows.
 #[derive(Default)]
 pub(super) struct Posters {
     lanes: Mutex<HashMap<(NodeId, Track), UnboundedSender<Outgoing>>>,
@@ -57,7 +57,7 @@ impl Posters {
             shared.spawn(post_in_order(shared.clone(), to, track, receiver));
             sender
         });
-        // It fails only when the shell is closing.
+        // This fails only when the runtime is shutting down.
         let _ = lane.send(outgoing);
     }
 }
@@ -98,11 +98,11 @@ impl Shared {
         let message = request.into_message();
         notice_bulk(&message);
         let reply = self.endpoint.call(peer, service::PROCESSES, priority, message, longest).await?;
-        // A peer that answers nonsense is treated like one that refused.
+        // A malformed reply is treated as a refusal.
         Ok(Answer::decode(reply.head).unwrap_or_else(|_| answer_of(Errno::PROTO)))
     }
 
-    /// One question that stands for itself.
+    /// Sends one unordered request.
     pub(crate) async fn ask(
         &self,
         node: NodeId,
@@ -113,10 +113,10 @@ impl Shared {
         self.call(node, Priority::Control, request, longest).await
     }
 
-    /// Where a process runs, asking whoever knows.
+    /// Finds the node on which a process runs.
     ///
     /// # Errors
-    /// ESRCH; [`UNKNOWN`]: nobody could say in time.
+    /// ESRCH; `UNKNOWN` if the lookup timed out.
     pub(crate) async fn where_pid(&self, pid: u32) -> Result<NodeId, Errno> {
         let mut patience = Patience::begin();
         loop {
@@ -150,7 +150,7 @@ impl Shared {
         }
     }
 
-    /// The answer to a peer that asks because this node knows where the process is, or runs it.
+    /// Handles a peer's `Where` request, as directory owner or runner.
     fn where_from_peer(&self, pid: u32) -> Answer {
         let found = match self.routes().from_peer(pid as i32) {
             Route::Here => self.find_here(pid),
@@ -173,7 +173,7 @@ impl Shared {
     }
 
     async fn answer_question(self: Arc<Self>, body: Option<Body>) -> Answer {
-        // A daemon that has just begun would take shadows for processes: show them, or signal them a second time.
+        // A daemon that has just started would mistake shadows for processes, and list or signal them twice.
         self.until_known().await;
         match body {
             Some(Body::Call(call)) => {
@@ -219,7 +219,7 @@ impl Service for Processes {
         if matches!(request.body, Some(Body::Greet(()))) {
             shared.ask_watches_again();
         }
-        // At once: the order of arrival is the order in the lane.
+        // Handle it inline, so that the channel sees requests in arrival order.
         let answer = shared.take(Event::Peer { from: from.node, request });
         ready(answer.unwrap_or_else(|| answer_of(Errno::INVAL)))
     }
@@ -229,7 +229,7 @@ impl Service for Processes {
     }
 }
 
-/// A daemon keeps no memory for streams before it has seen one that carries much.
+/// Enables buffer retention in the allocator once a bulk stream appears.
 fn notice_bulk(request: &Message) {
     if request.head.len() + request.bulk.len() >= Window::NARROW.piece {
         keep_for_streams();

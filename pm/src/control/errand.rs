@@ -1,15 +1,15 @@
-//! What a process does to another one, carried to where that one runs: signals and other calls.
+//! Forwards signals and other system calls to the node on which their target runs.
 //!
 //! ```text
-//!  here --route--> who keeps the book of the number --route--> where it runs: ssi-init
+//!  here --route--> owner of the pid's location directory --route--> runner: ssi-init
 //! ```
 //!
-//! What names a group, or everybody, goes to each of their nodes (`groups`), and no further.
+//! A call on a group, or on all processes, goes directly to each node concerned (`groups`).
 //!
-//! Invariant: an errand goes over at most two other nodes, and is repeated over restarts of their daemons. `ssi-init` knows a repeated one
-//! by its name (`wire::call::CallId`), so it is carried out once. Whoever cannot say yet whether there is such a process, or has no answer of
-//! a living node within [`KILL_LONGEST`], answers [`UNKNOWN`] and is asked again: for as long as the caller waits (`notify`). So nobody hears of
-//! a process on a node that is STALLED that it does not exist.
+//! Invariant: a call crosses at most two other nodes, and is retried across restarts of their daemons. `ssi-init` deduplicates by
+//! `CallId`, so it is executed once. A node that cannot yet tell whether the process exists, or gets no reply from a live node
+//! within `KILL_TIMEOUT`, returns `UNKNOWN`, and the call is retried while its caller waits (`notify`). A process on a STALLED
+//! node is thus never reported as missing.
 
 use super::calls::raw;
 use super::limits::{KILL_LONGEST, RETRY_LONGEST, RETRY_SHORTEST};
@@ -24,10 +24,11 @@ use base::NodeId;
 use rustix::io::Errno;
 use std::time::{Duration, Instant};
 
-/// "Ask again": this node has not heard enough yet, or by its view another one knows. No call that is carried has this errno.
+/// "Retry": this node lacks the information, or by its membership view another node has it. No forwarded call returns this errno
+/// natively.
 pub(crate) const UNKNOWN: Errno = Errno::STALE;
 
-/// How long somebody goes on asking.
+/// Exponential backoff with an overall deadline.
 pub(super) struct Patience {
     begun: Instant,
     pause: Duration,
@@ -42,7 +43,7 @@ impl Patience {
         KILL_LONGEST.saturating_sub(self.begun.elapsed())
     }
 
-    /// Waits until it is time to ask again; false if there is no time left.
+    /// Sleeps until the next attempt; false if the deadline has passed.
     pub(super) async fn pause(&mut self) -> bool {
         if self.left().is_zero() {
             return false;
@@ -53,7 +54,7 @@ impl Patience {
     }
 }
 
-/// What is carried.
+/// A forwarded signal or system call.
 #[derive(Clone, Debug)]
 pub(super) enum Errand {
     Signal(Signal),
@@ -61,7 +62,7 @@ pub(super) enum Errand {
 }
 
 impl Errand {
-    /// Meant for the process that began at `start_time`: its number may be another one's by the time it arrives.
+    /// Pins a signal to the process with `start_time`, in case the pid is reused before it arrives.
     fn for_life(self, start_time: u64) -> Errand {
         match self {
             Errand::Signal(signal) if signal.start_time == 0 => {
@@ -86,13 +87,13 @@ impl Errand {
     }
 }
 
-/// A signal's answer has an errno and nothing else.
+/// The result in a reply; that of a signal is only an errno.
 fn outcome(answer: Answer) -> Called {
     answer.called.unwrap_or_else(|| Called::failed(answer.errno))
 }
 
 impl Shared {
-    /// The caller's session, as other nodes know it; 0 if its number means something here only.
+    /// The caller's cluster-wide session id; 0 if the session is node-local.
     pub(crate) fn session_of(&self, caller: &Caller) -> u32 {
         self.routes().origin(caller.session).map_or(0, |_| caller.session)
     }
@@ -105,7 +106,7 @@ impl Shared {
         self.insist(signal.target, Errand::Signal(signal)).await.errno
     }
 
-    /// Another call by a process of this node.
+    /// Forwards a local process's call other than a signal.
     pub(crate) async fn act(&self, call: Call) -> Called {
         if call.target() < 0 {
             return self.act_many(call).await;
@@ -118,14 +119,14 @@ impl Shared {
             return Called { value: group.map_or(called.value, i64::from), ..called };
         }
         if at_home && call.kind() == CallKind::SchedSetaffinity {
-            // Who asks with a short set of processors (taskset) sees those of the shadow.
+            // Apply it to the shadow too: a query with a short mask (taskset) sees the shadow's.
             let id = call.id.map(|id| CallId { part: target.unsigned_abs(), ..id });
             self.ask_init(Request::Call(Call { id, ..call })).await;
         }
         called
     }
 
-    /// Until somebody knows, or for [`KILL_LONGEST`].
+    /// Forwards a call, retrying on `UNKNOWN` for up to `KILL_TIMEOUT`.
     async fn insist(&self, target: i32, errand: Errand) -> Called {
         let mut patience = Patience::begin();
         loop {
@@ -147,12 +148,12 @@ impl Shared {
         self.carry_on(target, Errand::Call(call)).await
     }
 
-    /// An errand of another node's process.
+    /// Routes a call that another node forwarded.
     async fn carry_on(&self, target: i32, errand: Errand) -> Called {
         let route = match target {
             0 => Route::Errno(Errno::INVAL),
             1.. => self.routes().from_peer(target),
-            // This node's part of it.
+            // This node's part of a group.
             _ => Route::Here,
         };
         self.carry(route, target, errand).await
@@ -162,7 +163,7 @@ impl Shared {
         match route {
             Route::Here => {
                 let called = match errand {
-                    // Signal 0 only asks, so that nobody need remember it: no other process is woken for it.
+                    // Signal 0 has no effect and needs no deduplication, so check it here without waking `ssi-init`.
                     Errand::Signal(signal) if signal.number == 0 && target > 0 => self.judge_here(&signal),
                     errand => self.ask_init(errand.for_init()).await,
                 };
@@ -190,11 +191,11 @@ impl Shared {
     }
 
     pub(super) async fn carry_to(&self, node: NodeId, errand: Errand) -> Called {
-        // It is silent; or DOWN, and somebody else knows now.
+        // The node is unresponsive, or DOWN and another node has taken over.
         self.persist(node, errand.for_peer()).await.map_or_else(|| Called::failed(raw(UNKNOWN)), outcome)
     }
 
-    /// Asks `node` until it answers; `None` if it is silent for [`KILL_LONGEST`], or DOWN.
+    /// Retries a request to `node`; `None` if it is silent for `KILL_TIMEOUT`, or DOWN.
     pub(super) async fn persist(&self, node: NodeId, question: Body) -> Option<Answer> {
         let mut patience = Patience::begin();
         loop {

@@ -1,28 +1,27 @@
-//! What became of calls from other processes' daemons, for whoever asks a second time because a daemon on the way was restarted.
+//! The reply cache for forwarded calls, which are retried when a daemon on their path restarts. Pure.
 //!
-//! Pure. A caller waits for its call, and its place in the ledger is free only then: so of each place only the last call can
-//! be asked for again, and only its answer is kept.
+//! A caller blocks until its call completes, and only then frees its slot. So only each slot's latest call can be retried, and
+//! only its result is kept.
 //!
-//! Invariant: a call with a name is carried out once by this node, in each of its parts.
+//! Invariant: this node executes each part of a call with a `CallId` once.
 
 use super::watch::WATCHES_MAX;
 use crate::sys::ledger::SLOTS;
 use crate::wire::call::{CallId, Called};
 use std::collections::BTreeMap;
 
-/// Places of one node: those of its ledger, and one for each watch shadow.
+/// Slots per node: those of its pending calls, and one for each pidfd proxy.
 const PLACES_EACH: usize = SLOTS + WATCHES_MAX;
-/// Places of which answers are kept, those of all nodes together. The ledger takes the lowest free one, so a node has as many
-/// as it has ever had callers that waited at the same time.
+/// Most cached slots over all nodes. Nodes use the lowest free slot, so each has as many as its peak of concurrent callers.
 const PLACES_MAX: usize = 64 << 10;
-/// Answers that are longer are of calls that change nothing: they can be made again.
+/// Longer results come from read-only calls, which may safely be repeated.
 const OUTPUT_BYTES_MAX: usize = 16;
-/// Names of one place grow, by one a call or by the nanoseconds between them. A call whose name lies below the last one of its place, by no more
-/// than this, is a copy that was held up on its way: its caller has long gone on. (A new life of a node begins anywhere.)
+/// A slot's ids increase, by one per call or by the nanoseconds between calls. An id at most this far below the latest is a
+/// delayed duplicate whose caller has moved on. A node's new incarnation starts at an arbitrary id.
 const LATE_MAX: u64 = 1 << 36;
-/// What a late copy gives; nobody waits for it.
+/// The result for a delayed duplicate, which has no waiting caller.
 static LATE: Called = Called { errno: 0, value: 0, output: Vec::new() };
-/// Parts of one call that are remembered: groups of one node that count as the one that was named.
+/// Most cached parts per call; a part is a local group that counts as the target group.
 const PARTS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -31,14 +30,14 @@ struct Last {
     parts: BTreeMap<u32, Called>,
 }
 
-/// The last answers.
+/// The latest results of each slot.
 #[derive(Debug, Default)]
 pub struct Answered {
     places: BTreeMap<(u32, u32), Last>,
 }
 
 impl Answered {
-    /// What the call gave when it was carried out; `None`: it has not been.
+    /// The call's cached result; `None` if it has not been executed.
     pub fn known(&self, call: &CallId) -> Option<&Called> {
         let last = self.places.get(&(call.node, call.slot))?;
         match last.id.wrapping_sub(call.id) {
@@ -48,7 +47,7 @@ impl Answered {
         }
     }
 
-    /// The call was carried out.
+    /// Caches the result of an executed call.
     pub fn remember(&mut self, call: &CallId, called: &Called) {
         let place = (call.node, call.slot);
         let full = self.places.len() >= PLACES_MAX && !self.places.contains_key(&place);

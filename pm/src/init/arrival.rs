@@ -1,6 +1,7 @@
 //! `ssi-init`'s share of a migration to this node: it starts the stub, and makes a task of it on activation.
 //!
-//! Invariant: until activation the copy has not run, and may be discarded at any time. The source then hears that it was not activated.
+//! Invariant: until activation the copy has not run, and may be discarded at any time. The source then learns that it was not
+//! activated.
 
 use super::children::TASKS_MAX;
 use super::frame::Place;
@@ -18,11 +19,11 @@ use crate::wire::{Credentials, Piece, Stdio, TaskId, TaskSpec};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// How long a copy is kept without a word from its source.
+/// How long a copy is kept without a message from its source.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How long an activated copy waits for the daemon to let it run.
 const RESUME_WITHIN: Duration = Duration::from_secs(1);
-/// Activations that are remembered for a source that asks again.
+/// Activations remembered for a source that retries.
 const ACTIVATED_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -276,7 +277,7 @@ impl Server {
                 return Next::Forward(Box::new(order));
             }
             (Step::Resume, Some(_)) if self.moves.join(order.id, request).is_some() => return Next::Wait,
-            // Its home may have missed the news.
+            // The task's home may have missed the first report.
             (Step::Activate, _) => {
                 order.plan.and_then(|plan| plan.task).into_iter().for_each(|task| self.report_task(task))
             }
@@ -303,7 +304,7 @@ impl Server {
                 (State::Building | State::Restored, _) if now >= due && !self.moves.is_busy(id) => {
                     self.take_step(0, Order::new(id, Step::Abort));
                 }
-                // The shadow has made room, and the daemon that it told so has died.
+                // The shadow has executed the stub, but the daemon that it notified has died.
                 (State::Resumed, Some(task))
                     if self.tracer.has_shadow(plan.pid) && self.procfs.is_named(plan.pid, "ssi-stub") =>
                 {

@@ -1,10 +1,10 @@
-//! Control groups of tasks: what all tasks of one command may use on this node together, and that a user's limit binds them.
+//! The cgroups of tasks, which enforce a command's limits on this node and its user's process limit.
 //!
-//! A command with an allowance has a group, and so has everything of a user with a limit ([`crate::quota`]). The task enters it itself, before it
-//! executes anything, so nothing that it does escapes.
+//! A command with limits gets a cgroup, as does every process of a limited user (`user_limits`). The task joins it before
+//! executing anything, so nothing escapes.
 //!
-//! Invariant: a group is removed when its command has no task here and no process is left in it; what a killed supervisor left behind, by
-//! [`crate::cgroup::sweep`].
+//! Invariant: a cgroup is removed once its command has no local task and it is empty. `cgroup::sweep` removes those that a killed
+//! `ssi-init` left.
 
 use super::launch::Refused;
 use crate::cgroup::{CONTROLLERS, OTHERS, Tree};
@@ -15,18 +15,18 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-/// The time over which processor use is counted, microseconds: the kernel's own choice.
+/// The CPU bandwidth period in microseconds; the kernel's default.
 const PERIOD_US: u64 = 100_000;
 
 /// The groups of this node's commands.
 #[derive(Debug)]
 pub struct Groups {
     tree: Tree,
-    /// Where those of users are, once that was found: each start looks whether its user has one.
+    /// The parent of the users' cgroups, cached because every spawn checks for its user's.
     users: Option<PathBuf>,
-    /// Those that exist: the user, and the last part of the path.
+    /// The existing cgroups, as uid and last path component.
     made: BTreeSet<(u32, String)>,
-    /// Which of them a task is in.
+    /// Each task's cgroup.
     of: BTreeMap<TaskId, (u32, String)>,
 }
 
@@ -36,15 +36,15 @@ fn named(task: TaskId, allowance: &Allowance) -> (u32, String) {
 }
 
 impl Groups {
-    /// No group exists yet.
     pub fn new(tree: Tree) -> Groups {
         Groups { tree, users: None, made: BTreeSet::new(), of: BTreeMap::new() }
     }
 
-    /// Makes the groups of a task's command, or finds them, and sets what it may use. What comes back is for the task: who writes `0` there enters.
+    /// Creates or finds the cgroups of a task's command, and sets its limits. Returns the `cgroup.procs` files to which the task
+    /// writes `0`.
     ///
     /// # Errors
-    /// This machine cannot limit that, with the controller's name; or the user has as many processes as he may.
+    /// A controller is unavailable (the error names it), or the user has reached the process limit.
     pub fn prepare(&mut self, task: TaskId, allowance: Option<&Allowance>) -> Result<Vec<OwnedFd>, Refused> {
         let allowance = allowance.copied().unwrap_or_default();
         let mut doors: Vec<(PathBuf, OwnedFd)> = Vec::new();
@@ -100,7 +100,8 @@ fn door(group: &Path) -> io::Result<OwnedFd> {
     OpenOptions::new().write(true).open(group.join("cgroup.procs")).map(File::into)
 }
 
-/// The kernel counts who enters a group but refuses nobody: so it is looked at before. A user's first process on a node may always come.
+/// The kernel does not apply `pids.max` to a process that joins a cgroup, so check first. A user's first process on a node is
+/// always admitted.
 fn has_room(user: &Path, uid: u32) -> Result<(), Refused> {
     let read = |name: &str| fs::read_to_string(user.join(name)).ok()?.trim().parse::<u64>().ok();
     match (read("pids.current"), read("pids.max")) {
@@ -112,7 +113,7 @@ fn has_room(user: &Path, uid: u32) -> Result<(), Refused> {
     }
 }
 
-/// Writes the limit of one controller, in the words of the version that is there.
+/// Writes one controller's limit in the format of the mounted cgroup version.
 fn set(group: &Path, allowance: &Allowance, controller: &str) -> io::Result<()> {
     let unified = group.join("cgroup.controllers").exists();
     let quota = (u64::from(allowance.cpu_permille) * PERIOD_US / 1_000).max(1_000);

@@ -1,4 +1,4 @@
-//! The supervisor and its children: starting them, hearing how they do, reaping orphans.
+//! The children of `ssi-init`: spawning tasks, collecting their status changes, and reaping orphans.
 
 use super::frame::Place;
 use super::launch::{Launch, Refused};
@@ -10,13 +10,13 @@ use crate::wire::init::Report;
 use crate::wire::{Failed, Started, TaskId, TaskSpec, WIDE_FROM};
 use std::time::Instant;
 
-/// Tasks that one node may have, ended ones that nobody has forgotten included.
+/// Most tasks on one node, including exited ones that are not yet forgotten.
 pub const TASKS_MAX: usize = 16_384;
-/// Changes taken in one round: a storm of forks whose orphans come here must not keep everything else waiting.
+/// Most status changes per loop iteration, so that a fork storm's orphans cannot starve other work.
 const REAPED_MAX: usize = 256;
 
 impl Server {
-    /// Starts a task, or tells what is known of one that was started before.
+    /// Starts a task, or reports its state if it was already started.
     pub(super) fn spawn(&mut self, id: TaskId, spec: TaskSpec) {
         if let Some(task) = self.tasks.get(&id) {
             if task.launching.is_none() {
@@ -52,7 +52,7 @@ impl Server {
         self.attach(id, spec, pid, launch, place)
     }
 
-    /// Makes a task of a process that [`Server::bear`] has started.
+    /// Builds the task record for a process that `fork_task` has started.
     pub(super) fn attach(
         &mut self,
         id: TaskId,
@@ -93,7 +93,7 @@ impl Server {
         Ok(task)
     }
 
-    /// The error pipe has something to say, or its writer is gone.
+    /// Handles data or end of file on a task's error pipe.
     pub(super) fn judge(&mut self, id: TaskId) {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| task.launching.is_some()) else { return };
         match task.verdict() {
@@ -134,7 +134,7 @@ impl Server {
         task.close(&self.poller);
         self.wide.remove(id);
         if task.endpoints.drain(..).any(|endpoint| endpoint.carried() >= WIDE_FROM) {
-            // Every task begins as a copy of this process.
+            // Trim the heap, because every task starts as a copy of this process.
             memory::give_back();
         }
         if let Some(place) = task.place.take() {
@@ -143,7 +143,7 @@ impl Server {
         Some(task)
     }
 
-    /// Takes the changes of children and shadows that the kernel has; if there are many, the rest comes next round.
+    /// Collects pending status changes of children and shadows; any excess waits for the next iteration.
     pub(super) fn reap(&mut self) {
         self.unreaped = true;
         for _ in 0..REAPED_MAX {
@@ -161,7 +161,7 @@ impl Server {
         }
     }
 
-    /// What the kernel has told of a child, ours or a relative's.
+    /// Handles a wait result for our child or a placeholder's.
     pub(super) fn hear_of(&mut self, waited: &Waited) {
         if self.stops_again(waited) {
             self.changed(&Waited { status: CONTINUED, ..*waited });
@@ -169,7 +169,7 @@ impl Server {
         self.changed(waited);
     }
 
-    /// True if a stopped task has gone on and stopped again: of the two the kernel tells the last.
+    /// True if a stopped task continued and stopped again; the kernel reports only the latter.
     fn stops_again(&self, waited: &Waited) -> bool {
         let stops = waited.status & 0xff == 0x7f && waited.status >> 16 == 0;
         let task = || self.tasks.get(self.pids.get(&waited.pid)?);
@@ -182,7 +182,7 @@ impl Server {
         }
         if let Some((task, reports)) = self.tracer.changed(waited) {
             reports.into_iter().for_each(|report| self.tell(task, report));
-            // A task of ours that is itself the shadow of another: its stops are told when it is in them.
+            // A task that is itself another task's shadow is reported as stopped only in a group-stop.
             let in_group_stop =
                 waited.status >> 16 == 128 && waited.status >> 8 & 0xff != libc::SIGTRAP as u32;
             if in_group_stop && self.tracer.has_shadow(waited.pid) {
@@ -197,7 +197,7 @@ impl Server {
             return;
         };
         if waited.has_ended() {
-            // The kernel has closed the error pipe before: what it says comes first.
+            // The error pipe closed before the exit, so handle its report first.
             self.judge(id);
             self.pids.remove(&waited.pid);
             let was_killed = waited.status & 0x7f != 0;

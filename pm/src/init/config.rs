@@ -1,4 +1,4 @@
-//! What a supervisor is told when it starts, and how that travels from the keeper: one tagged message in a memfd.
+//! The configuration of `ssi-init`, which the supervisor passes as one protobuf message in a memfd.
 
 use super::Error;
 use base::{Incarnation, NodeId, PidRegions};
@@ -16,14 +16,14 @@ pub struct InitConfig {
     pub hostname: String,
     /// The node's state directory; `view` in it becomes the mount point of the view's root.
     pub state_dir: PathBuf,
-    /// Where the daemons of this node find `ssi-init`. What stands there is replaced; mode 0600.
+    /// The socket on which `ssi-init` accepts daemons. An existing file is replaced; mode 0600.
     pub init_socket: PathBuf,
     /// The socket of `ssid` for commands. Its *directory* is bound into the view, because `ssid` makes the socket
     /// anew at each start; that directory must be one that users may enter.
     pub admin_socket: PathBuf,
     /// The executable, bound into the view as `/run/ssi/bin/ssi`.
     pub binary: PathBuf,
-    /// A small executable that begins quickly, for `ssi-init` itself and those commands that it knows; without it `binary` does all.
+    /// A small, fast-starting executable for `ssi-init` and the commands that it supports; without it `binary` is used for all.
     pub quick: Option<PathBuf>,
     /// User commands: links to the executable in `/run/ssi/bin`.
     pub commands: Vec<String>,
@@ -39,7 +39,7 @@ pub struct InitConfig {
     pub cluster: String,
     /// The cluster's key, for heartbeats.
     pub key: [u8; 32],
-    /// This life of the node.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
 }
 
@@ -87,7 +87,7 @@ fn path_of(bytes: Vec<u8>) -> PathBuf {
 }
 
 impl InitConfig {
-    /// As one message.
+    /// Encodes the configuration as one message.
     pub fn encode(&self) -> Vec<u8> {
         Wire {
             node: self.node.0,

@@ -1,4 +1,4 @@
-//! One daemon's connection: frames in, frames out, and the descriptors that ride with the first one.
+//! A non-blocking, framed connection to a daemon or mover. The first frame sent may carry descriptors.
 
 use crate::sys::socket::make_room;
 use crate::wire::init::FromInit;
@@ -11,9 +11,9 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
-/// Bytes that may wait for a daemon before it is given up as hung.
+/// Queued bytes beyond which the daemon counts as hung.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Bytes that may wait before no more output of tasks is added: that is kept in its own window.
+/// Queued bytes beyond which task output stays in its stream's window.
 const QUEUE_BYTES_FULL: usize = 1 << 20;
 
 /// Why a connection is over.
@@ -28,12 +28,11 @@ pub enum Broken {
     /// The socket failed.
     #[error("the daemon's connection failed: {0}")]
     Io(#[from] io::Error),
-    /// What came is no frame.
+    /// A malformed frame arrived.
     #[error("a daemon sent a malformed message: {0}")]
     Frame(#[from] FrameError),
 }
 
-/// A connection.
 #[derive(Debug)]
 pub struct Connection {
     stream: UnixStream,
@@ -49,7 +48,7 @@ impl AsFd for Connection {
 }
 
 impl Connection {
-    /// Over a socket just accepted.
+    /// Wraps a connected socket.
     ///
     /// # Errors
     /// It cannot be made nonblocking.
@@ -64,10 +63,10 @@ impl Connection {
         })
     }
 
-    /// Everything that the daemon has sent and that is whole.
+    /// Returns all complete messages received.
     ///
     /// # Errors
-    /// [`Broken`], also when messages came before the end: then the daemon is gone and wants no answer.
+    /// `ConnectionError`, even if messages preceded the close: the daemon is gone and needs no reply.
     pub fn receive<M: Message + Default>(&mut self) -> Result<Vec<M>, Broken> {
         match self.reader.fill(|buffer| rustix::io::read(&self.stream, spare_capacity(buffer))) {
             Ok(0) => return Err(Broken::Closed),
@@ -105,7 +104,7 @@ impl Connection {
     /// Writes as much as the socket takes.
     ///
     /// # Errors
-    /// [`Broken`].
+    /// The connection failed, or too much is queued.
     pub fn flush(&mut self) -> Result<(), Broken> {
         while !self.waiting.is_empty() {
             match self.write_some() {

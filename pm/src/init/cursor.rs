@@ -1,4 +1,4 @@
-//! Keeps the kernel's allocation of pids inside the range that is in use: the node's home region, or a spare block of it.
+//! Confines the kernel's pid allocation to the current range: the node's home region or a spare block.
 //!
 //! ```text
 //!  node-local         the range in use                 pid_max
@@ -8,9 +8,11 @@
 //!  +---- where a fork lands that finds the range full
 //! ```
 //!
-//! Invariant: pid_max of the view is the end of the range in use, except while one `clone3(set_tid)` asks for a pid
-//! beyond it or a process with threads arrives. Before Linux 6.14 pid_max belongs to the whole machine: it is then only ever raised, and the cursor alone
-//! keeps forks inside.
+//! The cursor is `ns_last_pid`, and the fence is `pid_max`.
+//!
+//! Invariant: the view's pid_max is the end of the current range, except while a `clone3(set_tid)` requests a higher pid or a
+//! multi-threaded process arrives. Before Linux 6.14 pid_max is machine-wide; it is then only raised, and the cursor alone keeps
+//! forks in range.
 
 use super::Error;
 use super::process::Procfs;
@@ -21,11 +23,11 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 
-/// Ids below it are not given out a second time by the kernel.
+/// The kernel does not reuse pids below this.
 const RESERVED: u32 = 300;
 const PID_MAX: &str = "sys/kernel/pid_max";
 
-/// The cursor and the fence behind it.
+/// Controls the view's `ns_last_pid` and `pid_max`.
 #[derive(Debug)]
 pub struct Cursor {
     range: Range<u32>,
@@ -34,7 +36,7 @@ pub struct Cursor {
     pid_max_is_ours: bool,
     /// The highest thread id that an arriving process may ask for, or 0.
     arriving: u32,
-    /// See [`Cursor::margins_left`].
+    /// See `margins_left`.
     margins_left: Cell<u32>,
 }
 
@@ -78,7 +80,7 @@ impl Cursor {
         self.range.clone()
     }
 
-    /// From now on new processes get ids of `range`. Nothing changes if it is none, or the kernel refuses.
+    /// Allocates new pids from `range`. Nothing changes if it is invalid or the kernel refuses.
     pub fn use_range(&mut self, range: Range<u32>) {
         if range.start < RESERVED || range.is_empty() || range.end > PID_LIMIT {
             return;
@@ -112,8 +114,8 @@ impl Cursor {
         }
     }
 
-    /// Moves the cursor back to the start of the range if it has left it or is about to; true if so: the range was gone through. Ids in use are
-    /// skipped by the kernel; if all are, it goes on in the node-local region by itself.
+    /// Rewinds the cursor to the start of the range if it has left it or is about to; true if so. The kernel skips pids in use,
+    /// and falls back to the node-local region if all are.
     pub fn tidy(&self) -> bool {
         let margin = self.range.len() as u32 / 8;
         let Ok(last) = read_number(&self.last_pid) else { return false };
@@ -122,15 +124,16 @@ impl Cursor {
         left && write_number(&self.last_pid, self.range.start - 1).is_ok()
     }
 
-    /// How many times the margin was left of the range at the last [`Cursor::tidy`], 1 to 8. The next one can wait so many times as long.
+    /// The remainder of the range at the last `rewind_if_needed`, in margins (1 to 8). The next check can wait that many
+    /// intervals.
     pub fn margins_left(&self) -> u32 {
         self.margins_left.get()
     }
 
-    /// Carries out `clone`, which asks for the very id `pid`, with the fence out of its way.
+    /// Runs `clone`, which requests exactly `pid`, with pid_max raised if necessary.
     ///
     /// # Errors
-    /// What `clone` or moving the fence says.
+    /// `clone` failed, or pid_max cannot be changed.
     pub fn with_room_for<T>(&self, pid: u32, clone: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         if pid < self.range.end || read_number(&self.pid_max)? > pid {
             return clone();

@@ -103,7 +103,7 @@ impl Server {
                 departure.state = State::Finishing;
                 let (hop, unread) = (departure.plan.hop(), std::mem::take(&mut departure.unread));
                 match departure.task() {
-                    // It dies like any task, which tells its home.
+                    // It dies like any task, and its exit is reported to its home.
                     Some(id) if order.lost => self.resume_task(id),
                     Some(id) => self.hand_over_task(id, (hop == Hop::Home).then_some(unread)),
                     None => {}

@@ -1,13 +1,13 @@
-//! Calls on processes of this node, made for callers of another one: each by a deputy (`sys::deputy`).
+//! Executes forwarded calls on local processes, each in a credential helper (`sys::credential_helper`).
 //!
 //! ```text
-//!  Call --> deputy starts --report--> Called
+//!  Call --> helper starts --report--> CallResult
 //!              |  ^
-//!              |  '-- killed by the user it stands for, or stopped too long: again, at most ATTEMPTS_MAX times
+//!              |  '-- killed by its user, or stopped too long: again, at most ATTEMPTS_MAX times
 //!              '----> EAGAIN
 //! ```
 //!
-//! Invariant: every Call is answered once, to the connection that it came from, and no deputy outlives [`LONGEST`].
+//! Invariant: every call gets one reply, on the connection that it came from, and no helper outlives `HELPER_TIMEOUT`.
 
 use super::poller::{Key, Ready, Registration};
 use super::server::{Server, Source};
@@ -20,16 +20,16 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// Deputies at the same time; further calls fail, EAGAIN.
+/// Most concurrent helpers; further calls fail with EAGAIN.
 const DEPUTIES_MAX: usize = 256;
-/// A deputy that has said nothing for so long was stopped by the user whose ids it bears.
+/// A helper that is silent for this long has been stopped by its user.
 const LONGEST: Duration = Duration::from_millis(500);
-/// How often a call is tried whose deputy was killed.
+/// Attempts for a call whose helper is killed.
 const ATTEMPTS_MAX: u32 = 3;
-/// More than any report has.
+/// Larger than any report.
 const REPORT_BYTES: usize = 16 << 10;
 
-/// One call that is being made.
+/// A running helper and its call.
 #[derive(Debug)]
 pub(super) struct Deputy {
     daemon: Key,
@@ -42,11 +42,11 @@ pub(super) struct Deputy {
     due: Instant,
 }
 
-/// All of them, by the key that their reports come under.
+/// The running helpers, by the poller key of their report pipe.
 pub(super) type Deputies = BTreeMap<Key, Deputy>;
 
 impl Server {
-    /// A daemon wants a call to be made.
+    /// Handles a daemon's `Call` request.
     pub(super) fn call(&mut self, daemon: Key, request_id: u64, call: Call) {
         if let Some(known) = call.id.and_then(|id| self.answered.known(&id)).cloned() {
             return self.answer_call(daemon, request_id, known);
@@ -88,19 +88,19 @@ impl Server {
         self.poller.watch(&mut registration, &report, Ready::READ)?;
         self.cursor.tidy();
         let pid = deputy::start(call, answer.as_fd())?;
-        // It is our child and nobody has waited for it: the number is its own.
+        // It is our unreaped child, so the pid cannot have been reused.
         Ok((native::pidfd_open(pid)?, report, registration))
     }
 
-    /// A deputy has said what came of its call, or is gone.
+    /// Handles a helper's report or death.
     pub(super) fn hear_deputy(&mut self, key: Key) {
         let Some(mut deputy) = self.deputies.remove(&key) else { return };
         self.sources.remove(&key);
         let _ = self.poller.watch(&mut deputy.registration, &deputy.report, Ready::default());
         let mut report = [0; REPORT_BYTES];
-        // One write of the deputy's, less than what a pipe holds, is one read here.
+        // The helper's single write is smaller than the pipe, so one read gets it all.
         let length = rustix::io::read(&deputy.report, &mut report[..]).unwrap_or(0);
-        // It may have been stopped on its way from the report to its end.
+        // It may have been stopped between its report and its exit.
         signal::kill(deputy.process.as_fd());
         match deputy::decode(&report[..length]) {
             Some(called) => {
@@ -111,7 +111,7 @@ impl Server {
         }
     }
 
-    /// Ends deputies that say nothing; the end of their report follows.
+    /// Kills overdue helpers; end of file on their pipes follows.
     pub(super) fn end_overdue_deputies(&mut self, now: Instant) {
         for deputy in self.deputies.values().filter(|deputy| deputy.due <= now) {
             signal::kill(deputy.process.as_fd());

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
-/// What the descriptor is, where that makes a difference.
+/// The type of descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// One end of a pipe.
@@ -36,29 +36,29 @@ pub struct Endpoint {
     fd: Option<OwnedFd>,
     registration: Registration,
     closing: bool,
-    /// Of those who share a terminal one shows what is written on it.
+    /// This endpoint does not read the shared terminal; only one of those sharing it does.
     silent: bool,
     /// The task has ended, and writes no more.
     last: bool,
-    /// What the task writes goes nowhere.
+    /// The task's output is discarded.
     deaf: bool,
-    /// The terminal at the other end is gone, and nobody has been told.
+    /// The client's terminal is gone, and the task has not been sent SIGHUP yet.
     hung_up: bool,
-    /// Once all input is written: the pipe's other end, to see what of it was not read.
+    /// Once all input is written: the pipe's read end, to count the unread bytes.
     rest: Option<OwnedFd>,
-    /// The client wants to know when the first pieces were read.
+    /// The first chunks are acknowledged when the task has read them, not when they are written.
     sips: bool,
     /// The same for all pieces: see [`TaskSpec::shares_input`](crate::wire::TaskSpec::shares_input).
     is_shared_input: bool,
-    /// How much it knows of.
+    /// The offset up to which the task is known to have read.
     drained: u64,
-    /// How much was read since the task had input last. An answer is waited for; a long speech is not.
+    /// Output bytes since the last input. A short response is latency-sensitive; bulk is not.
     unasked: usize,
-    /// It is not read for a moment.
+    /// Reading is paused briefly, to coalesce short writes.
     gathers: bool,
     /// Its task is migrating: it is neither read nor written.
     paused: bool,
-    /// By this the task's end of a pipe is recognised.
+    /// Identifies the task's end of the pipe.
     inode: u64,
     /// Into the task.
     pub input: Option<Input>,
@@ -103,8 +103,8 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// If input goes into a pipe here, its client hears when the first pieces were read, not when they were written. If it `is_shared`, that
-    /// holds for all pieces.
+    /// For an input pipe, acknowledges the first chunks when they are read instead of when written; all chunks if `is_shared`.
+    /// True if enabled.
     pub fn sip(&mut self, is_shared: bool) -> bool {
         let takes_input = self.kind == Kind::Pipe && self.input.is_some();
         self.sips = self.fd.as_ref().is_some_and(|fd| takes_input && pipe::narrow(fd));
@@ -112,7 +112,7 @@ impl Endpoint {
         self.sips
     }
 
-    /// It can be written to: what was written before has been read, or nobody will read it.
+    /// Handles writability: the previous chunk was read, or its reader is gone.
     pub fn has_room(&mut self) {
         let (Some(fd), Some(input)) = (&self.fd, &mut self.input) else { return };
         if !self.sips || input.written() == self.drained {
@@ -137,19 +137,18 @@ impl Endpoint {
         }
     }
 
-    /// How far its input was accepted; where the client waits for more than that, as far as it was read.
+    /// The input offset to acknowledge: the bytes accepted, or with `ack_on_read` the bytes read.
     pub fn accepted(&self) -> Option<Mark> {
         let mark = self.input.as_ref()?.mark();
         Some(if self.sips { Mark { offset: self.drained, ..mark } } else { mark })
     }
 
-    /// How far its input was accepted, when that is worth a message.
+    /// The input offset to acknowledge, if an acknowledgement is due.
     pub fn take_news(&mut self) -> Option<Mark> {
         let mark = self.input.as_mut()?.take_news()?;
         if self.is_shared_input { self.accepted() } else { Some(mark) }
     }
 
-    /// The key of its events.
     pub fn registration(&self) -> &Registration {
         &self.registration
     }
@@ -159,15 +158,14 @@ impl Endpoint {
         self.fd.as_ref().filter(|_| matches!(self.kind, Kind::Terminal | Kind::Shared))
     }
 
-    /// Tells the poller what is wanted now. To be called after everything that changes the streams.
+    /// Updates the poller's interest. Call it after every change to the streams.
     ///
     /// # Errors
     /// epoll_ctl(2) failed.
     pub fn watch(&mut self, poller: &Poller) -> io::Result<()> {
         let Some(fd) = &self.fd else { return Ok(()) };
         if self.closing {
-            // Taken out before it is closed: a child that has not become its program yet may hold a copy, and then the
-            // kernel would go on telling of it.
+            // Deregister before closing: a child that has not executed yet may hold a copy, and epoll would keep reporting it.
             poller.watch(&mut self.registration, fd, Ready::default())?;
             self.fd = None;
             return Ok(());
@@ -183,7 +181,7 @@ impl Endpoint {
         )
     }
 
-    /// Reads what there is and fits. True if the output has grown or ended.
+    /// Reads as much as is available and fits the window. True if the output grew or ended.
     pub fn read(&mut self) -> bool {
         let (Some(fd), Some(output)) = (&self.fd, &mut self.output) else { return false };
         let room = output.room().min(output.window().batch);
@@ -202,10 +200,10 @@ impl Endpoint {
                 }
                 output.push(take_read(&mut buffer));
             }
-            // The kernel has looked for what is still on its way before it says so.
+            // The kernel flushes pending terminal output before it returns EAGAIN.
             Err(Errno::AGAIN) if self.last => output.finish(),
             Err(Errno::AGAIN | Errno::INTR) => return false,
-            // EIO: nobody holds the terminal's other side any more. Any other error ends the stream as well.
+            // EIO: the pty's slave side is closed. Any other error ends the stream too.
             Err(_) => output.finish(),
         }
         if self.deaf {
@@ -214,24 +212,24 @@ impl Endpoint {
         !self.deaf
     }
 
-    /// True if bulk comes here in short writes: it is not read until [`Endpoint::stop_gathering`].
+    /// True while reading is paused to coalesce short writes of bulk output, until `stop_gathering`.
     pub fn gathers(&self) -> bool {
         self.gathers
     }
 
-    /// It is read again.
+    /// Resumes reading.
     pub fn stop_gathering(&mut self, poller: &Poller) {
         if std::mem::take(&mut self.gathers) {
             let _ = self.watch(poller);
         }
     }
 
-    /// The task is given input: what it writes next may be waited for.
+    /// Notes that the task got input, so its next output is latency-sensitive.
     pub fn expect_answer(&mut self) {
         self.unasked = 0;
     }
 
-    /// Writes what there is and fits, and marks the end behind it.
+    /// Writes pending input, and closes the input after its last byte.
     pub fn write(&mut self, procfs: &Procfs) {
         let Some(input) = self.input.as_mut().filter(|_| !self.paused) else { return };
         while let Some(fd) = &self.fd
@@ -270,20 +268,20 @@ impl Endpoint {
         }
     }
 
-    /// True once, when all that was typed is written and nothing more will come: ^D is a key like others, so a terminal's input ends
-    /// only when that is gone.
+    /// True once, when a terminal's input has ended and is fully written. ^D is an ordinary key, so that happens only when the
+    /// client's terminal is gone.
     pub fn take_hang_up(&mut self) -> bool {
         std::mem::take(&mut self.hung_up)
     }
 
-    /// Whoever reads the terminal finds its end.
+    /// Makes the terminal's reader see end of file.
     pub fn end_reading(&self) {
         if let Some(fd) = self.terminal() {
             let _ = rustix::io::write(fd, &[END_OF_TRANSMISSION]);
         }
     }
 
-    /// Whether this one shows what is written on the terminal that it shares.
+    /// Sets whether this endpoint leaves the shared terminal's output to another.
     pub fn be_silent(&mut self, silent: bool, poller: &Poller) {
         if self.kind == Kind::Shared && !self.last {
             self.silent = silent;
@@ -291,13 +289,13 @@ impl Endpoint {
         }
     }
 
-    /// True if it shows what is written on a terminal that others may have.
+    /// True if this endpoint relays a shared terminal's output.
     pub fn shows_shared(&self) -> bool {
         self.kind == Kind::Shared && !self.silent && !self.last
     }
 
-    /// The task has ended, and nobody is to be heard who still holds its terminal open: its output ends behind what is there. To be called again
-    /// when there is room for more.
+    /// After the task's exit, ends its terminal output behind the pending bytes, even if other processes hold the terminal. Call
+    /// it again when the window has room.
     pub fn end_output(&mut self) {
         if !matches!(self.kind, Kind::Terminal | Kind::Shared) {
             return;
@@ -309,7 +307,7 @@ impl Endpoint {
         while self.read() {}
     }
 
-    /// How far the output reaches that the task has written which has just ended. Others may hold a pipe; a terminal hangs up with its session.
+    /// The output offset at the task's exit. Other processes may still hold a pipe; a terminal hangs up with its session.
     pub fn written(&mut self) -> Option<Mark> {
         if self.shows_shared() {
             while self.read() {}
@@ -330,7 +328,7 @@ impl Endpoint {
         Some(Mark { stream: output.number(), offset })
     }
 
-    /// How much of its input was read from a pipe; `None`: it is none, or that is not known.
+    /// The input bytes that the task read from its pipe; `None` if it is not a pipe or the count is unknown.
     pub fn taken(&self) -> Option<u64> {
         let input = self.input.as_ref().filter(|_| self.kind == Kind::Pipe)?;
         if input.written() == 0 {
@@ -340,7 +338,7 @@ impl Endpoint {
         input.written().checked_sub(unread)
     }
 
-    /// Nobody reads the output any more, so that a pipe is closed here, too. (Who reads a terminal hangs it up.)
+    /// Closes an output pipe whose remote reader is gone. A terminal's reader hangs up instead.
     pub fn refuse_output(&mut self) {
         if self.kind == Kind::Pipe
             && let Some(output) = &mut self.output
@@ -350,12 +348,12 @@ impl Endpoint {
         }
     }
 
-    /// True if the output ends as soon as it was read: see [`Endpoint::end_output`].
+    /// True after `end_output`: the stream ends once the pending bytes are read.
     pub fn is_last(&self) -> bool {
         self.last
     }
 
-    /// Nobody wants this endpoint any more.
+    /// Deregisters and closes the descriptor.
     pub fn close(&mut self, poller: &Poller) {
         self.closing = true;
         let _ = self.watch(poller);
@@ -366,7 +364,7 @@ impl Endpoint {
         self.input.as_ref().map_or(0, Input::written) + self.output.as_ref().map_or(0, Output::length)
     }
 
-    /// Its task is wide from now on.
+    /// Enables the wide window.
     pub fn widen(&mut self, poller: &Poller) {
         self.input.iter_mut().for_each(Input::widen);
         self.output.iter_mut().for_each(Output::widen);
@@ -429,7 +427,7 @@ impl Endpoint {
         self.kind == Kind::Channel
     }
 
-    /// Nobody is at the other end any more: input ends, a terminal hangs up, and what the task writes goes nowhere.
+    /// Detaches from a lost client: input ends, a terminal hangs up, and output is discarded.
     pub fn let_go(&mut self) {
         self.abandon_input();
         self.closing |= self.kind == Kind::Terminal;
@@ -439,7 +437,7 @@ impl Endpoint {
         }
     }
 
-    /// The task has ended: nobody will read its standard input.
+    /// Discards the remaining input, because the task has exited.
     pub fn abandon_input(&mut self) {
         if let Some(input) = &mut self.input {
             input.discard();
@@ -449,7 +447,7 @@ impl Endpoint {
     }
 }
 
-/// SIGPIPE is ignored by us, but a socket says so explicitly.
+/// Writes without SIGPIPE: we ignore it, and a socket also gets MSG_NOSIGNAL.
 fn write_quietly(kind: Kind, fd: &OwnedFd, bytes: &[u8]) -> Result<usize, Errno> {
     match kind {
         Kind::Channel => rustix::net::send(fd.as_fd(), bytes, rustix::net::SendFlags::NOSIGNAL),

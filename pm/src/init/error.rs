@@ -1,4 +1,4 @@
-//! What can keep a supervisor from starting. Once it runs, nothing does: it tells errors and goes on.
+//! Start-up errors of `ssi-init`. Once it runs, it logs errors and continues.
 
 use std::io;
 
@@ -8,12 +8,12 @@ pub enum Error {
     /// The configuration that was handed over is unusable.
     #[error("ssi-init: bad configuration: {0}")]
     Config(String),
-    /// A step of making the view that it cannot do without.
+    /// A required step of building the node view failed.
     #[error("ssi-init: cannot make the view: {step}: {source}{advice}")]
     View {
         /// What was tried.
         step: String,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
         /// What the user can do; empty if nothing is known.
         advice: &'static str,
@@ -25,12 +25,12 @@ pub enum Error {
          runtimes install)"
     )]
     Filter(io::Error),
-    /// Something else that is needed from the start.
+    /// Another start-up step failed.
     #[error("ssi-init: {what}: {source}")]
     Start {
         /// What was tried.
         what: String,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
 }

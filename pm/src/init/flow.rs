@@ -1,4 +1,4 @@
-//! The streams of all tasks in the loop: when they are read, and when the daemon is told.
+//! Schedules the tasks' streams in the event loop: when they are read, and when output goes to the daemon.
 
 use super::endpoint::Endpoint;
 use super::poller::{Key, Ready};
@@ -9,10 +9,11 @@ use crate::wire::init::{FromInit, Report};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// How long the end of a stream waits for that of its task, which most often follows at once: told together they cost one message. Whoever closes
-/// its output and goes on does not keep its reader waiting for longer than that.
+/// How long end of file waits for the task's exit, which usually follows at once, so that one message carries both. It also
+/// bounds the delay for a task that closes its output and runs on.
 const END_TOGETHER: Duration = Duration::from_millis(2);
-/// How long bulk that comes in short writes gathers in its pipe. We run before its writer, who would make way for us, and cost a message, with each.
+/// How long short writes of bulk output accumulate in the pipe. We preempt the writer, so each would otherwise cost a context
+/// switch and a message.
 const GATHER: Duration = Duration::from_millis(1);
 
 /// Tasks for which something is put off, and until when.
@@ -72,7 +73,7 @@ impl Server {
         self.count_carried(id);
     }
 
-    /// Bytes of the task have moved. If that makes it wide, its client hears so with all else that new daemons tell again.
+    /// Accounts for a task's traffic. If it becomes wide, its `Started` report, which new daemons also resend, tells the client.
     pub(super) fn count_carried(&mut self, id: TaskId) {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| task.may_widen && !task.has_ended()) else {
             return;
@@ -94,14 +95,14 @@ impl Server {
         }
     }
 
-    /// True if output was held back for a daemon that has taken the rest since: no event would tell of that.
+    /// True if output was held back and the daemon's queue has room again; no event signals that.
     pub(super) fn can_tell_output(&self) -> bool {
         let mut daemons = self.daemons.values();
         !self.talkative.is_empty()
             && daemons.any(|d| d.speaker == Speaker::Control && d.connection.has_room())
     }
 
-    /// One piece of each stream in turn, as long as the daemon keeps up.
+    /// Sends each task's pending output in turn, while the daemon keeps up.
     pub(super) fn tell_output(&mut self) {
         let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) else { return };
         while let Some(id) = self.talkative.pop_first() {

@@ -1,5 +1,5 @@
-//! The family of tasks whose pid is of another node: who stands here for their parents, session and group leaders
-//! (`super::kin`), and who of them has the session's terminal.
+//! Recreates the ancestry of a task with a remote pid: placeholders for its parent, session leader and group leader, and the
+//! session's terminal.
 //!
 //! ```text
 //!  ssi-init --- S' session leader, has the pty --- P' parent --- T the task, in group G of session S
@@ -18,21 +18,20 @@ use crate::wire::{Stdio, TaskSpec};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// What a task needs of its family here.
+/// A task's local parent, session and group.
 #[derive(Clone, Debug, Default)]
 pub struct Place {
-    /// The number of the relative that starts it; 1: `ssi-init`.
+    /// The pid that its parent placeholder stands for; 1: `ssi-init`.
     parent: u32,
-    /// The number of its session's relative; 1: none.
+    /// The pid that its session placeholder stands for; 1: none.
     session: u32,
     /// The process group that it was started in, which stands for the one at its home.
     group: u32,
-    /// Every relative that it needs.
+    /// The placeholders that it holds references to.
     users_of: Vec<Key>,
 }
 
 impl Place {
-    /// The number of the relative that is the task's parent; 1: `ssi-init`.
     pub fn parent(&self) -> u32 {
         self.parent
     }
@@ -42,20 +41,19 @@ impl Place {
         self.group
     }
 
-    /// The number of the relative that leads its session; 1: none.
     pub fn session(&self) -> u32 {
         self.session
     }
 }
 
-/// Refused by the kernel while `what`.
+/// Converts an OS error into a launch error for the step `what`.
 fn refused(what: &str) -> impl Fn(io::Error) -> Refused {
     move |error| Refused { errno: error.raw_os_error().unwrap_or(libc::EIO), what: what.into() }
 }
 
 impl Server {
-    /// Starts a task, in its family if it has one; `doors` are those of its control groups. Gives its pid, our ends of its
-    /// streams, and its place.
+    /// Forks a task, below its placeholders if it has an ancestry, with the given `cgroup.procs` files. Returns its pid, our ends
+    /// of its streams, and its local ancestry.
     pub(super) fn bear(
         &mut self,
         spec: &TaskSpec,
@@ -96,13 +94,13 @@ impl Server {
         let distinct = needed.iter().enumerate().filter(|(n, number)| *n == 0 || needed[*n - 1] != **number);
         place.users_of = distinct.filter_map(|(_, number)| self.relatives.take_up(*number)).collect();
         if family.parent <= INIT && place.parent != INIT {
-            // It has stood for nobody: the task is an orphan now.
+            // The parent placeholder was temporary: releasing it orphans the task.
             self.let_go_of(place.parent);
         }
         Ok((pid, launch, Some(place)))
     }
 
-    /// The relatives that a task needs, made where they are missing; and its group: none if it leads a session of its own.
+    /// Finds or creates a task's placeholders. Also returns its group; `None` if it leads its own session.
     fn find_place(&mut self, spec: &TaskSpec, family: Family) -> io::Result<(Place, Option<u32>)> {
         let own = spec.keep_pid;
         let leads = family.session == own || (spec.stdio() == Stdio::Pty && !family.terminal);
@@ -113,12 +111,12 @@ impl Server {
         let orphan = family.parent <= INIT;
         let parent = match family.parent {
             _ if orphan && session == INIT => INIT,
-            // One that ends at once: the task is an orphan then, of the right session.
+            // A temporary parent, whose exit leaves the task an orphan in the right session.
             _ if orphan => self.relative(0, session, false)?,
             parent if parent == session => session,
             parent => self.relative(parent, session, parent == family.group)?,
         };
-        // Who waits for the terminal does so alone: the kernel stops all of a group at once.
+        // A task that waits for the terminal gets its own group, because the kernel stops a whole group at once.
         let waits = session != INIT && spec.on_terminal.is_some() && !spec.has_keys();
         let group = match family.group {
             _ if leads => None,
@@ -128,7 +126,7 @@ impl Server {
         Ok((Place { parent, session, ..Place::default() }, group))
     }
 
-    /// The pid of the leader of a group, or whoever stands for him.
+    /// The pid of a group's leader, or of its placeholder.
     fn group(&mut self, group: u32, parent: u32) -> io::Result<u32> {
         let lives = |server: &Server, pid| server.procfs.stat(pid).is_some_and(|stat| stat.group == pid);
         if let Some(pid) = self.relatives.pid_of(group) {
@@ -190,7 +188,7 @@ impl Server {
             .chain(&plan.streams)
             .map(AsFd::as_fd)
             .collect();
-        // Who led the group for it so far becomes the task, if its parent is the same.
+        // The placeholder that led the task's group becomes the task, if their parents match.
         let pid = if self.relatives.stands_in(birth.pid, place.parent) {
             self.become_task(birth, &descriptors)?
         } else {
@@ -213,8 +211,8 @@ impl Server {
         Ok(pid)
     }
 
-    /// A parent has ended at home. The terminal is taken back first: a session leader takes those with him who have it, and the
-    /// kernel at home has told them already.
+    /// Releases the placeholder of a parent that exited at home. The terminal is reclaimed first: a session leader's exit hangs
+    /// up the foreground group, which the home kernel has already done.
     pub(super) fn orphan_children_of(&mut self, number: u32) {
         let given = self.terminals.get_mut(&number).and_then(|terminal| terminal.given.take());
         if let Some((_, pid)) = given.zip(self.relatives.pid_of(number)) {
@@ -223,7 +221,7 @@ impl Server {
         self.let_go_of(number);
     }
 
-    /// The task has ended, or nobody wants it any more.
+    /// Drops an exited or forgotten task's references to its placeholders.
     pub(super) fn leave_family(&mut self, place: &Place) {
         place.users_of.iter().for_each(|key| self.relatives.let_off(*key));
     }

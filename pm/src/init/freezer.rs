@@ -1,4 +1,4 @@
-//! The freezer: all processes of the view stand still, and go on.
+//! Freezes and thaws all processes of the node view.
 //!
 //! ```text
 //!  /sys/fs/cgroup[/unified]/<origin>/ssi/<node>   cgroup.freeze: 1 or 0 for all below
@@ -6,11 +6,11 @@
 //!    '- <uid>/<command>                       those with limits (`cgroup`)
 //! ```
 //!
-//! A control group of version 2 hides it: neither a process nor its parent sees that it stood still, and it can be killed meanwhile. The group is
-//! made when it is needed first, and processes stay in it. Where it cannot be made (an ordinary user's cluster) processes are stopped by signals, which
-//! a shell may take for its job's.
+//! The version 2 cgroup freezer is invisible to a process and its parent, and the process can still be killed. The group is
+//! created on first use, and processes stay in it. Where it cannot be created, as in an unprivileged cluster, SIGSTOP is used,
+//! which a shell may report as a stopped job.
 //!
-//! Invariant: whom something else has stopped is not made to go on.
+//! Invariant: a process that something else stopped is not continued.
 
 use super::process::Procfs;
 use crate::cgroup::Tree;
@@ -18,10 +18,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Processes fork while others are put into the group: so often it is looked who is outside still.
+/// Most scans for processes outside the group, which may fork while others are moved in.
 const LOOKS_MAX: usize = 100;
 
-/// Freezes and thaws.
 #[derive(Debug)]
 pub(super) struct Freezer {
     /// The group of this node; `None` if there is no hierarchy of version 2.
@@ -29,12 +28,11 @@ pub(super) struct Freezer {
     /// See [`Tree::detached`].
     detached: Option<PathBuf>,
     on: bool,
-    /// Whom a signal must stop, and has.
+    /// The processes stopped by SIGSTOP.
     stopped: BTreeSet<u32>,
 }
 
 impl Freezer {
-    /// All go on.
     pub(super) fn new(tree: &Tree) -> Freezer {
         Freezer { group: tree.freezable(), detached: tree.detached(), on: false, stopped: BTreeSet::new() }
     }
@@ -44,7 +42,7 @@ impl Freezer {
         self.on
     }
 
-    /// Has all processes that there are stand still, but the first one and `spared`. Gives those that must be sent SIGSTOP for it.
+    /// Freezes every process except pid 1 and `spared`. Returns those that need SIGSTOP instead.
     pub(super) fn freeze(&mut self, procfs: &Procfs, spared: &BTreeSet<u32>) -> Vec<u32> {
         self.on = true;
         let meant = |pid: &u32| *pid > 1 && !spared.contains(pid);
@@ -75,7 +73,7 @@ impl Freezer {
         Vec::new()
     }
 
-    /// Has all go on. Gives those that must be sent SIGCONT for it.
+    /// Thaws all processes. Returns those that need SIGCONT.
     pub(super) fn thaw(&mut self) -> BTreeSet<u32> {
         self.on = false;
         for group in self.group.iter().chain(&self.detached) {
@@ -85,7 +83,7 @@ impl Freezer {
     }
 }
 
-/// Freezes a group; gives the door through which processes enter it. `None` if that is not permitted.
+/// Freezes a cgroup and returns the `cgroup.procs` path for moving processes in; `None` if not permitted.
 fn still(group: &Path) -> Option<PathBuf> {
     let view = group.join("view");
     fs::create_dir_all(&view).ok()?;

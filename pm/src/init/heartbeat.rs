@@ -1,4 +1,4 @@
-//! The node's heartbeats: while the supervisor lives, every watcher hears of it, whether a daemon runs or not.
+//! The node's heartbeats. `ssi-init` sends them to every observer whether or not a daemon runs.
 
 use crate::wire::init;
 use base::{Incarnation, NodeId, Time};
@@ -11,32 +11,32 @@ use std::time::{Duration, Instant};
 
 /// The shortest interval that is accepted, milliseconds.
 const INTERVAL_MS_MIN: u32 = 5;
-/// Heartbeats whose echoes count: those of more than one lease.
+/// Recent heartbeats whose echoes are accepted; they span more than one lease.
 const SENT_MAX: usize = 32;
 /// Datagrams taken from one watcher at a time.
 const ECHOES_MAX: usize = 16;
 
-/// Sends them.
+/// Sends heartbeats and receives their echoes.
 #[derive(Debug)]
 pub struct Heart {
     node: NodeId,
     incarnation: Incarnation,
     key: [u8; 32],
     cluster: String,
-    /// A socket each: datagrams for a machine that is gone wait in theirs until the kernel has given up finding it, and
-    /// must not fill the one that the others are reached by.
+    /// One socket per observer. Datagrams for a dead machine queue until address resolution fails, and must not block those for
+    /// the others.
     watchers: Vec<(SocketAddr, UdpSocket)>,
     sequence: u64,
     /// When the last heartbeats were sent, by the clock of leases.
     sent: VecDeque<(u64, Time)>,
     upheld: Time,
     beats: Beats,
-    /// When `beats` began to count.
+    /// The epoch of the heartbeat schedule.
     began: Instant,
 }
 
 impl Heart {
-    /// A heart that does not beat until it is told to whom.
+    /// A sender that is idle until it has targets.
     pub fn new(config: &super::InitConfig) -> Heart {
         Heart {
             node: config.node,
@@ -52,12 +52,12 @@ impl Heart {
         }
     }
 
-    /// Until when nobody declares this life DOWN, as the master's echoes say.
+    /// The time until which the master's echoes guarantee that this incarnation is not declared DOWN.
     pub fn upheld(&self) -> Time {
         self.upheld
     }
 
-    /// Takes the echoes that have come.
+    /// Receives pending echoes.
     pub fn listen(&mut self) {
         // One byte more than an echo has, so that a longer datagram is seen to be longer.
         let mut datagram = [0; ECHO_BYTES + 1];
@@ -75,7 +75,7 @@ impl Heart {
         }
     }
 
-    /// Beats for these watchers from now on. Addresses that are none are left out.
+    /// Sets the observers and interval. Invalid addresses are skipped.
     pub fn beat_for(&mut self, order: &init::Heartbeat) {
         let wanted = order.watchers.iter().filter_map(|text| text.parse().ok());
         let mut before = std::mem::take(&mut self.watchers);
@@ -92,7 +92,7 @@ impl Heart {
         }
     }
 
-    /// Signs with this cluster key from now on; what has not the length of one is none.
+    /// Sets the cluster key; one of the wrong length is ignored.
     pub fn sign_with(&mut self, key: &[u8]) {
         if let Ok(key) = key.try_into() {
             self.key = key;
@@ -161,7 +161,7 @@ mod tests {
         }
     }
 
-    /// What comes to `ear`, and from where.
+    /// Receives a heartbeat and its source address.
     fn heard(ear: &UdpSocket) -> (membership::Heartbeat, SocketAddr) {
         ear.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         let mut datagram = [0; 100];

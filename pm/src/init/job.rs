@@ -1,8 +1,8 @@
-//! Job control over two nodes: what the terminal at home does to a shadow, its task's job has to feel where it runs.
+//! Job control across nodes: applies to a task what its home terminal does to its shadow.
 //!
-//! - A signal of the terminal is for the whole process group: the task gets it, and what it has forked.
-//! - The shell at home says who has the terminal, by its own kernel. It is told with each SIGCONT; and a task that was stopped
-//!   because it seemed to be in the background is continued if that is not so.
+//! - A terminal's signal is for the whole process group: the task and its children.
+//! - The home kernel decides which group is in the foreground. Each SIGCONT carries that, and a task that stopped because it
+//!   seemed to be in the background is continued if it is not.
 
 use super::endpoint::Endpoint;
 use super::kill::{self, Crowd};
@@ -19,8 +19,7 @@ const fn stopped_by(signal: i32) -> u32 {
 }
 
 impl Server {
-    /// The status of a task that waits in the background of its terminal, as it is meant: top(1) catches the signal for setting the modes from there, and
-    /// stops itself.
+    /// Reports a background task's SIGSTOP as SIGTTOU if it catches that: top(1) handles SIGTTOU by stopping itself.
     pub(super) fn meant_by_waiting(&self, pid: u32, status: u32) -> u32 {
         let waits = |pid| self.procfs.stat(pid).is_some_and(|stat| stat.terminal && !stat.foreground);
         if status == stopped_by(libc::SIGSTOP) && waits(pid) && self.procfs.catches(pid, libc::SIGTTOU) {
@@ -29,44 +28,43 @@ impl Server {
         status
     }
 
-    /// True if the task was stopped for reading or writing the terminal, though its shadow `pid` has that.
+    /// True if the task stopped for terminal access although its shadow `pid` is in the foreground.
     pub(super) fn must_go_on(&self, pid: u32, change: &Change) -> bool {
         change.wants_terminal() && self.procfs.stat(pid).is_some_and(|stat| stat.foreground)
     }
 
-    /// The shadow `pid` was stopped by `signal`, as its task was before. If a key of the terminal did that, which the shadow says, the rest of the
-    /// foreground stops with it: the script that runs the command, for one. If it was for want of the terminal, the rest of the pipeline does, as the
-    /// kernel would have it.
+    /// Stops the rest of the group after shadow `pid` has stopped with its task. After the suspend key, which the shadow flags,
+    /// that is the foreground, such as the calling script. After terminal access, it is the pipeline, as the kernel would do.
     pub(super) fn stop_with(&self, pid: u32, signal: i32) {
         let for_terminal = wants_terminal(signal) && !self.tracer.was_asked(pid);
         if !for_terminal && !self.procfs.blocks(pid, KEY_PRESSED) {
             return;
         }
-        // The group of `ssi-init` is nobody's job, and its number as a target would mean everybody.
+        // The group of `ssi-init` is not a job, and as a target -1 would mean all processes.
         let Some(group) = self.procfs.stat(pid).map(|stat| stat.group).filter(|group| *group > INIT) else {
             return;
         };
-        // Never that for want of the terminal: tasks of others in the group would seem to want it.
+        // Never SIGTTIN or SIGTTOU: the group's other tasks would seem to want the terminal.
         let number = libc::SIGTSTP as u32;
         let signal = Signal { target: -(group as i32), number, privileged: true, ..Signal::default() };
         let others = Crowd { without: [pid].into(), ..Crowd::group(group) };
         let _ = kill::deliver(&self.procfs, &signal, &others);
     }
 
-    /// The terminal of the task's client is gone: as with one of this node its leader hears of that, and only then finds its end.
+    /// Handles the loss of the client's terminal. As locally, the leader gets SIGHUP before end of file.
     pub(super) fn hang_up_on(&mut self, id: TaskId) {
         let Some(started) = self.tasks.get(&id).map(|task| &task.started) else { return };
         let (target, start_time) = (started.pid as i32, started.start_time);
         for number in [libc::SIGHUP, libc::SIGCONT] {
             let number = number as u32;
             let signal = Signal { target, start_time, number, privileged: true, ..Signal::default() };
-            // One that has ended meanwhile need not be told.
+            // The task may have exited meanwhile.
             let _ = kill::deliver(&self.procfs, &signal, &Crowd::default());
         }
         self.tasks.get(&id).iter().flat_map(|task| &task.endpoints).for_each(Endpoint::end_reading);
     }
 
-    /// The task's parent has ended at home: who stands for it here ends, and the kernel does the rest.
+    /// The task's parent exited at home: release its placeholder, and the kernel does the rest.
     pub(super) fn has_lost_parent(&mut self, id: TaskId) {
         let parent = self.tasks.get(&id).and_then(|task| task.place.as_ref()).map(|place| place.parent());
         if let Some(parent) = parent {
@@ -74,7 +72,8 @@ impl Server {
         }
     }
 
-    /// kill(2). A process may stop a task by what a terminal sends to who wants to have it: that task does not want it.
+    /// Delivers a signal. A SIGTTIN or SIGTTOU sent by a process is noted, so that the stop is not taken for a request for the
+    /// terminal.
     pub(super) fn deliver(&mut self, signal: &Signal, crowd: &Crowd) -> Result<(), i32> {
         kill::deliver(&self.procfs, signal, crowd)?;
         let (pid, number) = (signal.target.cast_unsigned(), signal.number.cast_signed());
@@ -85,10 +84,10 @@ impl Server {
         Ok(())
     }
 
-    /// Delivers a signal for the task `id` that comes from its home, to it and to whom else it is meant for.
+    /// Delivers a signal from the home of task `id`, to the task and, if requested, its group.
     ///
     /// # Errors
-    /// The errno that kill(2) of the task would give.
+    /// The errno that kill(2) of the task would return.
     pub(super) fn signal_task(&mut self, id: TaskId, signal: &Signal) -> Result<(), i32> {
         if signal.foreground {
             self.give_terminal(id);
@@ -100,11 +99,11 @@ impl Server {
         if let Some(group) =
             now.filter(|now| is_alone && signal.kindred && signal.privileged && group == Some(*now))
         {
-            // Nobody but the task and what it has forked: the kernel finds them at once, where there are many such tasks.
+            // The group holds only the task and its children, so let the kernel find them; a scan is slow with many such tasks.
             return native::kill_group(group, signal.number)
                 .map_err(|error| error.raw_os_error().unwrap_or(libc::EIO));
         }
-        // What the terminal sends is for those who are still in the group.
+        // A terminal's signal reaches the task only if it is still in the group.
         let has_left = signal.sender == 0 && signal.kindred && group.is_some() && group != now;
         let delivered = if has_left { Ok(()) } else { self.deliver(signal, &Crowd::default()) };
         if let Some(group) = group.or(now).filter(|_| signal.kindred) {
@@ -113,8 +112,8 @@ impl Server {
         delivered
     }
 
-    /// Other tasks of the group have shadows of their own, which are sent the signal as well; of what they all have forked the
-    /// first of them takes care.
+    /// Signals the group's members that are not tasks. Other tasks get the signal through their own shadows, and only the lowest
+    /// one does this.
     fn signal_kindred(&self, id: TaskId, group: u32, signal: &Signal) {
         let of_group = |task: &&Task| {
             !task.has_ended() && task.place.as_ref().map_or(task.started.pid, |place| place.group()) == group
@@ -129,7 +128,7 @@ impl Server {
                 continue;
             }
             let order = Signal { target: pid as i32, start_time: stat.start_time, ..signal.clone() };
-            // One that has ended meanwhile, or has become another user's, is left alone, as by kill(2) of a group.
+            // As with kill(2) of a group, a member that has exited or changed user is skipped.
             let _ = kill::deliver(&self.procfs, &order, &Crowd::default());
         }
     }

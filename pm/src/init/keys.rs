@@ -1,10 +1,10 @@
-//! Keys on a task's terminal that are signals there, for the task and not for a job that it has made itself.
+//! Signal-generating keys on a task's terminal, while the task's own group is in the foreground.
 //!
-//! - ^C, ^\\: at home others are in the foreground as well, the script that runs the command for one. Its client hears of the last such key when the task ends,
-//!   and tells them: bash(1) looks then what its command has made of it.
-//! - ^Z: a task leads its terminal's session and its parent, `ssi-init`, is outside of it. So its process group is an orphaned
-//!   one, for which the kernel discards SIGTSTP: `onnode 2 sleep 100` could not be put aside as `sleep 100` can. What is
-//!   discarded is made good with SIGSTOP, here; a group that a shell inside of the session made is the kernel's business.
+//! - ^C and ^\\: other processes are in the foreground at home too, such as the calling script. The client learns of the last
+//!   such key when the task exits, and signals them; bash(1) then checks how its command ended.
+//! - ^Z: a task leads its terminal's session and its parent, `ssi-init`, is outside it. Its group is thus orphaned, the kernel
+//!   discards SIGTSTP, and `onnode 2 sleep 100` could not be suspended. SIGSTOP is sent instead. Groups that a shell creates
+//!   inside the session are left to the kernel.
 
 use super::kill::{self, Crowd};
 use super::server::Server;
@@ -13,7 +13,7 @@ use rustix::termios::{LocalModes, SpecialCodeIndex, tcgetattr, tcgetpgrp};
 use std::os::fd::AsFd;
 
 impl Server {
-    /// The signal of the last such key in what `piece` holds that is new.
+    /// The signal of the last such key among the chunk's new bytes.
     pub(super) fn key_in(&self, id: TaskId, piece: &Piece) -> Option<i32> {
         let task = self.tasks.get(&id).filter(|task| !task.is_stopped())?;
         let endpoint = task.endpoints.iter().find(|end| end.terminal().is_some())?;
@@ -22,7 +22,7 @@ impl Server {
         signal_of(endpoint.terminal()?, piece.data.get(usize::try_from(known).ok()?..)?)
     }
 
-    /// The task's terminal was given a key that is this signal.
+    /// Handles a key that generates `signal` on the task's terminal.
     pub(super) fn pressed(&mut self, id: TaskId, signal: i32) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let leader = task.started.pid;
@@ -36,7 +36,7 @@ impl Server {
             task.key = signal.unsigned_abs();
             return;
         }
-        // In its family the group has somebody outside of it: the kernel stops it.
+        // With placeholders the group is not orphaned, and the kernel stops it.
         if task.place.is_none() && self.procfs.obeys(leader, libc::SIGTSTP) {
             let stop = Signal {
                 target: -(leader as i32),
@@ -49,7 +49,7 @@ impl Server {
     }
 }
 
-/// What the terminal whose master this is makes of the last such key in `typed`.
+/// The signal that this pty generates for the last such key in `typed`.
 fn signal_of(master: impl AsFd, typed: &[u8]) -> Option<i32> {
     const KEYS: [(SpecialCodeIndex, i32); 3] = [
         (SpecialCodeIndex::VINTR, libc::SIGINT),
@@ -58,7 +58,7 @@ fn signal_of(master: impl AsFd, typed: &[u8]) -> Option<i32> {
     ];
     let modes = tcgetattr(master).ok().filter(|modes| modes.local_modes.contains(LocalModes::ISIG))?;
     let signal_of = |typed: &u8| {
-        // A key of 0 is none.
+        // A control character of 0 is disabled.
         let is_it = |(key, _): &&(SpecialCodeIndex, i32)| *typed != 0 && modes.special_codes[*key] == *typed;
         KEYS.iter().find(is_it).map(|(_, signal)| *signal)
     };

@@ -1,4 +1,4 @@
-//! kill(2) and its kin on behalf of a process that is not here: the same checks, the same errno.
+//! kill(2) and related calls on behalf of a remote sender, with the kernel's checks and errors.
 
 use super::process::{Owner, Procfs};
 use super::server::Server;
@@ -10,24 +10,24 @@ use std::os::fd::{AsFd, OwnedFd};
 /// The largest signal number.
 const SIGNAL_MAX: u32 = 64;
 
-/// Whom a signal for a group, or for everybody, means on this node.
+/// The local targets of a signal to a group or to all processes.
 #[derive(Clone, Debug, Default)]
 pub struct Crowd {
     /// The groups that count as the one that is named.
     pub groups: BTreeSet<u32>,
-    /// Who gets nothing: shadows and relatives, whose processes are signalled where they run.
+    /// Excluded pids: shadows and placeholders, whose real processes are signalled on their own nodes.
     pub without: BTreeSet<u32>,
 }
 
 impl Crowd {
-    /// A group as the kernel has it, shadows and all.
+    /// A kernel process group, including its shadows.
     pub fn group(group: u32) -> Crowd {
         Crowd { groups: [group].into(), without: BTreeSet::new() }
     }
 }
 
 impl Server {
-    /// The members here of what `target` names, if that is no single process.
+    /// The local targets of `target`, if it is not a single process.
     pub(super) fn crowd(&self, target: i32) -> Crowd {
         if target > 0 {
             return Crowd::default();
@@ -49,24 +49,24 @@ impl Server {
     }
 }
 
-/// Delivers `order` to the process that it names; to those of `crowd`, if it names a group or everybody.
+/// Delivers a signal to its process, or to the given targets if it is for a group or all processes.
 ///
 /// # Errors
-/// The errno that kill(2) would give: EINVAL, ESRCH, EPERM; EAGAIN for a real-time signal whose queue is full.
+/// The errno that kill(2) would return: EINVAL, ESRCH, EPERM; EAGAIN for a real-time signal whose queue is full.
 pub fn deliver(procfs: &Procfs, order: &Signal, crowd: &Crowd) -> Result<(), i32> {
     if order.number > SIGNAL_MAX {
         return Err(libc::EINVAL);
     }
     match order.target {
         pid @ 1.. => to_process(procfs, order, pid as u32, order.start_time),
-        // As the kernel has it: pid 1 and the caller are not meant.
+        // As in the kernel, pid 1 and the sender are excluded.
         -1 => to_many(procfs, order, crowd, |pid, _| pid > 1 && pid != order.sender),
         ..=-2 => to_many(procfs, order, crowd, |_, group| crowd.groups.contains(&group)),
         0 => Err(libc::ESRCH),
     }
 }
 
-/// As kill(2) does it: 0 if anybody got it, else EPERM if somebody was there, else ESRCH.
+/// As kill(2): success if any process got the signal, else EPERM if any matched, else ESRCH.
 fn to_many(
     procfs: &Procfs,
     order: &Signal,
@@ -86,8 +86,8 @@ fn to_many(
 }
 
 fn to_process(procfs: &Procfs, order: &Signal, pid: u32, start_time: u64) -> Result<(), i32> {
-    // From here on the pidfd names one process for ever; what /proc says of the number is of this process unless it
-    // ended meanwhile, and then sending says ESRCH.
+    // The pidfd pins the process. What /proc shows for the pid is this process, unless it has exited, in which case sending
+    // fails with ESRCH.
     let pidfd = open_process(procfs, pid)?;
     let owner = judge(procfs, order, pid, start_time)?;
     let told = signal::Told::of(order);
@@ -98,7 +98,7 @@ fn to_process(procfs: &Procfs, order: &Signal, pid: u32, start_time: u64) -> Res
     sent.map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))
 }
 
-/// Whether `order` may reach process `pid`, and which process the thread belongs to that it is for.
+/// Checks that the signal may reach process `pid`, and returns the owner of the target thread.
 ///
 /// # Errors
 /// ESRCH, EPERM.

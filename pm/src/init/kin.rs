@@ -1,14 +1,12 @@
-//! A relative: the process that bears, on this node, the number of a task's parent, session leader or group leader that
-//! lives on another one.
+//! A placeholder: the local process that holds the pid of a task's remote parent, session leader or group leader.
 //!
 //! ```text
-//!  ssi-init ==orders, with descriptors==> relative --forks--> task, or another relative
-//!           <==born; changes of its children==   '--tcsetpgrp-> the session's terminal
+//!  ssi-init ==commands, with descriptors==> placeholder --forks--> task, or another placeholder
+//!           <==replies; status of children==   '--tcsetpgrp-> the session's terminal
 //! ```
 //!
-//! So that what a task asks of its kernel about its family has the answer that it would have at home: getppid, getpgid, getsid,
-//! who stops at a background read, who is an orphan. A relative is a fork of `ssi-init`; it ends when `ssi-init` ends the
-//! conversation, and its children are orphans then.
+//! With placeholders the local kernel behaves as the home's would for getppid, getpgid, getsid, background reads and orphaned
+//! groups. A placeholder is a fork of `ssi-init`. It exits when its socket is closed, which orphans its children.
 
 use super::relatives::lead_group;
 use crate::sys::task::{self as birth, Controlling, Plan, Recipe, Seat};
@@ -25,29 +23,28 @@ use std::io::{self, IoSlice, IoSliceMut, Read, Seek, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// Bytes of one message; a task's description rides along as a file.
+/// The largest message; a task's parameters are passed as a file.
 const MESSAGE_BYTES_MAX: usize = 256;
-/// Descriptors that ride with one message: description, error pipe, doors of control groups, and the task's own.
+/// Most descriptors per message: parameters, error pipe, `cgroup.procs` files, and the task's streams.
 const DESCRIPTORS_MAX: usize = 16;
 
-/// What `ssi-init` wants of a relative. All but the last are answered.
+/// A command from `ssi-init` to a placeholder.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Order {
-    /// What.
     #[prost(oneof = "Deed", tags = "1, 2, 3, 4")]
     pub deed: Option<Deed>,
 }
 
-/// The orders.
+/// What a placeholder can do.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Deed {
-    /// Start a task. Descriptors: its description, its error pipe, its doors, its streams.
+    /// Start a task. Descriptors: its parameters, error pipe, `cgroup.procs` files and streams.
     #[prost(message, tag = "1")]
     Task(Birth),
     /// Become that task. Descriptors: the same.
     #[prost(message, tag = "2")]
     Become(Birth),
-    /// Start another relative. Descriptor: its end of the conversation.
+    /// Start another placeholder. Descriptor: its end of the command socket.
     #[prost(message, tag = "3")]
     Relative(Birth),
     /// Put this group in the foreground of the terminal.
@@ -55,19 +52,19 @@ pub enum Deed {
     Foreground(u32),
 }
 
-/// Who is to be started.
+/// The parameters of a fork.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Birth {
     /// Its pid; 0: any.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Its process group; 0: one of its own. A relative without one stays in that of its parent.
+    /// Its process group; 0: its own. A placeholder without one stays in its parent's.
     #[prost(uint32, optional, tag = "2")]
     pub group: Option<u32>,
     /// The group gets the terminal.
     #[prost(bool, tag = "3")]
     pub foreground: bool,
-    /// How many of the descriptors are doors of control groups.
+    /// How many of the descriptors are `cgroup.procs` files.
     #[prost(uint32, tag = "4")]
     pub doors: u32,
     /// It has the session's terminal.
@@ -75,31 +72,28 @@ pub struct Birth {
     pub pty: bool,
 }
 
-/// What a relative says.
+/// A placeholder's reply, or the status change of one of its children.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Said {
-    /// Answers an order: the errno, or 0.
+    /// Set in a reply: the errno, or 0.
     #[prost(uint32, optional, tag = "1")]
     pub errno: Option<u32>,
     /// A child: just started, or changed.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
-    /// As in [`Waited`].
+    /// This and the following fields are those of `WaitResult`.
     #[prost(uint32, tag = "3")]
     pub status: u32,
-    /// As in [`Waited`].
     #[prost(uint64, tag = "4")]
     pub user_us: u64,
-    /// As in [`Waited`].
     #[prost(uint64, tag = "5")]
     pub system_us: u64,
-    /// As in [`Waited`].
     #[prost(uint64, tag = "6")]
     pub rss_peak_kib: u64,
 }
 
 impl Said {
-    /// The change of a child that it tells.
+    /// The reported status change.
     pub fn waited(&self) -> Waited {
         let Said { pid, status, user_us, system_us, rss_peak_kib, .. } = *self;
         Waited { pid, status, user_us, system_us, rss_peak_kib }
@@ -121,10 +115,10 @@ pub fn send(socket: impl AsFd, message: &impl Message, descriptors: &[BorrowedFd
     Ok(())
 }
 
-/// The next message and what rides with it; `None`: the other end has nothing more to say.
+/// Receives one message and its descriptors; `None` at end of file.
 ///
 /// # Errors
-/// EAGAIN: nothing is there now.
+/// EAGAIN: no message is waiting.
 pub fn receive<M: Message + Default>(
     socket: impl AsFd,
     flags: RecvFlags,
@@ -145,7 +139,7 @@ pub fn receive<M: Message + Default>(
     Ok(Some((M::decode(&bytes[..got.bytes]).map_err(io::Error::other)?, descriptors)))
 }
 
-/// What a task is to be as a file, which may be longer than a message.
+/// Writes a task's parameters to a memfd, since they may exceed a message.
 ///
 /// # Errors
 /// No memory, or no descriptors.
@@ -157,33 +151,33 @@ pub fn describe(recipe: &Recipe) -> io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-/// What a relative lives by.
+/// A placeholder's own state.
 #[derive(Debug)]
 pub struct Relative {
-    /// Its end of the conversation.
+    /// Its end of the command socket.
     pub orders: OwnedFd,
     /// The session's terminal.
     pub terminal: Option<OwnedFd>,
 }
 
 impl Relative {
-    /// Starts it: with this very pid, if one is asked for; `prepare` runs in it first.
+    /// Forks the placeholder, with exactly `pid` if given. The child runs `prepare` first.
     ///
     /// # Errors
-    /// As `sys::kin::start`.
+    /// As `sys::placeholder::start`.
     pub fn start(self, pid: Option<u32>, prepare: impl FnOnce(&Relative)) -> io::Result<u32> {
         let terminal = self.terminal.as_ref().map(AsFd::as_fd);
         let kept: Vec<BorrowedFd<'_>> = [Some(self.orders.as_fd()), terminal].into_iter().flatten().collect();
         kin::start(pid, &kept, || {
             prepare(&self);
-            // Whatever breaks the conversation ends it.
+            // Any socket error ends the placeholder.
             let _ = self.live();
         })
     }
 
-    /// Until `ssi-init` has no more to say, or is gone.
+    /// Serves commands until `ssi-init` closes the socket or dies.
     fn live(&self) -> io::Result<()> {
-        // `ssi-init` waits for the answer.
+        // Run at high priority: `ssi-init` blocks on our replies.
         signal::run_first();
         let children = signal::listen()?;
         loop {
@@ -246,13 +240,13 @@ impl Relative {
     ) -> io::Result<Plan> {
         let mut bytes = Vec::new();
         let mut description = std::fs::File::from(description);
-        // It may have been read before, by an attempt that found the number taken.
+        // An earlier attempt, which found the pid taken, may have read it.
         description.rewind()?;
         description.read_to_end(&mut bytes)?;
         let recipe = Recipe::decode(Bytes::from(bytes)).map_err(io::Error::other)?;
         let pty = order.pty;
         let terminal = self.terminal.as_ref().filter(|_| order.foreground || !pty).map(OwnedFd::try_clone);
-        // Nobody shows, or types, what the task of a client that does not know of this would say and read there.
+        // A client without terminal support would not relay the task's I/O there, so the task gives the terminal up.
         let of_terminal = if pty { Controlling::Take } else { Controlling::Leave };
         let seat = match order.group {
             Some(group) => Seat::Member { group, terminal: terminal.transpose()?.map(of_terminal) },

@@ -1,4 +1,4 @@
-//! From a task's description to a process: the descriptors, the plan for the child, and what became of it.
+//! Prepares a task's launch from its specification: its descriptors and the child's plan.
 
 use super::endpoint::{Endpoint, Kind};
 use super::poller::Poller;
@@ -20,10 +20,9 @@ use std::os::fd::OwnedFd;
 /// Groups that a task may be in; the kernel's own maximum.
 const GROUPS_MAX: usize = 65_536;
 
-/// What could not be done, before there was a process.
+/// A failure before the process existed.
 #[derive(Debug)]
 pub struct Refused {
-    /// errno.
     pub errno: i32,
     /// What failed, for the user.
     pub what: String,
@@ -46,9 +45,9 @@ pub struct Launch {
     pub plan: Plan,
     /// Our ends, not watched yet.
     ends: Vec<End>,
-    /// Where the child tells a failure.
+    /// The read end of the pipe on which the child reports a failure.
     pub error_pipe: OwnedFd,
-    /// Its end of that.
+    /// Its write end.
     pub child_error_pipe: OwnedFd,
 }
 
@@ -61,12 +60,11 @@ struct End {
 }
 
 impl Launch {
-    /// Makes everything that can be made before the process exists. `limits` are those that the specification does
-    /// not name; `doors` are those of its control groups. `terminal` is the master of the session that
-    /// the task joins, if that has one already.
+    /// Prepares everything that can precede the fork. `limits` are defaults for those that `spec` lacks, and `doors` the
+    /// `cgroup.procs` files. `terminal` is the pty master of the session that the task joins, if it has one.
     ///
     /// # Errors
-    /// [`Refused`]: no descriptors left, no terminal, or a specification that makes no sense.
+    /// No descriptors or ptys are left, or the specification is invalid.
     pub fn prepare(
         spec: &TaskSpec,
         limits: &[Limit],
@@ -97,10 +95,10 @@ impl Launch {
         self.ends.iter().map(|end| (end.input, end.output))
     }
 
-    /// The process exists: drops what was the child's and gives back our ends, watched, and the error pipe.
+    /// After the fork: closes the child's descriptors, and returns our registered ends and the error pipe.
     ///
     /// # Errors
-    /// A descriptor cannot be watched.
+    /// A descriptor cannot be registered.
     pub fn attach(self, poller: &mut Poller) -> std::io::Result<(Vec<Endpoint>, OwnedFd)> {
         let attach = |end: End| {
             let (input, output) = (end.input.map(Input::new), end.output.map(Output::new));
@@ -234,10 +232,10 @@ fn copy(fd: &OwnedFd) -> Result<OwnedFd, Refused> {
 const MAKING: &str = "make a terminal";
 const TERMINAL_FLAGS: OpenptFlags = OpenptFlags::RDWR.union(OpenptFlags::NOCTTY).union(OpenptFlags::CLOEXEC);
 
-/// A new pty: its master.
+/// Opens a new pty and returns its master.
 ///
 /// # Errors
-/// [`Refused`]: there are no more.
+/// No pty is available.
 pub fn new_terminal(rows: u32, columns: u32) -> Result<OwnedFd, Refused> {
     let master = making(MAKING, rustix::pty::openpt(TERMINAL_FLAGS))?;
     making(MAKING, rustix::pty::unlockpt(&master))?;
@@ -248,10 +246,10 @@ pub fn new_terminal(rows: u32, columns: u32) -> Result<OwnedFd, Refused> {
     Ok(master)
 }
 
-/// A descriptor of the side of a pty that programs have.
+/// Opens the slave side of a pty.
 ///
 /// # Errors
-/// [`Refused`]: no descriptors are left.
+/// No descriptors are left.
 pub fn other_side(master: &OwnedFd) -> Result<OwnedFd, Refused> {
     making(MAKING, rustix::pty::ioctl_tiocgptpeer(master, TERMINAL_FLAGS))
 }
@@ -276,7 +274,8 @@ pub fn window_size(rows: u32, columns: u32) -> Winsize {
     Winsize { ws_row: cut(rows), ws_col: cut(columns), ws_xpixel: 0, ws_ypixel: 0 }
 }
 
-/// The task may open its own streams by name (/dev/stdout), whoever it runs as; /dev/null and a directory stay everybody's.
+/// Gives the streams to the task's user, so that it can open them by name (/dev/stdout). /dev/null and directories keep their
+/// owner.
 fn give_to_user(streams: &[OwnedFd], spec: &TaskSpec) -> Result<(), Refused> {
     let credentials = spec.credentials.clone().unwrap_or_default();
     if credentials.uid == rustix::process::geteuid().as_raw() {
@@ -292,7 +291,7 @@ fn give_to_user(streams: &[OwnedFd], spec: &TaskSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// What the user is told of a failure in the child.
+/// Describes a failed step for the user.
 pub fn describe(step: Step, spec: &TaskSpec) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match step {

@@ -1,14 +1,14 @@
-//! The node's lease, as its supervisor knows it. When it ends every process of the view stands still until there is one again, because others may take over
-//! what it holds. What is started meanwhile runs: without a lease it gets nothing that others could take over.
+//! Enforces the node's lease in `ssi-init`. When it expires, every process of the view is frozen until it is renewed, because
+//! other nodes may take over what they hold. A process started meanwhile runs: without a lease it can acquire nothing.
 //!
-//! | who says so | how | until |
+//! | source | how | valid until |
 //! |---|---|---|
-//! | `ssid` | `Request::Lease`, four times a lease | what it said last |
-//! | the master, while `ssid` is away | its echoes of our heartbeats, every 50 ms | a lease after the heartbeat was sent |
+//! | `ssid` | `Request::Lease`, four times a lease | the last time given |
+//! | the master, while `ssid` is down | its echoes of our heartbeats, every 50 ms | a lease after the heartbeat was sent |
 //!
-//! What is said of it goes to a log that may be on a full disk: that must not end this process.
+//! The later expiry holds. Log writes here ignore errors, because a full disk must not kill this process.
 //!
-//! The later one holds. Invariant: nothing but the clock ends a lease, so also a supervisor that was paused finds it over.
+//! Invariant: only the clock ends a lease, so an `ssi-init` that was paused also finds it expired.
 
 use super::kill::{self, Crowd};
 use super::server::Server;
@@ -22,13 +22,13 @@ impl Server {
         self.told_lease.max(self.heart.upheld())
     }
 
-    /// For how long [`Server::mind_lease`] has nothing to do, unless something is heard; `None`: for ever.
+    /// The time until `enforce_lease` must next run, barring messages; `None`: never.
     pub(super) fn leased_for(&self) -> Option<Duration> {
         let until = self.leased_until();
         (until > Time(0) && !self.freezer.is_on()).then(|| until.since(membership::now()))
     }
 
-    /// Has the processes of the view go on, or stand still. Before its first lease the node has nothing that others could take over.
+    /// Freezes or thaws the view's processes. Before its first lease the node holds nothing, and is not frozen.
     pub(super) fn mind_lease(&mut self) {
         if self.leased_until() <= membership::now() {
             self.heart.listen();

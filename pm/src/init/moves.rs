@@ -26,7 +26,7 @@ const MOVERS_MAX: usize = 32;
 struct Mover {
     connection: Connection,
     registration: Registration,
-    /// Unanswered steps and the daemon's requests for them; 0 if nobody waits.
+    /// Outstanding steps and the ids of the daemon's requests for them; 0 if no reply is expected.
     waiting: VecDeque<(Step, u64)>,
 }
 
@@ -77,7 +77,7 @@ pub(super) enum Next {
     Start(Box<Order>),
     Forward(Box<Order>),
     Answer(Box<Reply>),
-    /// The answer follows with that to an earlier order.
+    /// The reply will be that of an earlier order.
     Wait,
 }
 
@@ -104,7 +104,7 @@ impl Server {
         let next = match step {
             Step::Begin => self.begin_departure(order),
             _ if self.moves.departures.contains_key(&id) => self.departure_step(order),
-            // The previous daemon saw to it.
+            // The previous daemon has already finished it.
             Step::Finish => Next::answer(Reply::default()),
             _ => self.arrival_step(request, order),
         };

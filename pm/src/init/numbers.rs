@@ -1,14 +1,14 @@
-//! Numbers of this node that process groups or sessions have which live elsewhere, while no process bears them.
+//! Reserves this node's pids that only remote process groups or sessions still use.
 //!
-//! On one machine a group keeps its number from being given out, though kill(2) of that number is ESRCH. So it is here: the group gets a
-//! member on this node, that does nothing.
+//! On one machine a group keeps its id from being reused, although kill(2) of that pid returns ESRCH. To get the same effect, the
+//! group is given an idle local member.
 //!
 //! ```text
-//!  ssi-init --fork, with the number--> leader of the session and group --fork--> member, which stays
-//!                                          '--ends at once
+//!  ssi-init --fork, with the pid--> leader of the session and group --fork--> member, which stays
+//!                                       '--exits at once
 //! ```
 //!
-//! The member counts as one of the [`super::relatives`]: nobody sees it, no signal is for it.
+//! The member counts as a placeholder: it is hidden and receives no signals.
 
 use super::server::Server;
 use crate::sys::{kin, native, signal};
@@ -18,28 +18,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 
-/// Numbers kept at the same time.
+/// Most reserved pids.
 const KEPT_MAX: usize = 1_024;
-/// Numbers that are tried in one round: some may be in use here as well.
+/// Most pids tried per round; some may be in use locally.
 const TRIED_MAX: usize = 16;
 
-/// Which numbers are to be kept, and who keeps them.
+/// The pids to reserve, and the processes that reserve them.
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
     wanted: BTreeSet<u32>,
-    /// By number, the member's pid.
+    /// The member's pid for each reserved id.
     members: BTreeMap<u32, u32>,
 }
 
 impl Numbers {
-    /// Whether any is to be kept.
+    /// True if any pid is to be reserved.
     pub(super) fn are_wanted(&self) -> bool {
         !self.wanted.is_empty()
     }
 }
 
 impl Server {
-    /// These are not given out from now on, and no others are kept.
+    /// Replaces the set of reserved pids.
     pub(super) fn keep_numbers(&mut self, numbers: &[u32]) {
         self.numbers.wanted = numbers.iter().copied().take(KEPT_MAX).collect();
         for (number, pid) in &self.numbers.members {
@@ -52,7 +52,7 @@ impl Server {
         self.keep_free_numbers();
     }
 
-    /// The thread that this number was kept for arrives.
+    /// Frees a reserved id for the arriving thread that owns it.
     pub(super) fn free_number(&mut self, number: u32) {
         let Some(pid) = self.numbers.members.remove(&number).filter(|pid| self.relatives.bears(*pid)) else {
             return;
@@ -63,7 +63,7 @@ impl Server {
         }
     }
 
-    /// One that was in use here may be free by now.
+    /// Reserves wanted pids that have become free locally.
     pub(super) fn keep_free_numbers(&mut self) {
         let relatives = &self.relatives;
         self.numbers.members.retain(|_, pid| relatives.bears(*pid));
@@ -75,7 +75,7 @@ impl Server {
         };
         let free: Vec<u32> = wanted.iter().filter(free).take(TRIED_MAX).copied().collect();
         for number in free {
-            // Refused: a group of this node has it.
+            // This fails if a local group uses the id.
             if let Ok(pid) = self.cursor.with_room_for(number, || member_of(number)) {
                 self.numbers.members.insert(number, pid);
                 self.relatives.borne.insert(pid);
@@ -85,7 +85,7 @@ impl Server {
     }
 }
 
-/// Starts the member; gives its pid.
+/// Starts the idle member of group `number` and returns its pid.
 fn member_of(number: u32) -> io::Result<u32> {
     let (mut says, said) = io::pipe()?;
     kin::start(Some(number), &[said.as_fd()], || {

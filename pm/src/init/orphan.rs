@@ -1,11 +1,11 @@
-//! Tasks whose home is gone for good.
+//! Tasks that have lost their home node for good.
 //!
-//! The end of the home is what the end of a terminal is on one machine: it ends who has not detached himself. So a task lives on if it ignores
-//! SIGHUP (nohup) or it, or its client, had left every terminal behind (setsid). Its input has ended, what it writes goes nowhere. All
-//! others are killed with their process groups, and so is every rank of a job.
+//! That loss acts like a terminal hang-up. A task survives if it ignores SIGHUP (nohup), or if it or its client had detached from
+//! the terminal (setsid); its input ends and its output is discarded. All others, and every rank of a job, are killed with their
+//! process groups.
 //!
-//! A task whose shadow was killed at home is killed like any process: itself alone, and only if the shadow's owner may do that. One that has
-//! become another user's (sudo) lives on.
+//! If a task's shadow was killed, only the task is killed, and only if the shadow's owner may do so. One that has changed user
+//! (sudo) survives.
 
 use super::kill::{self, Crowd};
 use super::process::Stat;
@@ -16,7 +16,7 @@ use crate::wire::kin::Parting;
 use crate::wire::{Failed, Signal, Started, TaskId};
 
 impl Server {
-    /// Nobody will ever ask for this task again, but the daemon wants to hear of its end.
+    /// Handles a task that has lost its client; the daemon still expects its exit status.
     pub(super) fn orphan(&mut self, id: TaskId, parting: Parting) {
         let Some(task) = self.tasks.get_mut(&id) else {
             let what = "the task is not known any more".into();
@@ -27,10 +27,10 @@ impl Server {
         };
         task.orphan = true;
         let started = task.started.clone();
-        // Of one that is not yet what it was started as nobody has heard.
+        // A task that has not executed its program yet was never reported as started.
         let is_known = parting.killed && task.launching.is_none();
         let is_rank = task.endpoints.iter().any(|endpoint| endpoint.is_channel());
-        // Whoever has a session without a terminal there has made it himself.
+        // A task that leads a session without a terminal has called setsid itself.
         let has_left = |stat: Stat| stat.session == started.pid && !stat.terminal;
         let is_detached = task.detached
             || self.procfs.ignores(started.pid, libc::SIGHUP)
@@ -46,7 +46,7 @@ impl Server {
         }
         if lives_on {
             tracing::info!("process {} lost its home node: it keeps running", started.pid);
-            // Its parent was there, too.
+            // Its parent was on the lost node too.
             if let Some(stat) = self.procfs.stat(started.pid) {
                 self.let_go_of(stat.parent);
             }

@@ -1,4 +1,4 @@
-//! The one place where the supervisor waits: an epoll with a number for everything that can be ready.
+//! The epoll instance of `ssi-init`'s event loop.
 
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-/// Names a registered descriptor. Never given twice, so an event that is late finds nobody.
+/// Identifies a registered descriptor. Never reused, so a late event matches nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(u64);
 
@@ -31,7 +31,7 @@ impl Ready {
     }
 }
 
-/// A registration: remembers what the kernel was told, because a hang-up is reported even when nothing is asked.
+/// A descriptor's current epoll interest. It is deregistered when there is none, because epoll always reports hang-ups.
 #[derive(Debug)]
 pub struct Registration {
     key: Key,
@@ -45,7 +45,6 @@ impl Registration {
     }
 }
 
-/// The epoll.
 #[derive(Debug)]
 pub struct Poller {
     epoll: OwnedFd,

@@ -1,5 +1,5 @@
-//! What the supervisor reads about processes, through the descriptor of the view's own procfs.
-//! Only files that the kernel answers without touching the process's memory, so no read can wait for anybody.
+//! Reads process information through the descriptor of the view's own procfs. It uses only files that need no access to the
+//! process's memory, so no read can block.
 
 use crate::kernel_file::{mask_in, read_all};
 use crate::procfs::stat::{FOREGROUND, Fields, GROUP, PARENT, SESSION, START_TIME, STATE, TERMINAL};
@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-/// Which life of a pid this is, and where it stands among others.
+/// Selected fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
     /// Parent.
@@ -21,13 +21,13 @@ pub struct Stat {
     pub terminal: bool,
     /// Its group is the foreground of that terminal.
     pub foreground: bool,
-    /// Clock ticks since boot.
+    /// Start time in clock ticks since boot.
     pub start_time: u64,
-    /// It has ended, and its parent has not taken note of that.
+    /// The process is a zombie.
     pub ended: bool,
 }
 
-/// Whose a process is.
+/// A thread's process and user ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The process that the thread belongs to.
@@ -55,7 +55,7 @@ impl Procfs {
         &self.root
     }
 
-    /// The end of a pipe of ours that is read; `end` is the other one.
+    /// Opens the read end of the pipe whose write end is `end`.
     pub fn read_end(&self, end: BorrowedFd<'_>) -> Option<OwnedFd> {
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         rustix::fs::openat(&self.root, format!("self/fd/{}", end.as_raw_fd()), flags, Mode::empty()).ok()
@@ -77,7 +77,7 @@ impl Procfs {
         parse_owner(&self.read(pid, "status").ok()?)
     }
 
-    /// True if the signal does to the process what it does by default: that neither catches nor ignores nor blocks it.
+    /// True if the process neither catches, ignores nor blocks the signal.
     pub fn obeys(&self, pid: u32, signal: i32) -> bool {
         self.read(pid, "status").is_ok_and(|text| takes_default(&text, signal))
     }
@@ -151,7 +151,7 @@ impl Procfs {
     }
 }
 
-/// The name, in parentheses, may hold anything: what follows the last one is regular.
+/// The name, in parentheses, may contain anything; the fields follow the last `)`.
 fn parse_stat(text: &[u8]) -> Option<Stat> {
     let fields = Fields::parse(text)?;
     let id = |field| u32::try_from(fields.number(field)?).ok();

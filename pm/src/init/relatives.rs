@@ -1,10 +1,10 @@
-//! The relatives of tasks on this node (`super::kin`): the table of them, and the conversation with each.
+//! The table of this node's placeholders (`placeholder`), and the protocol with each.
 //!
-//! A relative is made when a task needs it and stays a moment after the last one that did: the next command of the same shell
-//! finds it. Its number may be taken here, where the process itself lives or its own shadow does: then it gets another.
+//! A placeholder is created on demand and lingers after its last user, so that the same shell's next command finds it. If its pid
+//! is taken here, by the real process or its shadow, it gets another.
 //!
-//! Invariant: the control daemon hears of a relative's pid before any task can ask for it, and that it is free only when the
-//! process is gone.
+//! Invariant: the control daemon learns of a placeholder's pid before any task can use it, and that it is free only after the
+//! process has exited.
 
 use super::kin::{self, Birth, Deed, Order, Relative, Said};
 use super::launch;
@@ -18,70 +18,70 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// Relatives on one node at the same time.
+/// Most placeholders on one node.
 const RELATIVES_MAX: usize = 4_096;
-/// How long one stays that nobody needs any more.
+/// How long an unused placeholder lingers.
 const IDLE: Duration = Duration::from_secs(2);
-/// How long a relative may take to answer: it has nothing else to do.
+/// The timeout for a placeholder's reply; it has nothing else to do.
 const ANSWER_LONGEST: Duration = Duration::from_millis(500);
-/// How long a number may take to become free that is still borne by one who has been let go.
+/// How long to wait for a released placeholder's pid to become free.
 const FREE_LONGEST: Duration = Duration::from_millis(100);
-/// The number of `ssi-init` itself, on every node.
+/// The pid of `ssi-init` on every node.
 pub const INIT: u32 = 1;
 
-/// One relative.
+/// The record of one placeholder.
 #[derive(Debug)]
 struct Member {
-    /// Whose number it was made to bear.
+    /// The remote pid that it stands for.
     number: u32,
-    /// Its pid.
+    /// Its actual pid.
     pid: u32,
-    /// Who has started it, by number; and which one that was.
+    /// The remote pid and key of its parent placeholder.
     parent: (u32, Option<Key>),
     orders: OwnedFd,
     registration: Registration,
-    /// Tasks and other relatives that need it.
+    /// The number of tasks and placeholders that use it.
     users: usize,
-    /// Since when nobody does.
+    /// When it was last released.
     idle: Instant,
-    /// It has started somebody.
+    /// It has forked a child.
     has_children: bool,
 }
 
-/// All of them.
+/// This node's placeholders.
 #[derive(Debug, Default)]
 pub struct Relatives {
     members: BTreeMap<Key, Member>,
     numbers: BTreeMap<u32, Key>,
-    /// Pids of relatives, those included that are on their way out.
+    /// The pids of all placeholders, including exiting ones.
     pub(super) borne: BTreeSet<u32>,
 }
 
 impl Relatives {
-    /// True if this process is a relative: nobody's signals are for it.
+    /// True if this process is a placeholder, and so exempt from signals.
     pub fn bears(&self, pid: u32) -> bool {
         self.borne.contains(&pid)
     }
 
-    /// The pid of whoever stands for this number.
+    /// The actual pid of the placeholder for a remote pid.
     pub fn pid_of(&self, number: u32) -> Option<u32> {
         self.members.get(self.numbers.get(&number)?).map(|member| member.pid)
     }
 
-    /// True if `pid` leads a group here for the process itself, as a child of `parent`, and has no child: it can become it.
+    /// True if the placeholder `pid` can become the real process: it holds that pid, is a child of `parent`, and has no child.
     pub fn stands_in(&self, pid: u32, parent: u32) -> bool {
         let member = self.numbers.get(&pid).and_then(|key| self.members.get(key));
         member.is_some_and(|member| member.pid == pid && member.parent.0 == parent && !member.has_children)
     }
 
-    /// Somebody needs the relative with this number, if there is one: which it is.
+    /// Takes a reference to the placeholder for a remote pid, if there is one.
     pub fn take_up(&mut self, number: u32) -> Option<Key> {
         let key = *self.numbers.get(&number)?;
         self.members.get_mut(&key)?.users += 1;
         Some(key)
     }
 
-    /// Somebody needs this one no more.
+    /// Drops a reference.
     pub fn let_off(&mut self, key: Key) {
         if let Some(member) = self.members.get_mut(&key) {
             member.users -= 1;
@@ -94,13 +94,12 @@ impl Relatives {
     }
 }
 
-/// The error of the kernel's with this number.
 pub fn errno(number: i32) -> io::Error {
     io::Error::from_raw_os_error(number)
 }
 
 impl Server {
-    /// The relative with this number, made below `parent` if need be. 0: one that bears no number of anybody's.
+    /// Finds the placeholder for a remote pid, or creates it below `parent`. 0 creates an anonymous one.
     pub(super) fn relative(&mut self, number: u32, parent: u32, leads_group: bool) -> io::Result<u32> {
         if number != 0 && self.relatives.numbers.contains_key(&number) {
             return Ok(number);
@@ -116,7 +115,7 @@ impl Server {
         self.enter(number, pid, parent, ours)
     }
 
-    /// One that `ssi-init` starts itself.
+    /// Creates a placeholder as a direct child of `ssi-init`.
     pub(super) fn relative_of_ours(
         &mut self,
         number: u32,
@@ -143,7 +142,7 @@ impl Server {
         self.enter(number, pid, INIT, ours)
     }
 
-    /// Has somebody started with this number, or with any if it is taken by somebody else.
+    /// Starts a process with this pid, or with any pid if it is taken.
     fn with_number(
         &mut self,
         number: u32,
@@ -159,7 +158,7 @@ impl Server {
         }
     }
 
-    /// Waits a moment for a number that one of ours bears who has been let go, or whose start has just failed.
+    /// Retries `start` briefly while the pid is held by a released placeholder or a failed start.
     pub(super) fn once_free<T>(
         &mut self,
         number: u32,
@@ -199,14 +198,14 @@ impl Server {
         Ok(number)
     }
 
-    /// The process itself comes here: whoever bore its number has no more to do.
+    /// Releases the placeholder for a remote pid, as when the real process arrives.
     pub(super) fn let_go_of(&mut self, number: u32) {
         if let Some(key) = self.relatives.numbers.get(&number).copied() {
             self.dismiss(key);
         }
     }
 
-    /// Orders, and waits for the answer. What else it says meanwhile is heard as well.
+    /// Sends a command to a placeholder and waits for the reply. Status reports that arrive meanwhile are handled too.
     pub(super) fn ask(
         &mut self,
         number: u32,
@@ -242,14 +241,14 @@ impl Server {
         });
         heard.iter().for_each(|said| self.hear_of(&said.waited()));
         if answered.as_ref().is_err_and(|error| error.raw_os_error() == Some(libc::ETIMEDOUT)) {
-            // Its answer would be taken for that to the next order.
+            // A late reply would be mistaken for that of the next command.
             tracing::error!("placeholder process {number} does not respond: releasing it");
             self.let_go_of(number);
         }
         answered
     }
 
-    /// A relative tells how its children do, or is gone.
+    /// Handles a placeholder's status reports or its exit.
     pub(super) fn hear_relative(&mut self, key: Key) {
         while let Some(member) = self.relatives.members.get(&key) {
             match kin::receive::<Said>(&member.orders, RecvFlags::DONTWAIT) {
@@ -268,7 +267,7 @@ impl Server {
         member.parent.1.into_iter().for_each(|parent| self.relatives.let_off(parent));
     }
 
-    /// It ends, once it has said what it has to say; a new one may stand for the number.
+    /// Makes a placeholder exit after its pending reports. A new one may then stand for its pid.
     fn dismiss(&mut self, key: Key) {
         let Some(member) = self.relatives.members.get(&key) else { return };
         let number = member.number;
@@ -279,7 +278,7 @@ impl Server {
         }
     }
 
-    /// True if it was a relative that changed.
+    /// Handles a status change if it is a placeholder's, and returns whether it was.
     pub(super) fn relative_changed(&mut self, pid: u32, ended: bool) -> bool {
         if !self.relatives.bears(pid) {
             return false;
@@ -291,7 +290,7 @@ impl Server {
         true
     }
 
-    /// Dismisses those whom nobody has needed for a while.
+    /// Dismisses placeholders that have been unused for `IDLE`.
     pub(super) fn dismiss_idle(&mut self, now: Instant) {
         let idle = |member: &&Member| member.users == 0 && now.duration_since(member.idle) > IDLE;
         let idle: Vec<Key> =
@@ -299,7 +298,7 @@ impl Server {
         idle.into_iter().for_each(|key| self.dismiss(key));
     }
 
-    /// What a new daemon has to know.
+    /// Reports all placeholders to a new daemon.
     pub(super) fn tell_relatives(&mut self) {
         for pid in self.relatives.borne.clone() {
             self.tell_kin(News::Borne(pid));
@@ -307,7 +306,7 @@ impl Server {
     }
 }
 
-/// Gives a process that was just started a group of its own. Not by itself: the next order may be for one who joins it.
+/// Gives a new process its own group. The parent does it, because the next command may start a process that joins the group.
 pub fn lead_group(pid: u32) -> io::Result<()> {
     let born = rustix::process::Pid::from_raw(pid as i32);
     Ok(rustix::process::setpgid(born, born)?)

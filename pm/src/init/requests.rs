@@ -1,4 +1,4 @@
-//! What the daemons ask for.
+//! Handlers for the daemons' requests.
 
 use super::connection::Broken;
 use super::endpoint::Endpoint;
@@ -15,11 +15,11 @@ use rustix::mount::UnmountFlags;
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// Bytes that a daemon may leave for its next life.
+/// The largest FUSE state that a daemon may save for its successor.
 const FUSE_STATE_BYTES_MAX: usize = 64 << 10;
 
 impl Server {
-    /// One message of the daemon behind `key`.
+    /// Handles one message from the daemon with this key.
     pub(super) fn request(&mut self, key: Key, message: ToInit) {
         let Some(speaker) = self.daemons.get(&key).map(|daemon| daemon.speaker) else { return };
         match (message.request, speaker) {
@@ -40,7 +40,7 @@ impl Server {
         }
     }
 
-    /// A request of a later version than this one.
+    /// Rejects a request of a newer protocol version.
     fn refuse_unknown(&mut self, key: Key, task: Option<TaskId>, request_id: u64) {
         tracing::warn!("unsupported request from a newer daemon");
         let report = Some(Report::Errno(libc::ENOSYS as u32));
@@ -75,7 +75,7 @@ impl Server {
         }
     }
 
-    /// A daemon says who it is: it gets the descriptors, and a control daemon all that it has to know.
+    /// Handles `Hello`: sends the descriptors, and to a control daemon the whole state.
     fn welcome(&mut self, key: Key, hello: &Hello) {
         let speaker = if hello.data { Speaker::Data } else { Speaker::Control };
         let older = self.daemons.iter().find(|(_, daemon)| daemon.speaker == speaker).map(|(key, _)| *key);
@@ -110,7 +110,7 @@ impl Server {
 
     fn descriptors(&self, hello: &Hello) -> io::Result<Vec<OwnedFd>> {
         let kept = &self.heirlooms;
-        // Keeps the places of the others: where /proc is the node's own, nobody will ask on this one.
+        // Fills the FUSE slot when /proc is node-local, so that the other descriptors keep their positions.
         let null = std::fs::File::open("/dev/null")?.into();
         let mut given = match (hello.data, &kept.fs_fuse) {
             (true, None) => return Ok(Vec::new()),
@@ -131,7 +131,7 @@ impl Server {
     fn tell_everything(&mut self) {
         self.tell_relatives();
         let running = self.tasks.iter_mut().filter(|(_, task)| task.launching.is_none());
-        // Shadows first: they have to hear what their tasks here have done meanwhile.
+        // Shadows first, so that they can mirror the changes of their local tasks.
         let mut states = self.tracer.states();
         for (id, task) in running {
             task.endpoints
@@ -159,7 +159,7 @@ impl Server {
         let known = signal.call.and_then(|call| self.answered.known(&call)).map(|called| called.errno);
         let errno = match known {
             Some(errno) => errno,
-            // The sender asks again, and finds it on its new node.
+            // The sender retries, and finds the process on its new node.
             None if task.is_none() && self.moves.has_left(signal.target) => libc::ESTALE.unsigned_abs(),
             None => {
                 let delivered = match task {
@@ -167,7 +167,7 @@ impl Server {
                     None => self.deliver(&signal, &self.crowd(signal.target)),
                 };
                 let errno = delivered.err().unwrap_or(0).unsigned_abs();
-                // EAGAIN: nothing was done, and it may be tried again.
+                // EAGAIN is not cached: nothing was delivered, so it may be retried.
                 let done = signal.call.iter().filter(|_| errno != libc::EAGAIN.unsigned_abs());
                 done.for_each(|call| self.answered.remember(call, &Called::failed(errno)));
                 errno
@@ -241,7 +241,7 @@ impl Server {
         if size.foreground {
             self.give_terminal(id);
         } else if !task.has_keys && task.started.on_terminal {
-            // It has the terminal at home, and waits here where the kernel tells it nothing.
+            // The task is in the foreground at home but waits in the background here, where the kernel sends it no SIGWINCH.
             let number = libc::SIGWINCH as u32;
             let signal = Signal { number, privileged: true, kindred: true, ..Signal::default() };
             let (target, start_time) = (task.started.pid as i32, task.started.start_time);
@@ -249,7 +249,7 @@ impl Server {
         }
     }
 
-    /// Nobody wants the task any more. If it runs, it is killed with its process group.
+    /// Drops a task, killing it and its process group if it still runs.
     fn forget(&mut self, id: TaskId) {
         for report in self.tracer.release(id) {
             self.tell(id, report);
@@ -281,7 +281,7 @@ impl Server {
             }
             return;
         }
-        // The group first: killing the process itself would leave the others without their leader's number.
+        // Kill the group first, while the leader still holds its id.
         let group = Crowd::group(started.pid);
         let _ = kill::deliver(&self.procfs, &Signal { target: -pid, ..order.clone() }, &group);
         let start_time = started.start_time;
@@ -293,7 +293,7 @@ impl Server {
             Some(change) if self.must_go_on(shadow.pid, change) => self.tracer.let_go_on(id),
             Some(change) => self.tracer.mirror(id, change),
             None if shadow.release || shadow.pid == 0 => self.tracer.release(id),
-            // The number may be another user's process by now, or one that has become another user's.
+            // The pid may have been reused by another user, or the process may have changed user.
             None if self.procfs.owner(shadow.pid).is_none_or(|owner| owner.saved_uid != id.uid) => {
                 vec![Report::ShadowGone(0)]
             }
@@ -305,7 +305,7 @@ impl Server {
         reports.into_iter().for_each(|report| self.tell(id, report));
     }
 
-    /// Ends the view: whoever waits for FUSE is let go first, then everybody is killed by the kernel as pid 1 exits.
+    /// Force-unmounts the FUSE filesystems to wake blocked processes. The kernel kills them all when pid 1 exits.
     pub(super) fn tear_down(&self) {
         let flags = UnmountFlags::FORCE | UnmountFlags::DETACH;
         let points = [self.config.cluster_proc.then_some("/proc".as_ref()), self.config.fs_mount.as_deref()];

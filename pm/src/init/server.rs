@@ -1,4 +1,4 @@
-//! The loop: whatever is ready is served, then the daemons are told, then it waits again.
+//! The event loop of `ssi-init`: handle ready descriptors, flush messages to the daemons, and wait again.
 
 use super::answered::Answered;
 use super::cgroup::Groups;
@@ -30,19 +30,19 @@ use std::os::unix::net::UnixListener;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// How often the pid cursor is looked after.
+/// The interval of periodic maintenance, such as rewinding the pid cursor.
 const TIDY_INTERVAL: Duration = Duration::from_millis(50);
 /// Our timers stand still during a suspend, while the lease runs on.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
-/// How often we look whether those still write on a terminal whom a task has left behind there: who leaves the session does not say so.
+/// How often to check whether an exited task's descendants still use its terminal; leaving a session raises no event.
 const HEAR_OUT_INTERVAL: Duration = Duration::from_secs(1);
-/// Connections that have not said who they are.
+/// Most connections that have not sent `Hello`.
 const STRANGERS_MAX: usize = 16;
 
 /// Which daemon a connection belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Speaker {
-    /// It has not said yet.
+    /// No `Hello` yet.
     Stranger,
     /// `ssid`.
     Control,
@@ -70,7 +70,7 @@ pub(super) struct Daemon {
     pub(super) registration: Registration,
 }
 
-/// What outlives every daemon, to be handed to each.
+/// The descriptors and state that outlive daemons and are passed to each new one.
 #[derive(Debug)]
 pub(super) struct Heirlooms {
     pub(super) listener: OwnedFd,
@@ -79,11 +79,11 @@ pub(super) struct Heirlooms {
     pub(super) fs_fuse: Option<OwnedFd>,
     /// What each of the two daemons agreed with the kernel on its FUSE descriptor: control, data.
     pub(super) fuse_states: [Vec<u8>; 2],
-    /// What each of them has taken from it.
+    /// Each mount's journal of the FUSE requests that its daemon has read.
     pub(super) fuse_journals: [OwnedFd; 2],
 }
 
-/// The supervisor.
+/// The state of `ssi-init`.
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) config: InitConfig,
@@ -92,7 +92,7 @@ pub(super) struct Server {
     pub(super) procfs: Rc<Procfs>,
     pub(super) cursor: Cursor,
     pub(super) heart: Heart,
-    /// Until when the node has its lease, as `ssid` said last.
+    /// The lease expiry that `ssid` last sent.
     pub(super) told_lease: Time,
     pub(super) freezer: Freezer,
     pub(super) tracer: Tracer,
@@ -109,13 +109,13 @@ pub(super) struct Server {
     pub(super) tasks: BTreeMap<TaskId, Task>,
     pub(super) groups: Groups,
     pub(super) pids: BTreeMap<u32, TaskId>,
-    /// Tasks whose output may have something that the control daemon was not told.
+    /// Tasks that may have output not yet sent to the control daemon.
     pub(super) talkative: BTreeSet<TaskId>,
     /// Tasks that have ended, and on whose terminal others still write.
     pub(super) lingering: BTreeSet<TaskId>,
-    /// When to look at the latest whether they still do.
+    /// The next check of those tasks.
     pub(super) hear_out_due: Instant,
-    /// Tasks of which nothing is to be told but that a stream has ended.
+    /// Tasks whose only pending output is end of file.
     pub(super) closing: Deferred,
     /// Tasks whose output is left to gather in its pipe.
     pub(super) gathering: Deferred,
@@ -217,7 +217,7 @@ impl Server {
                 .map_err(|source| Error::Start { what: "wait for events".into(), source })?;
             for (key, ready) in events {
                 self.dispatch(key, ready);
-                // However much there is to do, the heart does not wait for it.
+                // Heartbeats must not wait for a long batch of events.
                 self.heart.beat(Instant::now());
             }
             if self.unreaped {
@@ -245,7 +245,7 @@ impl Server {
         Ok(())
     }
 
-    /// How long tidying may be put off if nothing else wakes us.
+    /// How long maintenance may be postponed if nothing else wakes the loop.
     fn tidy_slack(&self) -> Duration {
         let is_waiting = !self.undelivered.is_empty()
             || !self.deputies.is_empty()
@@ -306,7 +306,7 @@ impl Server {
         }
     }
 
-    /// The daemon is gone; everything of its is kept for the next.
+    /// Drops a daemon's connection, keeping all state for its successor.
     pub(super) fn hang_up(&mut self, key: Key, why: &Broken) {
         self.sources.remove(&key);
         self.watches.forget(key);
@@ -319,26 +319,26 @@ impl Server {
         }
     }
 
-    /// Tells the control daemon about a task. Without a daemon nothing is lost: a new one asks for all that counts.
+    /// Sends the control daemon a report about a task. Without a daemon it is dropped; a new one receives the whole state.
     pub(super) fn tell(&mut self, task: TaskId, report: Report) {
         self.tell_control(FromInit { task: Some(task), request_id: 0, report: Some(report) });
     }
 
-    /// Tells the control daemon, if there is one.
+    /// Sends a message to the control daemon, if one is connected.
     pub(super) fn tell_control(&mut self, message: FromInit) {
         if let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) {
             daemon.connection.send(&message);
         }
     }
 
-    /// Keeps new processes in the range of ids in use, and says when that was gone through.
+    /// Rewinds the pid cursor if needed, and reports the wrap-around.
     pub(super) fn tidy_pids(&mut self) {
         if self.cursor.tidy() {
             self.tell_pids();
         }
     }
 
-    /// Tells the control daemon, if there is one, which ids new processes get.
+    /// Reports the current pid range to the control daemon.
     pub(super) fn tell_pids(&mut self) {
         let range = self.cursor.range();
         let report = Some(Report::Pids(Pids { first: range.start, end: range.end }));

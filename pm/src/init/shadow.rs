@@ -1,21 +1,22 @@
-//! One shadow: the process that bears a task's pid on its home node while the task runs elsewhere.
+//! The state machine of a shadow: the process that holds a task's pid on its home node while the task runs elsewhere.
 //!
-//! Pure: the tracer (`super::tracer`) turns ptrace stops into events and carries out the effects.
+//! Pure: `tracer` turns ptrace stops into events and executes the effects.
 //!
 //! ```text
-//!            a signal reaches it: reported, swallowed             task goes on, or SIGCONT reaches it
+//!            a signal reaches it: reported, suppressed            task continues, or SIGCONT reaches it
 //!            +---------+                                     +----------------------------------------+
 //!            |         v                                     v                                        |
 //!  seized -> +--Follows--+ --task stops: send it STOP -----> Stopping --delivered: becomes the --> Stopped
 //!                 |                                              |      task's stop signal            |
 //!                 |                 task has ended               |                                    |
 //!                 +-------------------> Released <---------------+---------- (sent our SIGCONT) ------+
-//!
-//!  Released: a plain process again; all signals are its own. The command prints what is left of the output and ends
-//!  itself with the task's status. It may be killed (SIGKILL) in any state: Gone is told.
-//!
-//!  Leaving (from any other state, when there is no task after all): it is stopped for a moment, and let go. It may be a program that goes on for long.
 //! ```
+//!
+//! `Released`: an ordinary process again, which receives its own signals. The command prints the remaining output and exits with
+//! the task's status. SIGKILL may end a shadow in any state, which is reported.
+//!
+//! `Leaving` (from any other state, if there is no task after all): the process is interrupted and detached, since it may run on
+//! for long.
 
 use crate::sys::ptrace::Origin;
 use crate::wire::kin::{STOP, stops, wants_terminal};
@@ -26,20 +27,20 @@ pub const MARK: u64 = 0x5353_4900_0000_0001;
 /// What happens to a shadow, or to its task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The shadow is about to receive `signal`; it waits.
+    /// A signal-delivery-stop: the shadow is about to receive `signal`.
     Delivery {
         /// Signal number.
         signal: i32,
         /// Who sent it.
         origin: Origin,
     },
-    /// The shadow is in a group-stop; it waits.
+    /// A group-stop with this signal.
     GroupStop(i32),
-    /// Its group-stop has ended, or ptrace stopped it for another reason; it waits.
+    /// Any other ptrace stop, including the end of a group-stop.
     Trap,
     /// The task was stopped by this signal.
     TaskStopped(i32),
-    /// The task goes on.
+    /// The task has continued.
     TaskContinued,
     /// The task has ended (true: dumping core).
     TaskEnded(bool),
@@ -50,22 +51,22 @@ pub enum Event {
 /// What the tracer does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Let the shadow go on with this signal (0: none).
+    /// Resume the shadow with this signal (0: none).
     Proceed(i32),
     /// Leave it in its group-stop.
     Listen,
     /// Send it this signal with our mark.
     Send(i32),
-    /// Tell the control daemon: the shadow was sent `signal`.
+    /// Report to the control daemon that the shadow was sent `signal`.
     Report {
         /// Signal number.
         signal: i32,
         /// Who sent it.
         origin: Origin,
     },
-    /// Have it stop for a moment.
+    /// Interrupt it with PTRACE_INTERRUPT.
     Interrupt,
-    /// No longer trace it; it receives this signal (0: none).
+    /// Detach, delivering this signal (0: none).
     LetGo(i32),
     /// Let it dump core, or keep it from doing so, when it ends itself as the task did.
     AllowCore(bool),
@@ -85,22 +86,22 @@ enum State {
 pub struct Shadow {
     pid: u32,
     state: State,
-    /// The task is stopped, and nobody has told it to go on.
+    /// The task is stopped and has not been sent SIGCONT.
     halted: bool,
-    /// A SIGCONT may still wait to be delivered. The shadow must not stop before: who has sent it would not be heard, nor who sends another one meanwhile,
-    /// which is the same to the kernel.
+    /// A SIGCONT may be pending. The shadow must not stop before its delivery, or that SIGCONT, and any later one that the kernel
+    /// merges with it, would go unreported.
     continuing: bool,
-    /// The signal that has stopped it last, if that is one for who wants the terminal. The task gets SIGTSTP for it (`super::tracer`), but who
-    /// waits for the shadow is to see the reason.
+    /// The last stop signal, if it was SIGTTIN or SIGTTOU. The task gets SIGTSTP instead (`tracer`), but the shadow's parent must
+    /// see the real reason.
     wanting: Option<i32>,
-    /// Nothing has happened to it yet.
+    /// No event has been handled yet.
     is_new: bool,
     /// The next trap is one of ours.
     is_interrupted: bool,
 }
 
 impl Shadow {
-    /// The process `pid`, just seized; `is_interrupted`: it was let go of, and the stop for that is still to come.
+    /// A newly seized process. `is_interrupted`: it was being detached, and the stop for that is still to come.
     pub fn new(pid: u32, is_interrupted: bool) -> Shadow {
         Shadow {
             pid,
@@ -145,7 +146,7 @@ impl Shadow {
                 is_first.then_some(report).into_iter().chain([Effect::Listen]).collect()
             }
             Event::Trap => {
-                // By this the kernel tells of a SIGCONT, which is delivered later.
+                // This trap announces a SIGCONT, which is delivered later.
                 self.continuing |= !std::mem::take(&mut self.is_interrupted);
                 if self.state == State::Stopped {
                     self.state = State::Follows;
@@ -168,7 +169,7 @@ impl Shadow {
         }
     }
 
-    /// A STOP that is still on its way means nothing then.
+    /// Continues a stopped or stopping shadow. A STOP that is still pending then has no effect.
     fn wake(&mut self) -> Vec<Effect> {
         match self.state {
             State::Follows | State::Released | State::Leaving => Vec::new(),
@@ -182,7 +183,7 @@ impl Shadow {
 
     fn deliver(&mut self, signal: i32, origin: Origin) -> Vec<Effect> {
         let stops = stops(signal);
-        // A signal that stops has discarded a SIGCONT that waited.
+        // A stop signal discards a pending SIGCONT.
         let continued = (stops || signal == libc::SIGCONT) && std::mem::take(&mut self.continuing);
         let put_off = continued && matches!(self.state, State::Stopping(_));
         let mut effects = if put_off { vec![Effect::Send(STOP)] } else { Vec::new() };
@@ -191,7 +192,7 @@ impl Shadow {
     }
 
     fn receive(&mut self, signal: i32, origin: Origin, stops: bool) -> Vec<Effect> {
-        // Whoever has sent it: two of them that wait are one to the kernel.
+        // The sender does not matter: the kernel merges two pending instances.
         if let (STOP, State::Stopping(stop)) = (signal, self.state) {
             return vec![Effect::Proceed(if self.continuing { 0 } else { stop })];
         }
@@ -202,7 +203,7 @@ impl Shadow {
             return vec![Effect::Proceed(signal)];
         }
         if stops && self.halted {
-            // It has discarded a SIGCONT that was not delivered yet: the task never went on, and will tell of no second stop.
+            // This signal discarded a pending SIGCONT, so the task never continued and will report no second stop.
             return vec![Effect::Proceed(signal)];
         }
         self.halted &= signal != libc::SIGCONT;
@@ -215,7 +216,8 @@ impl Shadow {
         vec![report, Effect::Proceed(passed_on)]
     }
 
-    /// What concerns the shadow's own running: faults, its children and its window, of which the kernel tells; and what it sends itself.
+    /// True for signals meant for the shadow itself: the kernel's for its faults, children and window, and those that it sends
+    /// itself.
     pub fn is_its_own(&self, signal: i32, origin: Origin) -> bool {
         const TOLD: [i32; 8] = [
             libc::SIGSEGV,
@@ -318,7 +320,7 @@ mod tests {
         assert_eq!(shadow.handle(delivery(STOP, OURS)), [Effect::Proceed(STOP)], "which does nothing");
     }
 
-    /// `jobs` says "Stopped (tty output)".
+    /// `jobs` must show "Stopped (tty output)".
     #[test]
     fn a_shadow_that_wants_the_terminal_stops_for_that() {
         let mut shadow = Shadow::new(500, false);
@@ -340,7 +342,7 @@ mod tests {
         assert_eq!(shadow.handle(Event::TaskContinued), [Effect::Send(libc::SIGCONT)]);
         assert_eq!(shadow.handle(Event::TaskStopped(libc::SIGSTOP)), [Effect::Send(STOP)]);
         assert_eq!(shadow.handle(Event::Trap), [Effect::Proceed(0)]);
-        // Of two signals that wait the kernel delivers that with the smaller number first.
+        // The kernel delivers the lower-numbered of two pending signals first.
         assert_eq!(shadow.handle(delivery(STOP, OURS)), [Effect::Proceed(0)]);
         let effects = shadow.handle(delivery(libc::SIGCONT, OURS));
         assert_eq!(effects, [Effect::Send(STOP), Effect::Proceed(libc::SIGCONT)]);

@@ -1,15 +1,15 @@
-//! Signals that the shadow of a task was sent, delivered to the task where it runs.
+//! Forwards the signals that a shadow receives to its task.
 //!
 //! ```text
-//!  home: shadow --ptrace--> Outlet --Piece of SIGNALS--> ssid ==> ssid --> Inlet --> the task
-//!                              ^-------------- accepted -------------------'
+//!  home: shadow --ptrace--> SignalOutput --Chunk of SIGNALS--> ssid ==> ssid --> SignalInput --> the task
+//!                                ^---------------------- accepted ---------------------'
 //! ```
 //!
-//! Both ends are halves of a stream like any other ([`super::stream`]): what the far end has not accepted is told again to
-//! every new daemon, what it has accepted is dropped there. So each signal arrives once, in order, over all restarts.
+//! The two ends form an ordinary stream (`stream`): unaccepted records are resent to every new daemon, and duplicates are dropped
+//! at the far end. Each signal thus arrives once and in order, across restarts.
 //!
-//! A signal from the terminal is one for a process group. The kernel sent it to every shadow of the group, so every task gets
-//! its own; what else is in a task's group here, its children, has no shadow and gets it with the first task of the group (`super::job`).
+//! A terminal's signal is for a process group. The kernel sends it to every shadow in the group, so every task gets its own. The
+//! tasks' children have no shadows, and get it through the group's first task (`job`).
 
 use super::server::Server;
 use super::stream::{Input, Output};
@@ -18,14 +18,14 @@ use crate::wire::init::Report;
 use crate::wire::record::{self, Record};
 use crate::wire::{Mark, Piece, SIGNALS, Signal, TaskId};
 
-/// The first signal of which a full queue takes no more.
+/// The first real-time signal; these fail when the queue is full.
 const REAL_TIME: u32 = 32;
 
-/// What a shadow is sent.
+/// The sending end of a shadow's signal stream.
 #[derive(Debug)]
 pub struct Outlet {
     output: Output,
-    /// A daemon has asked for the shadow: it knows whose signals these are.
+    /// The current daemon has claimed the shadow, and so can route its signals.
     wanted: bool,
 }
 
@@ -36,12 +36,12 @@ impl Default for Outlet {
 }
 
 impl Outlet {
-    /// True if no more may be taken: the shadow has to wait with what it is sent.
+    /// True if the window is full, so that the shadow must wait.
     pub fn is_full(&self) -> bool {
         self.output.room() < record::BYTES
     }
 
-    /// The shadow was sent this.
+    /// Queues a signal that the shadow received.
     pub fn push(&mut self, record: &Record) {
         self.output.push(record.encode().to_vec().into());
     }
@@ -51,19 +51,19 @@ impl Outlet {
         self.output.acknowledge(offset);
     }
 
-    /// The daemon is another one. It hears nothing before it asks for the shadow.
+    /// Holds back signals until the new daemon claims the shadow.
     pub fn forget_daemon(&mut self) {
         self.wanted = false;
     }
 
-    /// The daemon asks for the shadow: if it is a new one, it hears all that was not accepted.
+    /// The daemon has claimed the shadow; a new one is sent all unaccepted signals.
     pub fn resume(&mut self) {
         if !std::mem::replace(&mut self.wanted, true) {
             self.output.rewind(0);
         }
     }
 
-    /// All that was not accepted: there is no task, so it is for the process itself.
+    /// Returns the unaccepted signals, for delivery to the process itself when there is no task.
     pub fn take_back(&mut self) -> Vec<Signal> {
         self.output.rewind(0);
         let pieces = std::iter::from_fn(|| self.output.next_piece());
@@ -72,13 +72,13 @@ impl Outlet {
         records.map(|record| record.signal).collect()
     }
 
-    /// What the daemon was not told yet.
+    /// The next chunk not yet sent to the daemon.
     pub fn next_piece(&mut self) -> Option<Piece> {
         if self.wanted { self.output.next_piece() } else { None }
     }
 }
 
-/// What the shadow of a task was sent, on its way into the task.
+/// The receiving end of a task's signal stream.
 #[derive(Debug)]
 pub struct Inlet(Input);
 
@@ -133,14 +133,14 @@ impl Server {
             if !blocked {
                 delivered += record::BYTES;
             } else if !queued {
-                // Those of the old kind are never refused, so they overtake: one may be what lets the task go on.
+                // Standard signals never fail, so they overtake blocked real-time ones: one may be what lets the task proceed.
                 *bytes = Record::default().encode();
             }
         }
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.signals.0.replace_rest(&rest);
         task.signals.0.wrote(delivered);
-        // Always told, also if nothing is new: the asker may not know what was accepted.
+        // Always acknowledge, even without progress: the sender may have missed an acknowledgement.
         let mark = task.signals.mark();
         if blocked {
             self.undelivered.insert(id);
@@ -150,7 +150,7 @@ impl Server {
         self.tell(id, Report::Accepted(mark));
     }
 
-    /// Tasks whose queue was full may have taken something.
+    /// Retries delivery to tasks whose signal queue was full.
     pub(super) fn retry_signals(&mut self) {
         self.undelivered.clone().into_iter().for_each(|id| self.deliver_signals(id));
     }

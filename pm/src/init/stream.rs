@@ -1,10 +1,10 @@
-//! The two directions of a task's stream: numbered bytes, kept until the other end says it has them. Pure.
+//! The two directions of a task's stream: bytes with offsets, retained until acknowledged. Pure.
 //!
 //! ```text
 //!  Output   acknowledged ......... sent ......... read from the task
-//!           |  kept, told to the daemon | kept      |   at most a window is kept
+//!           |  kept, sent to the daemon | kept      |   at most a window is kept
 //!  Input    accepted ............ received
-//!           |  kept, not yet written into the task  |   what is accepted, the client need not keep
+//!           |  kept, not yet written to the task    |   the client may drop what is accepted
 //! ```
 
 use crate::migrate::protocol::StreamState;
@@ -56,17 +56,17 @@ impl Output {
         std::iter::from_fn(next).collect()
     }
 
-    /// Its number.
+    /// The stream number.
     pub fn number(&self) -> u32 {
         self.stream
     }
 
-    /// Its task is wide from now on.
+    /// Enables the wide window.
     pub fn widen(&mut self) {
         self.wide = true;
     }
 
-    /// Its measures now.
+    /// The current window.
     pub fn window(&self) -> Window {
         Window::of(self.wide, self.stream, self.acknowledged)
     }
@@ -76,7 +76,7 @@ impl Output {
         if self.ended { 0 } else { self.window().bytes.saturating_sub(self.kept.len()) }
     }
 
-    /// The task wrote this.
+    /// Appends the task's output.
     pub fn push(&mut self, bytes: Bytes) {
         self.kept.push(bytes);
     }
@@ -86,7 +86,7 @@ impl Output {
         self.ended = true;
     }
 
-    /// True if there is nothing to tell but the end.
+    /// True if only end of file remains to be sent.
     pub fn only_ends(&self) -> bool {
         self.ended && !self.end_sent && self.sent == self.length()
     }
@@ -96,7 +96,7 @@ impl Output {
         self.acknowledged + self.kept.len() as u64
     }
 
-    /// The next piece that this daemon was not told yet.
+    /// The next chunk not yet sent to this daemon.
     pub fn next_piece(&mut self) -> Option<Piece> {
         let data = self.kept.piece((self.sent - self.acknowledged) as usize, self.window().piece);
         let offset = self.sent;
@@ -120,7 +120,7 @@ impl Output {
         }
     }
 
-    /// Tell everything from `offset` on again (as far as it is still kept).
+    /// Resends the retained bytes from `offset` on.
     pub fn rewind(&mut self, offset: u64) {
         self.sent = offset.clamp(self.acknowledged, self.length());
         self.end_sent = false;
@@ -134,11 +134,11 @@ pub struct Input {
     wide: bool,
     kept: Rope,
     accepted: u64,
-    /// How much of that went into the task.
+    /// The accepted bytes that were written to the task.
     written: u64,
-    /// How much of that the client was told.
+    /// The offset last acknowledged to the client.
     told: u64,
-    /// It waits to be told.
+    /// An acknowledgement is due at once.
     is_urgent: bool,
     ends: bool,
     closed: bool,
@@ -162,12 +162,12 @@ impl Input {
         }
     }
 
-    /// Its task is wide from now on.
+    /// Enables the wide window.
     pub fn widen(&mut self) {
         self.wide = true;
     }
 
-    /// Its measures now.
+    /// The current window.
     pub fn window(&self) -> Window {
         Window::of(self.wide, self.stream, self.accepted)
     }
@@ -188,8 +188,8 @@ impl Input {
         self.accepted + self.kept.len() as u64
     }
 
-    /// Takes what is new of `piece`. Bytes that came before, or that leave a gap, or exceed the window, are dropped: the
-    /// client sends again from the accepted mark, which it is told then.
+    /// Appends the chunk's new bytes. Duplicates, bytes after a gap and bytes beyond the window are dropped; the client then gets
+    /// the accepted offset and resends from there.
     pub fn push(&mut self, piece: &Piece) {
         if piece.offset != self.received() {
             self.told = 0;
@@ -214,18 +214,18 @@ impl Input {
         self.kept.front()
     }
 
-    /// All that was not written, for a reader that takes more than bytes.
+    /// All pending bytes, for a consumer of whole records.
     pub fn rest(&self) -> Vec<u8> {
         self.kept.to_vec()
     }
 
-    /// Puts other bytes in the place of all that was not written.
+    /// Replaces the pending bytes.
     pub fn replace_rest(&mut self, bytes: &[u8]) {
         self.kept = Rope::default();
         self.kept.extend(bytes);
     }
 
-    /// So many bytes were written.
+    /// Advances past `n` written bytes.
     pub fn wrote(&mut self, n: usize) {
         self.kept.advance(n);
         self.accepted += n as u64;
@@ -237,7 +237,7 @@ impl Input {
         self.written
     }
 
-    /// Nobody reads this stream any more: what is left and what comes counts as accepted and goes nowhere.
+    /// Accepts and discards pending and future input, because the reader is gone.
     pub fn discard(&mut self) {
         self.accepted = self.received();
         self.kept = Rope::default();
@@ -256,12 +256,12 @@ impl Input {
         now
     }
 
-    /// Whatever was accepted is worth a message.
+    /// Makes the next acknowledgement due at once.
     pub fn tell_soon(&mut self) {
         self.is_urgent = true;
     }
 
-    /// How far the stream was accepted, when that is worth a message.
+    /// The accepted offset, if an acknowledgement is due.
     pub fn take_news(&mut self) -> Option<Mark> {
         let credit = Window::of(self.wide, self.stream, self.told).credit;
         let is_due = self.is_urgent || self.accepted - self.told >= credit as u64;

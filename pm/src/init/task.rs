@@ -1,8 +1,8 @@
-//! One task as the supervisor has it: from its start until it is forgotten.
+//! A task's record in `ssi-init`, from its start until it is forgotten.
 //!
 //! ```text
 //!  Launching --error pipe closes--> Running --wait4--> Ended --Forget--> (gone)
-//!      +------a failure is read----> (gone, Failed was told)
+//!      +------a failure is read----> (gone, Failed was reported)
 //! ```
 
 use super::endpoint::Endpoint;
@@ -18,29 +18,27 @@ use rustix::io::Errno;
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
-/// What the error pipe says.
+/// The outcome of a launch, read from the error pipe.
 #[derive(Debug)]
 pub enum Verdict {
     /// Nothing yet.
     Unknown,
-    /// It closed, or says so: the program runs.
+    /// The pipe closed or reported success: the program runs.
     Runs,
     /// The program could not be started.
     Failed(Failed),
 }
 
-/// A child that has not become its program yet.
+/// The state of a child that has not executed its program yet.
 #[derive(Debug)]
 pub struct Launching {
-    /// Where a failure is told.
+    /// The pipe on which the child reports a failure.
     pub error_pipe: OwnedFd,
-    /// Its place in the poller.
     pub registration: Registration,
-    /// Kept to say what failed.
+    /// Kept to describe a failure.
     pub spec: TaskSpec,
 }
 
-/// A task.
 #[derive(Debug)]
 pub struct Task {
     /// Its process.
@@ -51,9 +49,9 @@ pub struct Task {
     pub change: Option<Change>,
     /// Our ends of its descriptors.
     pub endpoints: Vec<Endpoint>,
-    /// Its place in its family, if that has one here.
+    /// Its local ancestry, if it has placeholders.
     pub place: Option<Place>,
-    /// What its shadow was sent.
+    /// The signals forwarded from its shadow.
     pub signals: Inlet,
     born: Instant,
     /// It has its terminal, or has asked for it: see [`TaskSpec::has_keys`].
@@ -62,22 +60,22 @@ pub struct Task {
     pub detached: bool,
     /// See [`TaskSpec::may_widen`].
     pub may_widen: bool,
-    /// Somebody has sent it what a terminal sends to who wants to have it, and it stops for that.
+    /// A process has sent it SIGTTIN or SIGTTOU, which will stop it.
     pub asked_to_stop: bool,
-    /// See [`Change::key`].
+    /// See `StatusChange::key`.
     pub key: u32,
     /// Its home is gone for good.
     pub orphan: bool,
     /// How to start it again on another node, if it keeps the pid of a shadow.
     pub spec: Option<Box<TaskSpec>>,
-    /// It is migrating: its streams and the signals from its shadow stand still.
+    /// It is migrating: its streams and forwarded signals are paused.
     pub paused: bool,
     /// How many changes it had on other nodes.
     pub earlier_changes: u64,
 }
 
 impl Task {
-    /// Begins to watch a child just born.
+    /// Registers a newly forked child.
     ///
     /// # Errors
     /// epoll_ctl(2) failed.
@@ -115,7 +113,7 @@ impl Task {
         self.settle(poller);
     }
 
-    /// The error pipe has said what it had to say.
+    /// Ends the launch phase, and returns the error pipe's poller key.
     pub fn settle(&mut self, poller: &Poller) -> Option<Key> {
         let mut launching = self.launching.take()?;
         let _ = poller.watch(&mut launching.registration, &launching.error_pipe, Ready::default());
@@ -161,7 +159,7 @@ impl Task {
         }
     }
 
-    /// The process changed as `waited` says; `lingers`: others will still write on its terminal.
+    /// Records a status change. `lingers`: other processes will still write to the task's terminal.
     pub fn changed(&mut self, waited: &Waited, lingers: bool, poller: &Poller) {
         let ended = waited.has_ended();
         let asked = std::mem::take(&mut self.asked_to_stop);
@@ -193,7 +191,7 @@ impl Task {
         self.endpoints.iter().filter_map(Endpoint::accepted).chain(signals).collect()
     }
 
-    /// What a new daemon is told first.
+    /// The task's state, as reported to a new daemon.
     pub fn state(&self) -> Report {
         Report::Task(TaskState {
             started: Some(self.started.clone()),

@@ -1,5 +1,5 @@
-//! The terminals of sessions that span nodes: one a session on each node, whose leader's relative holds it. Who of the session's
-//! tasks has it, the shell at home says; what is written on it one of them shows there.
+//! Terminals of sessions that span nodes. Each session has one pty per node, held by its leader's placeholder. The shell at home
+//! decides which group is in the foreground, and one task relays the output.
 
 use super::endpoint::Endpoint;
 use super::kin::{Deed, Order};
@@ -12,17 +12,17 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr, tcsetwinsi
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// Sets the terminal as the one is set that the task `spec` has at home; or like this, if it has not said.
+/// Applies the modes of the task's home terminal, or `modes` if `spec` has none.
 pub fn set_modes(master: &OwnedFd, mut modes: Termios, spec: &TaskSpec) {
     spec.modes.iter().for_each(|wanted| wanted.set(&mut modes));
-    // A terminal of ours takes all that another one has.
+    // A pty accepts any modes that another terminal can have.
     let _ = tcsetattr(master, OptionalActions::Now, &modes);
 }
 
 /// The terminal of one session.
 #[derive(Debug)]
 pub struct Terminal {
-    /// The side that shows and types.
+    /// The pty master.
     pub master: OwnedFd,
     /// The group that has it, if the shell at home has not taken it back.
     pub given: Option<u32>,
@@ -31,10 +31,10 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// One that is new: nobody has it.
+    /// A new terminal without a foreground group.
     ///
     /// # Errors
-    /// `master` is no terminal.
+    /// `master` is not a terminal.
     pub fn new(master: OwnedFd) -> io::Result<Terminal> {
         let modes = tcgetattr(&master)?;
         Ok(Terminal { master, given: None, modes })
@@ -42,7 +42,8 @@ impl Terminal {
 }
 
 impl Server {
-    /// The shell at home has given the terminal to the task's group. One that has not asked for it goes on without.
+    /// Moves the task's group to the foreground, as the shell did at home. A task that has not needed the terminal stays in the
+    /// background.
     pub(super) fn give_terminal(&mut self, id: TaskId) {
         if !self.tasks.get(&id).is_some_and(|task| task.has_keys) {
             return;
@@ -56,8 +57,8 @@ impl Server {
         self.listen_to(session, id);
     }
 
-    /// The task was stopped or has ended: where nobody of the group that had the terminal runs any more, the shell at home takes
-    /// it back.
+    /// After a task stops or exits: reclaims the terminal if no task of the foreground group still runs, as the shell does at
+    /// home.
     pub(super) fn take_terminal(&mut self, id: TaskId) {
         let Some((_, session)) = self.seat_of(id) else { return };
         let Some(group) = self.terminals.get(&session).and_then(|terminal| terminal.given) else {
@@ -78,7 +79,7 @@ impl Server {
         }
     }
 
-    /// A task has just been started, was stopped or has ended: somebody has to show what is written on the terminal.
+    /// After a task starts, stops or exits: chooses the task that relays the terminal's output.
     pub(super) fn share_terminal(&mut self, id: TaskId, spec: Option<&TaskSpec>) {
         let Some((_, session)) = self.seat_of(id) else { return };
         let Some(terminal) = self.terminals.get(&session) else { return };
@@ -92,7 +93,7 @@ impl Server {
         let in_front = spec.is_some_and(|spec| spec.family.is_some_and(|family| family.foreground));
         match (spec, other) {
             (Some(spec), None) => {
-                // What the last one left behind: a program that was killed does not tidy up.
+                // Reset the modes, which a killed program may have left changed.
                 set_modes(&terminal.master, terminal.modes.clone(), spec);
                 let _ = tcsetwinsize(&terminal.master, window_size(spec.rows, spec.columns));
                 self.listen_to(session, id);
@@ -103,7 +104,8 @@ impl Server {
         }
     }
 
-    /// True if the task is the one that shows what is written on its session's terminal, and leaves somebody behind there. One of a session is enough.
+    /// True if the task relays its session's terminal and leaves processes behind in that session. One such task per session
+    /// suffices.
     pub(super) fn leaves_writers(&self, id: TaskId) -> bool {
         let (Some(task), Some((_, session))) = (self.tasks.get(&id), self.seat_of(id)) else { return false };
         let is_heard =
@@ -119,7 +121,7 @@ impl Server {
             && self.procfs.children(INIT).into_iter().any(|pid| !is_ours(&pid) && is_left(pid))
     }
 
-    /// Somebody may have ended whom a task had left behind, or has left the session: if he was the last, the terminal's output ends.
+    /// Ends the terminal output of exited tasks whose leftover processes have all exited or left the session.
     pub(super) fn hear_out(&mut self) {
         let quiet: Vec<_> = self.lingering.iter().filter(|id| !self.leaves_writers(**id)).copied().collect();
         for id in quiet {
@@ -143,8 +145,7 @@ impl Server {
         Some((task.started.pid, task.place.as_ref()?.session()))
     }
 
-    /// What is written on the session's terminal is shown by this task's client from now on, not by another's; if it has the
-    /// terminal at all.
+    /// Makes this task the only one that relays the session's terminal output, if it has that terminal.
     fn listen_to(&mut self, session: u32, id: TaskId) {
         let shows = self.tasks.get(&id).is_some_and(Task::shows_terminal);
         if !shows || !self.terminals.contains_key(&session) {

@@ -1,4 +1,4 @@
-//! The thin shell around the shadows: ptrace stops in, ptrace requests out.
+//! Drives the shadows' state machines: turns ptrace stops into events, and effects into ptrace requests.
 
 use super::process::Procfs;
 use super::shadow::{Effect, Event, MARK, Shadow};
@@ -25,27 +25,27 @@ const PTRACE_EVENT_STOP: u32 = 128;
 /// si_code of tgkill(2).
 const SI_TKILL: i32 = -6;
 
-/// How long a shadow has for the last output of its task, and to end as that did. Who signals it meanwhile means the task, which hears nothing any more:
-/// timeout(1) sends all signals twice.
+/// How long a shadow gets to write its task's last output and exit likewise. Signals meanwhile were meant for the task and are
+/// dropped: timeout(1) sends every signal twice.
 const FAREWELL: Duration = Duration::from_millis(200);
 
-/// One of them.
+/// One traced shadow.
 #[derive(Debug)]
 struct Seized {
     task: TaskId,
-    /// Where that runs.
+    /// The task's runner.
     node: u32,
     shadow: Shadow,
     /// The parent that it had when it was seized.
     parent: u32,
     signals: Outlet,
-    /// See [`Change::asked`], of its task's last stop.
+    /// `StatusChange::asked` of the task's last stop.
     asked: bool,
-    /// The [`Change::sequence`] that it has followed last.
+    /// The `StatusChange::sequence` last mirrored.
     mirrored: u64,
-    /// When its task has ended.
+    /// When the task exited.
     ended: Option<Instant>,
-    /// It is about to receive a signal that does not fit into [`Seized::signals`], and waits.
+    /// A signal-delivery-stop that is held because the signal stream is full.
     held: Option<Waited>,
 }
 
@@ -57,7 +57,6 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// Without shadows, for the view of `procfs`.
     pub fn new(procfs: Rc<Procfs>) -> Tracer {
         Tracer { procfs, shadows: BTreeMap::new() }
     }
@@ -73,17 +72,17 @@ impl Tracer {
         self.shadows.iter().filter(move |(_, seized)| bears(seized)).map(|(pid, seized)| (*pid, seized.task))
     }
 
-    /// What a new control daemon has to know of them.
+    /// The reports about all shadows for a new control daemon.
     pub fn states(&self) -> Vec<(TaskId, Report)> {
         let living = self.shadows.iter().filter(|(_, seized)| !seized.shadow.is_released());
         let state = |pid, node| Report::Shadow(init::Shadow { pid, node, ..init::Shadow::default() });
         living.map(|(pid, seized)| (seized.task, state(*pid, seized.node))).collect()
     }
 
-    /// Seizes the process `wanted.pid`, a child of `parent`, as the shadow of `task`, or finds that it is. What is told: that the process is gone; or
-    /// what it was sent and nobody has accepted.
+    /// Seizes `wanted.pid`, a child of `parent`, as the shadow of `task`, unless it already is. Reports that the process is gone,
+    /// or its unaccepted signals.
     ///
-    /// One that another tracer holds (strace, gdb) is left alone: its task runs, unmirrored.
+    /// A process that has another tracer (strace, gdb) is left alone; its task runs unmirrored.
     pub fn seize(&mut self, task: TaskId, wanted: &init::Shadow, parent: u32) -> Vec<Report> {
         let init::Shadow { pid, node, .. } = *wanted;
         if let Some(seized) = self.shadows.get_mut(&pid).filter(|seized| seized.task == task) {
@@ -91,7 +90,7 @@ impl Tracer {
             seized.signals.resume();
             return seized.tell();
         }
-        // One that is being let go of is still ours.
+        // A process that is being detached is still our tracee.
         let is_ours = |error: &std::io::Error| {
             error.raw_os_error() == Some(libc::EPERM) && self.shadows.contains_key(&pid)
         };
@@ -132,12 +131,12 @@ impl Tracer {
         reports
     }
 
-    /// The control daemon is another one: it hears what a shadow is sent once it has asked for the shadow.
+    /// Holds back each shadow's signals until the new control daemon claims it.
     pub fn forget_daemon(&mut self) {
         self.shadows.values_mut().for_each(|seized| seized.signals.forget_daemon());
     }
 
-    /// The task's node has taken what its shadow was sent before `offset`.
+    /// The runner has accepted the shadow's signals before `offset`.
     pub fn acknowledge(&mut self, task: TaskId, offset: u64) -> Vec<Report> {
         let Some((pid, seized)) = self.find(task) else { return Vec::new() };
         seized.signals.acknowledge(offset);
@@ -166,12 +165,12 @@ impl Tracer {
         self.tell(task, event)
     }
 
-    /// True if the shadow `pid` stops with its task because somebody has asked that to.
+    /// True if the task of shadow `pid` was stopped by a process, not by its terminal.
     pub fn was_asked(&self, pid: u32) -> bool {
         self.shadows.get(&pid).is_some_and(|seized| seized.asked)
     }
 
-    /// The task was stopped for using the terminal, which its shadow has: it gets that, and goes on.
+    /// Continues in the foreground a task that stopped for terminal access while its shadow has the terminal.
     pub fn let_go_on(&mut self, task: TaskId) -> Vec<Report> {
         let number = libc::SIGCONT as u32;
         let (kindred, foreground, privileged) = (true, true, true);
@@ -205,7 +204,7 @@ impl Tracer {
         self.go_on(pid)
     }
 
-    /// A shadow that waited with a signal may receive it now; gives what is new to tell.
+    /// Resumes a held signal delivery if there is room, and returns the new reports.
     fn go_on(&mut self, pid: u32) -> Vec<Report> {
         let Some(seized) = self.shadows.get_mut(&pid) else { return Vec::new() };
         match seized.held.take_if(|_| !seized.signals.is_full() || seized.shadow.is_released()) {
@@ -214,7 +213,7 @@ impl Tracer {
         }
     }
 
-    /// A child or tracee changed. If it is a shadow: its task, and what to tell.
+    /// Handles a status change. For a shadow, returns its task and the reports to send.
     pub fn changed(&mut self, waited: &Waited) -> Option<(TaskId, Vec<Report>)> {
         let pid = waited.pid;
         let seized = self.shadows.get_mut(&pid)?;
@@ -233,7 +232,7 @@ impl Tracer {
         let event = match (waited.status >> 16, signal) {
             (PTRACE_EVENT_STOP, _) if stops(signal) => Event::GroupStop(signal),
             (0, _) if seized.signals.is_full() && !seized.shadow.is_released() => {
-                // What it is sent meanwhile the kernel keeps, and refuses when that is too much.
+                // Meanwhile the kernel queues further signals, and refuses them when its queue is full.
                 seized.held = Some(*waited);
                 return Some((task, Vec::new()));
             }
@@ -253,7 +252,7 @@ impl Tracer {
         Some((task, self.shadows.get_mut(&pid).map(Seized::tell).unwrap_or_default()))
     }
 
-    /// Errors are left aside: the only one is ESRCH, because SIGKILL came in between, and that is told by the next wait.
+    /// Executes effects. The only possible error is ESRCH after a SIGKILL, which the next wait reports.
     fn carry_out(&mut self, pid: u32, effects: Vec<Effect>) {
         let Some(seized) = self.shadows.get_mut(&pid) else { return };
         for effect in effects {
@@ -281,12 +280,12 @@ impl Tracer {
 }
 
 impl Seized {
-    /// What the daemon has to hear.
+    /// The signal chunks to send to the daemon.
     fn tell(&mut self) -> Vec<Report> {
         std::iter::from_fn(|| self.signals.next_piece()).map(Report::ShadowSignals).collect()
     }
 
-    /// The shadow `pid` was sent a signal. The one that tells of its parent's death is none for the task.
+    /// Queues a signal that the shadow received. Its parent-death signal becomes an `orphaned` record.
     fn hear(&mut self, procfs: &Procfs, pid: u32, number: i32, origin: Origin) {
         let stat = procfs.stat(pid);
         let orphaned = number == PARENT_DEATH
@@ -299,15 +298,16 @@ impl Seized {
     }
 }
 
-/// What the task of user `owner` is sent when its shadow, which has the terminal or not, was sent this. Who continues a group, as shells do,
-/// says by that who has the terminal. Who stops a group because a member of it wants the terminal does not say that the task does.
+/// Translates a shadow's signal into the one for its task, which belongs to `owner`. SIGCONT carries whether the shadow is in the
+/// foreground. The kernel's SIGTTIN and SIGTTOU become SIGTSTP, since another member of the group, not the task, wanted the
+/// terminal.
 fn meant(number: i32, origin: Origin, owner: u32, in_front: bool) -> Signal {
     let is_kernel = origin.code > 0;
     let number = if wants_terminal(number) && is_kernel { libc::SIGTSTP } else { number }.unsigned_abs();
     let continues = number == libc::SIGCONT as u32;
     let foreground = continues && in_front;
-    // The kernel alone has no pid: a key, or a terminal that hangs up, and both are for the whole group. They reach the task even if
-    // that has become another user's since (sudo).
+    // The kernel's signals come from a key or a hang-up, both for the whole group. They reach the task even if it has changed
+    // user (sudo).
     if is_kernel {
         return Signal { number, privileged: true, kindred: true, foreground, ..Signal::default() };
     }
@@ -315,7 +315,7 @@ fn meant(number: i32, origin: Origin, owner: u32, in_front: bool) -> Signal {
         number,
         kindred: continues,
         foreground,
-        // SI_USER and SI_TKILL cannot be told for somebody else.
+        // SI_USER and SI_TKILL cannot be sent on another's behalf.
         code: if origin.code == SI_TKILL { 0 } else { origin.code },
         sender: origin.pid,
         sender_uid: origin.uid,
@@ -341,7 +341,7 @@ fn limit_core(pid: u32, allowed: bool) {
     let _ = native::limit_core(pid, if allowed { CORE_BYTES } else { NO_CORE_BYTES });
 }
 
-/// A shadow goes to this directory before it ends by a signal that dumps core.
+/// Empties the directory in which shadows dump core.
 fn empty_cores() {
     for entry in std::fs::read_dir(CORES).into_iter().flatten().flatten() {
         let _ = std::fs::remove_file(entry.path());

@@ -1,19 +1,17 @@
-//! Watch shadows: what a pidfd of a process of another node refers to.
+//! Pidfd proxies: the local processes to which pidfds of remote processes refer.
 //!
 //! ```text
-//!  none --Watch--> WATCHING --Release (the process has ended, or nobody holds a pidfd)--> killed --Gone--> none
-//!                   |    ^ '--killed by somebody----------------------------------------> Gone(killed)
-//!                   '----' a signal reaches it: told, swallowed
+//!  none --Watch--> WATCHING --Release (the process has exited, or no pidfd is left)--> killed --Gone--> none
+//!                   |    ^ '--killed by a user------------------------------------------> Gone(killed)
+//!                   '----' a signal reaches it: reported, suppressed
 //! ```
 //!
-//! A pidfd is polled, and pidfd_send_signal(2) is checked and carried out by this node's kernel, on the shadow; nothing of
-//! that is trapped. The shadow is traced: what it is sent is told to the daemon with its sender, and goes to the process.
+//! The local kernel handles polling and pidfd_send_signal(2) on the proxy. The proxy is traced, and its signals are reported with
+//! their sender to the daemon, which forwards them to the process. If the process itself comes to this node, the proxy exits to
+//! free the pid.
 //!
-//! Where the process itself comes to this node the shadow makes room for it.
-//!
-//! Invariants: a watch shadow never receives a signal but SIGKILL. It outlives daemons; each new one is told of it, and of every signal of which none
-//! has said that it has arrived. A signal has a name (`CallId`), so that the process gets it once. While too many are on their way the shadows
-//! wait with what they are sent.
+//! Invariants: only SIGKILL is ever delivered to a proxy. It outlives daemons; each new one learns of it and of every unconfirmed
+//! signal. A signal has a `CallId`, so that the process gets it once. While too many are in flight, the proxies stay stopped.
 
 use super::poller::Key;
 use super::server::Server;
@@ -29,54 +27,54 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::SystemTime;
 
-/// Watch shadows on one node at the same time.
+/// Most proxies on one node.
 pub(super) const WATCHES_MAX: usize = 1_024;
 /// Pidfds held for daemons at the same time.
 const HELD_MAX: usize = 256;
-/// Signals on their way at the same time, but for one of each shadow.
+/// Most signals in flight, plus one per proxy.
 const SENT_MAX: usize = 4_096;
 
-/// One watch shadow.
+/// One pidfd proxy.
 #[derive(Debug)]
 struct Watch {
     kin: Kin,
     process: OwnedFd,
     released: bool,
-    /// What its signals are called by: no two that are on their way have the same place and are of different shadows.
+    /// The `CallId` slot of its signals. In-flight signals of different proxies never share a slot.
     place: u32,
 }
 
-/// All of them, and the pidfds that a daemon has not fetched yet.
+/// All proxies, and the pidfds that a daemon has not fetched yet.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     shadows: BTreeMap<u32, Watch>,
     held: BTreeMap<u32, (Key, OwnedFd)>,
-    /// What they were sent and no daemon has passed on.
+    /// Signals whose delivery no daemon has confirmed.
     sent: VecDeque<Signal>,
-    /// Who waits until there are fewer.
+    /// Proxies that stay stopped until fewer signals are in flight.
     waiting: BTreeSet<u32>,
     last: u64,
 }
 
 impl Watches {
-    /// Their pids.
+    /// The proxies' pids.
     pub(super) fn pids(&self) -> impl Iterator<Item = u32> + '_ {
         self.shadows.keys().copied()
     }
 
-    /// The connection is over: nobody fetches its pidfds any more.
+    /// Closes the pidfds held for a daemon that has disconnected.
     pub(super) fn forget(&mut self, daemon: Key) {
         self.held.retain(|_, (key, _)| *key != daemon);
     }
 
-    /// The lowest place that is free.
+    /// The lowest free slot.
     fn free_place(&self) -> u32 {
         let sent = self.sent.iter().filter_map(|signal| Some(signal.call?.slot));
         let taken: BTreeSet<u32> = self.shadows.values().map(|watch| watch.place).chain(sent).collect();
         (SLOTS as u32..).find(|place| !taken.contains(place)).unwrap_or(u32::MAX)
     }
 
-    /// What the shadow `pid` was sent gets its name, which also no earlier life of this node has given.
+    /// Records a signal that proxy `pid` received, under an id that is unique across this node's incarnations.
     fn keep(&mut self, node: u32, pid: u32, signal: Signal) -> Option<Signal> {
         let watch = self.shadows.get(&pid)?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -99,7 +97,7 @@ impl Watches {
 }
 
 impl Server {
-    /// A daemon's order about kin shadows and pidfds.
+    /// Handles a daemon's request about placeholders and pidfds.
     pub(super) fn kin(&mut self, daemon: Key, request_id: u64, order: KinOrder) {
         let held = match order.errand {
             Some(Errand::Watch(kin)) => {
@@ -126,10 +124,10 @@ impl Server {
         }
     }
 
-    /// A pidfd of the watch shadow of `kin`, which is made if need be.
+    /// A pidfd of the remote process's proxy, which is created if needed.
     fn watch(&mut self, kin: &Kin) -> io::Result<OwnedFd> {
         if let Some(watch) = self.watches.shadows.get(&kin.pid) {
-            // One of an earlier process with this number is on its way out.
+            // The proxy of an earlier process with this pid may still be exiting.
             let same = watch.kin.start_time == kin.start_time && !watch.released;
             return if same {
                 watch.process.try_clone()
@@ -138,14 +136,14 @@ impl Server {
             };
         }
         if self.relatives.bears(kin.pid) {
-            // It ends when the process does, which is what most want to know of their parent.
+            // A placeholder exits with its process, which is what most holders of a parent's pidfd wait for.
             return native::pidfd_open(kin.pid);
         }
         if self.watches.shadows.len() >= WATCHES_MAX {
             return Err(io::Error::from_raw_os_error(libc::EMFILE));
         }
         let born = self.cursor.with_room_for(kin.pid, || watch::start(kin.pid, kin.uid, kin.saved_uid))?;
-        // Behind the fence again: what it waits for takes a while on a busy machine.
+        // Wait only after pid_max is restored, since this can take a while on a busy machine.
         let born = born.when_ready();
         let process = native::pidfd_open(born)?;
         if let Err(error) = ptrace::seize(born) {
@@ -168,8 +166,7 @@ impl Server {
         }
     }
 
-    /// The process whose number a watch shadow bears comes to this node: the shadow makes room for it. Who holds a pidfd of
-    /// it hears that the process has ended.
+    /// Ends the proxy of a process that is coming to this node, to free its pid. Holders of its pidfd see an exit.
     pub(super) fn give_way(&mut self, pid: u32) {
         if !self.watches.shadows.contains_key(&pid) {
             return;
@@ -183,13 +180,13 @@ impl Server {
         }
     }
 
-    /// A child changed: true if it is a watch shadow.
+    /// Handles a status change if it is a proxy's, and returns whether it was.
     pub(super) fn watch_changed(&mut self, waited: &Waited) -> bool {
         let pid = waited.pid;
         let Some(watch) = self.watches.shadows.get(&pid) else { return false };
         if waited.has_ended() {
             if !watch.released {
-                // Nobody knows who it was.
+                // The sender of the SIGKILL is unknown.
                 let uid = watch.kin.signalled_by(Signal::default()).sender_euid;
                 let number = libc::SIGKILL as u32;
                 self.pass_on(pid, Signal { number, sender_uid: uid, ..Signal::default() });
@@ -229,7 +226,7 @@ impl Server {
         }
     }
 
-    /// The signal with this name has arrived, or there is nobody whom it could reach.
+    /// Drops a signal that was delivered or has no target.
     fn passed(&mut self, id: u64) {
         self.watches.sent.retain(|signal| signal.call.is_none_or(|call| call.id != id));
         if self.watches.sent.len() < SENT_MAX {
@@ -239,7 +236,7 @@ impl Server {
         }
     }
 
-    /// What a new daemon has to know.
+    /// Reports all proxies and unconfirmed signals to a new daemon.
     pub(super) fn tell_watches(&mut self) {
         let watched: Vec<Kin> = self.watches.shadows.values().map(|watch| watch.kin.clone()).collect();
         watched.into_iter().for_each(|kin| self.tell_kin(News::Watched(kin)));
@@ -247,7 +244,7 @@ impl Server {
         sent.into_iter().for_each(|signal| self.tell_kin(News::Signal(signal)));
     }
 
-    /// Tells the control daemon of those who bear numbers of other nodes.
+    /// Sends the control daemon an event about placeholders or proxies.
     pub(super) fn tell_kin(&mut self, news: News) {
         self.tell_control(FromInit {
             task: None,

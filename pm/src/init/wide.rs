@@ -1,16 +1,17 @@
-//! Which tasks get wide windows. Pure.
+//! Decides which tasks get wide windows. Pure.
 //!
-//! A few streams need them to keep everybody busy. Many do that anyway, and would only hold memory and stand in the way of keys and lines.
+//! A few streams need them to keep the pipeline busy. Many streams do that anyway, and wide windows would only hold memory and
+//! delay interactive traffic.
 //!
-//! Invariant: a task gets them only while fewer than [`FLOWING_MAX`] others use theirs. It keeps them to its end.
+//! Invariant: a task gets them only while fewer than `FLOWING_MAX` others use theirs, and keeps them until it ends.
 
 use crate::wire::{TaskId, WIDE_FROM};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Their windows fit into one lane between two daemons.
+/// This many wide windows fit in one channel between two daemons.
 const FLOWING_MAX: usize = 4;
-/// Who has carried less than [`WIDE_FROM`] in this time does not use its windows.
+/// A task that carried less than `WIDE_FROM` in this time counts as idle.
 const IDLE: Duration = Duration::from_secs(10);
 
 /// The wide tasks of this node: how much each had carried when it was last seen to flow, and when that was.
@@ -18,7 +19,7 @@ const IDLE: Duration = Duration::from_secs(10);
 pub struct WideTasks(BTreeMap<TaskId, (u64, Instant)>);
 
 impl WideTasks {
-    /// A task that may be wide has carried so many bytes by `now`. True, once, when it becomes so.
+    /// Records an eligible task's total traffic. True, once, when it becomes wide.
     pub fn carried(&mut self, task: TaskId, bytes: u64, now: Instant) -> bool {
         let before = self.0.get(&task).map(|(bytes, _)| *bytes);
         let flowing = || self.0.values().filter(|(_, seen)| now < *seen + IDLE).count();

@@ -1,7 +1,7 @@
-//! What a trapped call asks, from its number and its arguments alone.
+//! Decodes a trapped call from its number and arguments. Pure.
 //!
-//! Pure. Invariant: a number in [`crate::filter::CALLS`] is understood here, any other is not. A call that cannot succeed
-//! whatever it names is not understood either: the kernel finds the right errno.
+//! Invariant: exactly the calls in `filter::CALLS` are decoded. A call that must fail whatever its target is left to the kernel,
+//! which finds the right errno.
 
 use crate::wire::call::{Call, CallKind};
 
@@ -10,12 +10,12 @@ const PIDFD_FLAGS: u32 = (libc::O_NONBLOCK | libc::O_EXCL) as u32;
 /// The largest signal number.
 const SIGNAL_MAX: i32 = 64;
 
-/// A call as it was understood.
+/// A decoded system call.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Asked {
     /// A signal is sent.
     Signal(Sending),
-    /// Something else that its target's node can do: no memory has been read yet, pointers are as they were given.
+    /// Another call that the target's node can execute. Pointers are still the caller's; no memory has been read.
     Act(Call),
     /// A pidfd is opened.
     Pidfd {
@@ -24,18 +24,18 @@ pub(super) enum Asked {
         /// Of pidfd_open(2).
         flags: u32,
     },
-    /// A signal is sent to whom a descriptor stands for.
+    /// A signal is sent through a descriptor.
     Held {
         /// The descriptor.
         descriptor: u32,
         /// The signal; its target is not known yet.
         sending: Sending,
     },
-    /// Two processes of one node are looked at together, or one is traced: which.
+    /// A call that needs these processes on the caller's node, such as ptrace or kcmp.
     Together(Vec<i32>),
 }
 
-/// A signal on its way.
+/// The arguments of a signalling call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sending {
     /// As kill(2) takes it.
@@ -60,7 +60,7 @@ impl Sending {
 }
 
 impl Asked {
-    /// The group (negative), the caller's own group (0), or everybody (-1), if it names no single process.
+    /// The target if it is not a single process: a group (negative), the caller's group (0), or all processes (-1).
     pub(super) fn names_many(&self) -> Option<i32> {
         let target = match self {
             Asked::Signal(sending) => sending.target,
@@ -70,7 +70,7 @@ impl Asked {
         (target <= 0).then_some(target)
     }
 
-    /// The processes that it names, as kill(2) would.
+    /// The call's targets, in kill(2)'s notation.
     pub(super) fn targets(&self) -> Vec<i32> {
         match self {
             Asked::Signal(sending) => vec![sending.target],
@@ -82,7 +82,7 @@ impl Asked {
     }
 }
 
-/// What a trapped call asks; `None` for a call that the kernel itself can answer.
+/// Decodes a trapped call; `None` if the kernel can handle it.
 pub(super) fn understand(nr: u32, args: &[u64; 6]) -> Option<Asked> {
     let nr = libc::c_long::from(nr);
     if let Some(kind) = CallKind::of_number(nr) {
@@ -150,10 +150,10 @@ mod tests {
 
     #[test]
     fn every_call_of_the_table_is_understood_and_names_somebody() {
-        // What a descriptor stands for is not among the arguments.
+        // A descriptor's process is not among the arguments.
         let named = CALLS.iter().filter(|(number, _)| *number != libc::SYS_pidfd_send_signal);
         for (number, _) in named.copied() {
-            // A process in every place, and no group.
+            // A pid in every argument, and no group.
             let args = match number {
                 libc::SYS_pidfd_open => [2060, 0, 0, 0, 0, 0],
                 libc::SYS_getpriority | libc::SYS_setpriority => [0, 2060, 0, 0, 0, 0],

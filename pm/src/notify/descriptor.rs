@@ -1,4 +1,4 @@
-//! Signals by a descriptor: a pidfd, or an open `/proc/PID`.
+//! Signals sent through a descriptor: a pidfd, or an open `/proc/PID`.
 
 use super::call::Sending;
 use super::desk::{Decision, Desk};
@@ -12,8 +12,8 @@ use rustix::io::Errno;
 use std::sync::Arc;
 
 impl Desk {
-    /// A signal by a descriptor. A pidfd is the kernel's business, except of a relative, who takes no signals; an open `/proc/PID` of the view is
-    /// the process of that number, wherever it runs.
+    /// Handles pidfd_send_signal(2). The kernel handles a pidfd, unless it refers to a placeholder, which blocks signals. An open
+    /// `/proc/PID` of the node view means that process on whichever node it runs.
     pub(super) fn send_by(self: &Arc<Self>, entry: &Entry, descriptor: u32, sending: Sending) -> Decision {
         let held = std::fs::read_link(format!("/proc/{}/fd/{descriptor}", entry.pid)).unwrap_or_default();
         let held = held.to_str().unwrap_or_default();
@@ -32,7 +32,7 @@ impl Desk {
         }
     }
 
-    /// When the process began whose directory the caller has opened; 0 if its number is enough. ESRCH: another one has that now.
+    /// The start time of the process whose directory the caller opened; 0 if the pid suffices. ESRCH if the pid was reused.
     fn life(&self, caller: &Caller, target: i32) -> Result<u64, Errno> {
         let pid = target.unsigned_abs();
         match self.shared.held.find(caller.who.pid, pid) {
@@ -45,12 +45,12 @@ impl Desk {
         }
     }
 
-    /// The process elsewhere whose relative is what a process has a pidfd of.
+    /// The remote pid, if the holder's pidfd refers to a placeholder.
     fn stood_for(&self, holder: u32, descriptor: u32) -> Option<i32> {
         let told = read_text(format!("/proc/{holder}/fdinfo/{descriptor}")).ok()?;
         let numbers = told.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
         let mut numbers = numbers.split_ascii_whitespace().map_while(|number| number.parse::<u32>().ok());
-        // Its number for us comes first, that in the view last.
+        // The pid in our namespace comes first, the node view's last.
         let (outside, inside) = (numbers.next()?, numbers.last()?);
         let is_relative =
             || read_text(format!("/proc/{outside}/comm")).is_ok_and(|name| name.trim_end() == RELATIVE);

@@ -1,7 +1,7 @@
-//! Where trapped calls are taken, decided and answered.
+//! Receives, routes and completes trapped calls.
 //!
-//! Invariant: a call is in the ledger from before it is decided until after it is answered. None is decided before this daemon knows whom its
-//! numbers mean.
+//! Invariant: a call is in the table of pending calls from before it is routed until after it is completed. None is routed before
+//! this daemon knows where its pids run.
 
 use super::advice::{advise, stderr_of};
 use super::call::{Asked, Sending, understand};
@@ -24,13 +24,13 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// What becomes of a call.
+/// How a call is completed.
 pub(super) enum Decision {
-    /// It is answered at once.
+    /// With this response, at once.
     Answer(Response),
     /// Its caller no longer waits.
     Gone,
-    /// A task answers it.
+    /// By an async task.
     Later,
 }
 
@@ -56,10 +56,10 @@ pub(super) struct Desk {
     pub(super) shared: Arc<Shared>,
 }
 
-/// Starts the thread that answers trapped calls, first those that a predecessor had taken.
+/// Starts the thread that serves trapped calls, beginning with those that the previous daemon left pending.
 ///
 /// # Errors
-/// The ledger cannot be read, or no thread can be made.
+/// The table of pending calls cannot be read, or the thread cannot be started.
 pub(crate) fn serve(listener: OwnedFd, ledger: OwnedFd, shared: Arc<Shared>) -> io::Result<()> {
     let doorstep = Doorstep::open(&ledger)?;
     let ledger = Ledger::open(ledger)?;
@@ -82,7 +82,7 @@ pub(crate) fn serve(listener: OwnedFd, ledger: OwnedFd, shared: Arc<Shared>) -> 
 }
 
 impl Desk {
-    /// Until the last process of the view is gone.
+    /// Runs until the node view's last process has exited.
     fn serve(self: &Arc<Self>, mut doorstep: Doorstep) {
         loop {
             match doorstep.receive(&self.listener) {
@@ -94,7 +94,7 @@ impl Desk {
         }
     }
 
-    /// Waits for a call; true if nobody is left to make one.
+    /// Waits for a call; true if no process uses the filter any more.
     fn is_deserted(&self) -> bool {
         let mut listening = [PollFd::new(&self.listener, PollFlags::IN)];
         poll(&mut listening, None).is_ok() && listening[0].revents().contains(PollFlags::HUP)
@@ -151,7 +151,7 @@ impl Desk {
         };
         let Some(caller) = Caller::read(entry.pid) else { return Errno::SRCH.into() };
         match (route, asked) {
-            // It names ids of its own namespace, which are no business of the cluster.
+            // The caller uses the pids of a nested namespace, which are not cluster pids.
             _ if caller.nested => Response::Continue.into(),
             (Route::Here, _) => Response::Continue.into(),
             (Route::Errno(errno), _) => errno.into(),
@@ -165,17 +165,17 @@ impl Desk {
         }
     }
 
-    /// A call on a process group (0: the caller's own), or a signal for everybody.
+    /// Handles a call on a process group (0: the caller's own), or a signal to all processes.
     fn consider_many(self: &Arc<Self>, entry: &Entry, asked: Asked, target: i32) -> Decision {
         let Some(caller) = Caller::read(entry.pid) else { return Errno::SRCH.into() };
-        // A shell that waits for its terminal says so to its own group. Who has it at home is known there.
+        // A shell that waits for its terminal signals its own group. The local kernel knows which group is in the foreground.
         let waits = target == 0 && matches!(&asked, Asked::Signal(sending) if wants_terminal(sending.signal));
         let target = if target == 0 { -caller.group.cast_signed() } else { target };
         if caller.nested || target == 0 || waits || self.shared.is_here_alone(target) {
             return Response::Continue.into();
         }
-        // A shell that continues a job has just given it the terminal, or not. Shadows tell that with the signal, and pass it on to all
-        // that their tasks have forked.
+        // A shell that continues a job may just have given it the terminal. Shadows forward that with the signal, which also
+        // reaches their tasks' children.
         let continues = matches!(&asked, Asked::Signal(sending) if sending.signal == libc::SIGCONT);
         let at_home = self.shared.routes().is_home(target);
         if continues && at_home && self.shared.has_shadow_in(target.unsigned_abs()) {
@@ -184,7 +184,7 @@ impl Desk {
         match asked {
             Asked::Signal(sending) => self.send(entry, Sending { target, ..sending }, &caller),
             Asked::Act(call) if call.user().is_some() => self.act(entry, call, caller),
-            // Group 1 is nobody's business but the kernel's.
+            // Leave group 1 to the kernel.
             Asked::Act(mut call) if target != -1 => {
                 call.aim(target.unsigned_abs());
                 self.act(entry, call, caller)
@@ -197,7 +197,7 @@ impl Desk {
         if self.runs_here(target) { Route::Here } else { self.shared.routes().from_here(target) }
     }
 
-    /// True if a process of another node's region runs here, even if ssi-init has not told of its start yet.
+    /// True if a process with a remote pid runs here, even if `ssi-init` has not yet reported its start.
     fn runs_here(&self, target: i32) -> bool {
         let routes = self.shared.routes();
         let shadow = routes.is_home(target) || routes.is_kin(target.unsigned_abs());
@@ -206,17 +206,17 @@ impl Desk {
         rustix::fs::accessat(procfs, name, rustix::fs::Access::EXISTS, rustix::fs::AtFlags::empty()).is_ok()
     }
 
-    /// What the call is called wherever it is carried out.
+    /// The call's cluster-wide id.
     fn name(&self, entry: &Entry) -> CallId {
         CallId { node: self.shared.node().0, slot: entry.slot, id: entry.id, part: 0 }
     }
 
-    /// True if what was read of the caller was its own: it still waits.
+    /// True if the caller is still blocked, which proves that what was read from /proc belonged to it.
     fn still_waits(&self, id: u64) -> bool {
         self.listener.is_valid(id).unwrap_or(false)
     }
 
-    /// A signal for a process that the kernel cannot send: a task asks where it runs.
+    /// Forwards a signal that the local kernel cannot deliver, from an async task.
     pub(super) fn send(self: &Arc<Self>, entry: &Entry, sending: Sending, caller: &Caller) -> Decision {
         let queued = sending.info.map(|info| Queued::read(&Memory::open(entry.pid).ok()?, info));
         if queued.is_some_and(|queued| queued.is_none_or(|queued| !queued.may_be_claimed())) {
@@ -232,7 +232,7 @@ impl Desk {
             sender: caller.who.pid,
             sender_uid: caller.who.uid,
             sender_euid: caller.who.euid,
-            // With a number that is no signal only the target's existence counts before EINVAL.
+            // For an invalid signal number, only the target's existence is checked before EINVAL.
             privileged: caller.may_kill() || !exists,
             value: queued.flatten().map_or(0, |queued| queued.value),
             code: queued.flatten().map_or(0, |queued| queued.code),
@@ -250,7 +250,7 @@ impl Desk {
                 match desk.shared.kill(signal).await {
                     0 if exists => Response::Value(0),
                     0 => Response::Errno(Errno::INVAL.raw_os_error()),
-                    // Of its commands elsewhere none has begun, or all have just ended: their shadows know better.
+                    // The group's remote tasks have not started yet, or have just exited: signal their shadows instead.
                     errno
                         if errno == Errno::SRCH.raw_os_error().unsigned_abs()
                             && desk.has_shadow_in(target) =>
@@ -267,7 +267,7 @@ impl Desk {
         target < -1 && self.shared.has_shadow_in(target.unsigned_abs())
     }
 
-    /// A call that the target's node makes for the caller.
+    /// Forwards a call for the target's node to make on the caller's behalf.
     fn act(self: &Arc<Self>, entry: &Entry, mut call: Call, caller: Caller) -> Decision {
         let memory = has_pointers(&call).then(|| Memory::open(entry.pid).ok()).flatten();
         let filled = Memory::take_pointers(memory.as_ref(), &mut call);
@@ -292,7 +292,7 @@ impl Desk {
         })
     }
 
-    /// A pidfd of the shadow that bears the number here.
+    /// Returns a pidfd of the local proxy of a remote process.
     fn open_pidfd(self: &Arc<Self>, entry: &Entry, target: i32, flags: u32) -> Decision {
         self.later(entry, move |desk| async move {
             match desk.shared.open_pidfd(target.unsigned_abs(), flags).await {
@@ -302,10 +302,10 @@ impl Desk {
         })
     }
 
-    /// What needs both processes on one node: the error says that it is another one's, if it is anybody's.
+    /// Fails a call that needs both processes on one node: EREMOTE if the target exists.
     fn refuse(self: &Arc<Self>, entry: &Entry, target: i32, caller: &Caller) -> Decision {
         let (nr, pid) = (entry.nr, caller.who.pid);
-        // Debuggers and profilers. Whose it is counts only while the caller waits.
+        // Debuggers and profilers get a hint. The descriptor is the caller's only if it is still blocked.
         let looks_in = [libc::SYS_ptrace, libc::SYS_perf_event_open].contains(&nr.into());
         let stderr = if looks_in { stderr_of(entry.pid).ok() } else { None };
         let stderr = Arc::new(stderr.filter(|_| self.still_waits(entry.id)));
@@ -321,7 +321,7 @@ impl Desk {
                 tracing::info!(
                     "system call {nr} of process {pid} targets process {target}, which runs on {node}: EREMOTE"
                 );
-                // Nobody waits for a terminal.
+                // Do not block on the terminal.
                 tokio::task::spawn_blocking(move || {
                     let line =
                         format!("process {target} runs on {node}; to work on it: onnode -P {target} COMMAND");
@@ -332,7 +332,7 @@ impl Desk {
         })
     }
 
-    /// A task answers. As long as nobody can say what the answer is, and the caller waits for it, it asks again.
+    /// Completes the call from an async task, retrying while the result is unknown and the caller still waits.
     fn later<F, A>(self: &Arc<Self>, entry: &Entry, ask: F) -> Decision
     where
         F: Fn(Arc<Self>) -> A + Send + Sync + 'static,
@@ -362,7 +362,7 @@ impl Desk {
         self.strike(id);
     }
 
-    /// The call is answered, or its caller is gone.
+    /// Removes a completed or abandoned call from the table.
     fn strike(&self, id: u64) {
         let struck = self.ledger.lock().clear(id);
         if let Err(error) = struck {

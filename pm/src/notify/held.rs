@@ -1,32 +1,33 @@
-//! Whom an open `/proc/PID` means.
+//! Tracks which process an open `/proc/PID` refers to.
 //!
-//! killall(1) opens that of each process, may ask the user, and sends its signal by the descriptor. On one machine it means the process that was
-//! there when it was opened, whatever has its number by then. So who opens one is noted, with what tells a later process of that number apart.
+//! killall(1) opens each process's directory, may prompt the user, and then signals through the descriptor. Natively that reaches
+//! the process that had the pid at open time, even if the pid was reused. So each open is recorded with a time that identifies
+//! the process.
 
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 
-/// What is noted at the same time, at most; then all is forgotten, and the number alone counts.
+/// Most records; beyond that all are dropped, and the pid alone identifies the process.
 const HELD_MAX: usize = 65_536;
-/// In these a start time is counted (`USER_HZ`).
+/// The unit of start times (`USER_HZ`).
 const TICKS_PER_SECOND: u64 = 100;
 
-/// Which process of a number it is.
+/// Distinguishes processes that had the same pid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Life {
-    /// The one that began at this time.
+    /// The process with this start time.
     Of(u64),
-    /// One of this node that began no later than this.
+    /// A local process that started no later than this.
     Until(u64),
 }
 
-/// By the opener and the process.
+/// The opened directories, keyed by opener and pid.
 #[derive(Debug, Default)]
 pub(crate) struct Held(Mutex<HashMap<(u32, u32), Life>>);
 
 impl Held {
-    /// `opener` opens the directory of the process that began at `start_time`; 0: of one that is here now.
+    /// Records that `opener` opened the directory of the process with `start_time`; 0: of the current local one.
     pub(crate) fn note(&self, opener: u32, pid: u32, start_time: u64) {
         let life = if start_time == 0 { Life::Until(now()) } else { Life::Of(start_time) };
         let mut held = self.0.lock();
@@ -36,13 +37,13 @@ impl Held {
         held.insert((opener, pid), life);
     }
 
-    /// Whom `opener` means by it; `None` if that is not known any more.
+    /// The process that `opener` opened as `pid`; `None` if the record was dropped.
     pub(super) fn find(&self, opener: u32, pid: u32) -> Option<Life> {
         self.0.lock().get(&(opener, pid)).copied()
     }
 }
 
-/// As the start time of a process of this node.
+/// The current time in the unit of start times.
 fn now() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     now.tv_sec as u64 * TICKS_PER_SECOND + now.tv_nsec as u64 * TICKS_PER_SECOND / 1_000_000_000

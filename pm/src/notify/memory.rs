@@ -1,15 +1,14 @@
-//! What the arguments of a trapped call point to, in the memory of its caller.
+//! Reads and writes a trapped call's buffers in the caller's memory.
 //!
-//! Invariant: one read, never repeated. The caller may change its memory at any time, and be gone: who opens it here asks
-//! afterwards whether the call still waits, because only then was it that of the caller. It stays the caller's from then
-//! on, whoever has the number.
+//! Invariant: each buffer is read once, because the caller may change it at any time. After opening the memory, check that the
+//! call is still blocked: only that proves that the file is the caller's. It remains so even if the pid is reused.
 
 use crate::wire::call::{Argument, Call, MEMORY_MAX, Span};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// si_code of tgkill(2): nobody may claim it for somebody else.
+/// si_code of tgkill(2), which a sender may not forge.
 const SI_TKILL: i32 = -6;
 
 /// The memory of a caller.
@@ -19,16 +18,16 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// That of thread `id`, numbered as this daemon's own pid namespace does.
+    /// Opens the memory of thread `id`, in this daemon's pid namespace.
     ///
     /// # Errors
-    /// It is gone, or nobody may look into it.
+    /// The thread is gone, or access is denied.
     pub(super) fn open(id: u32) -> io::Result<Memory> {
         let file = File::options().read(true).write(true).open(format!("/proc/{id}/mem"))?;
         Ok(Memory { file })
     }
 
-    /// What stands at `address`, up to `length` bytes: as far as there is memory.
+    /// Reads up to `length` bytes at `address`, as far as memory is mapped.
     fn read(&self, address: u64, length: usize) -> Option<Vec<u8>> {
         let mut bytes = vec![0; length];
         let read = self.file.read_at(&mut bytes, address).ok().filter(|read| *read > 0 || length == 0)?;
@@ -36,8 +35,7 @@ impl Memory {
         Some(bytes)
     }
 
-    /// Takes the pointers out of `call`: what the kernel would read there is read, and then none is left in it. Gives the
-    /// address of what it would fill, 0 if there is nothing.
+    /// Reads the call's input buffer and replaces its pointers with markers. Returns the address of the output buffer, or 0.
     pub(super) fn take_pointers(memory: Option<&Memory>, call: &mut Call) -> u64 {
         let shape = call.kind().shape();
         let length = shape.iter().position(|argument| *argument == Argument::Length);
@@ -63,13 +61,13 @@ impl Memory {
         filled
     }
 
-    /// Fills what stands at `address`. False: there is no memory.
+    /// Writes `bytes` at `address`; false if it is unmapped.
     pub(super) fn fill(&self, address: u64, bytes: &[u8]) -> bool {
         self.file.write_all_at(bytes, address).is_ok()
     }
 }
 
-/// True if the memory of the caller counts for `call`.
+/// True if `call` has a non-null pointer argument.
 pub(super) fn has_pointers(call: &Call) -> bool {
     let points = |(argument, word): (&Argument, &u64)| {
         matches!(argument, Argument::In(_) | Argument::Out(_)) && *word != 0
@@ -77,7 +75,7 @@ pub(super) fn has_pointers(call: &Call) -> bool {
     call.kind().shape().iter().zip(&call.arguments).any(points)
 }
 
-/// What counts of the siginfo_t that a caller gives along.
+/// The relevant fields of a caller's siginfo_t.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Queued {
     pub(super) code: i32,
@@ -85,7 +83,7 @@ pub(super) struct Queued {
 }
 
 impl Queued {
-    /// The one at `address`; `None` if nothing can be read there.
+    /// Reads the siginfo at `address`; `None` if it is unreadable.
     pub(super) fn read(memory: &Memory, address: u64) -> Option<Queued> {
         // si_signo, si_errno, si_code, padding, si_pid, si_uid: an int each; then si_value.
         let head = memory.read(address, 32)?;

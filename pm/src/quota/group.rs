@@ -1,4 +1,4 @@
-//! The control group of one user: what the kernel lets him have on this node.
+//! The cgroup that enforces one user's share on this node.
 
 use crate::cgroup::{OTHERS, Tree};
 use crate::procfs::{entry_names, parse_pid};
@@ -7,31 +7,31 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
-/// Controllers, by the name of the one that counts processes.
+/// The controller that counts processes.
 const PIDS: &str = "pids";
 
-/// A group that exists.
+/// A user's existing cgroup.
 #[derive(Clone, Debug)]
 pub struct Group {
     tree: Tree,
     uid: u32,
     path: PathBuf,
-    /// What the kernel was told last.
+    /// The last value written to `pids.max`.
     allowed: Option<u32>,
 }
 
 impl Group {
-    /// Makes it, or finds it as an earlier daemon left it. From now on `ssi-init` has the user's tasks enter it.
+    /// Creates the cgroup, or finds an earlier daemon's. From then on `ssi-init` puts the user's tasks in it.
     ///
     /// # Errors
-    /// This machine has no control groups for us.
+    /// Cgroups are unavailable.
     pub fn make(tree: &Tree, uid: u32) -> io::Result<Group> {
         let path = tree.user(PIDS, uid)?;
         tree.make(PIDS, &path.join(OTHERS))?;
         Ok(Group { tree: tree.clone(), uid, path, allowed: None })
     }
 
-    /// Lets the user have so many processes here. Those that he has already stay.
+    /// Sets `pids.max`. Existing processes are unaffected.
     pub fn allow(&mut self, processes: u32) {
         if self.allowed != Some(processes) {
             let told = fs::write(self.path.join("pids.max"), processes.to_string());
@@ -45,9 +45,9 @@ impl Group {
         text.trim().parse().unwrap_or(0)
     }
 
-    /// The user has no limit any more; true if the group is gone, false while processes are in it.
+    /// Lifts the limit; true if the cgroup is removed, false while it has processes.
     pub fn release(&mut self) -> bool {
-        // A command of his may have a limit of its own below: then this one stays, and says nothing.
+        // A command's own cgroup below may keep this one from being removed, so make it unlimited.
         let _ = fs::write(self.path.join("pids.max"), "max");
         self.allowed = None;
         self.tree.remove(self.uid, OTHERS)
@@ -67,11 +67,11 @@ impl Group {
     }
 }
 
-/// Takes in the processes of the view that belong to the users of these groups and are in none of them: those that came by su(1), or were there before
-/// the limit. `procfs` is the view's own. Blocks for some 20 us a process of the machine.
+/// Moves the users' stray processes in the node view into their cgroups: those started by su(1) or before the limit. `procfs` is
+/// the view's. Blocks for about 20 µs per process on the machine.
 pub fn gather(procfs: BorrowedFd<'_>, groups: &[Group]) {
     let Ok(view) = rustix::fs::readlinkat(procfs, "1/ns/pid", Vec::new()) else { return };
-    // Numbers as this daemon's own namespace has them: that is how the kernel reads them from it.
+    // Use the pids of this daemon's namespace, in which the kernel interprets its writes.
     let Ok(own) = fs::File::open("/proc") else { return };
     for pid in entry_names(own.as_fd(), ".").unwrap_or_default() {
         let Some(pid) = parse_pid(&pid) else { continue };
