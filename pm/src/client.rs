@@ -1,19 +1,18 @@
-//! Running tasks from a command: the client's end of the conversation in [`crate::wire::client`].
+//! Running tasks from a command: the client side of the protocol in `wire::client`.
 //!
-//! A command (`onnode`, `onall`, `ssirun`) is single-threaded and waits in poll(2). It owns the truth about its end of
-//! every stream: how much output it has, and which input nobody has accepted yet. So `ssid` may die and come back
-//! under a running command.
+//! A command (`onnode`, `onall`, `ssirun`) is single-threaded and waits in poll(2). It owns its end of every stream: the output
+//! offset that it has reached, and the unaccepted input. `ssid` may therefore restart under a running command.
 //!
 //! ```text
-//!   foreground, everywhere, ssirun          what the user sees: terminal, signals, exit status
+//!   foreground, run_on_all, ssirun          what the user sees: terminal, signals, exit status
 //!        |            |
-//!      Tasks        Outlet, LineMux, Signals, RawMode
+//!      Tasks        OutputQueue, LineMux, Signals, RawMode
 //!        |   \
-//!   Connection  Session (pure: offsets, windows, what is sent again)
+//!   Connection  Session (pure: offsets, windows, retransmission)
 //! ```
 //!
-//! Invariant: no byte of a stream is lost or doubled, whatever happens to the connection within the grace time; what
-//! is not acknowledged yet is bounded by the [`Window`](crate::wire::Window) of each stream.
+//! Invariant: no byte of a stream is lost or duplicated, whatever happens to the connection within the grace period. Each
+//! stream's window bounds its unacknowledged data.
 
 mod begun;
 mod connection;

@@ -1,13 +1,14 @@
-//! A task that begins before its shadow is one: who calls rexec(3) goes on with an error if there is nothing to execute.
+//! rexec(3): starts the task before the caller becomes its shadow, so that the caller gets an error if there is nothing to
+//! execute.
 //!
 //! ```text
 //!  the program --Spawn--> ... its node: the file is there --Started--> the program --execve--> ssi-begun: the same connection,
 //!       '<--Failed: an errno---'               '--execve--> output, ... -------------------------^     nothing of it read yet
 //! ```
 //!
-//! The two exec at the same time: that is most of what rexec(3) takes.
+//! The two execs, which take most of the time of rexec(3), run concurrently.
 //!
-//! Invariant: from the question on no signal reaches the program. Those that come are for the task, or for the program if there is none.
+//! Invariant: signals are blocked from the request on. They go to the task, or to the program if the task fails to start.
 
 use super::front::Front;
 use super::{Error, Tasks, open_files};
@@ -25,13 +26,13 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
 impl TaskSpec {
-    /// What rexec(3) has a node do: become `program`, with all that execve(2) keeps.
+    /// The task for rexec(3): execute `program` with everything that execve(2) preserves.
     ///
     /// # Errors
     /// The working directory is gone.
     pub fn to_execute(program: &[u8], mut argv: Vec<Bytes>, env: Vec<Bytes>) -> Result<TaskSpec, Error> {
         if argv.is_empty() {
-            // As the kernel has it.
+            // As the kernel does.
             argv.push(Bytes::new());
         }
         let mut spec = TaskSpec::with_environment(argv, env)?;
@@ -53,10 +54,10 @@ pub struct Begun {
 }
 
 impl Begun {
-    /// Has `node` begin the task, of which this process is the shadow from now on.
+    /// Starts the task on `node`, with this process as its shadow.
     ///
     /// # Errors
-    /// Those of execve(2) there; EINVAL if there is no such node, EHOSTDOWN if it is DOWN. The process is what it was.
+    /// Those of execve(2) there; EINVAL if there is no such node, EHOSTDOWN if it is DOWN. The process is then unchanged.
     pub fn begin(mut tasks: Tasks, node: NodeId, mut spec: TaskSpec) -> Result<Begun, Errno> {
         if spec.encoded_len() > SPEC_BYTES_MAX {
             return Err(Errno::TOOBIG);
@@ -70,15 +71,15 @@ impl Begun {
             Ok(Event::Failed(failed) | Event::Lost(failed)) => Err(failed.reason()),
             Ok(_) => Ok(Begun { tasks, _before: before }),
             Err(error) => {
-                // Perhaps the task runs: of the two only one may go on. A shadow would end in the same way.
+                // The task may be running, and only one of the two may continue. A shadow would exit likewise.
                 eprintln!("rexec: {error}");
                 exit_at_once(255)
             }
         }
     }
 
-    /// Has `exec` become `ssi-begun`, which needs the connection and the session's number to go on ([`Tasks::taken_over`]). Comes back only if it could not,
-    /// with the reason: then the task is killed, and the process is what it was.
+    /// Calls `exec` to execute `ssi-begun` with the connection and session id (`Tasks::taken_over`). Returns only on failure; the
+    /// task is then killed and the process unchanged.
     pub fn hand_over(mut self, exec: impl FnOnce(RawFd, u64) -> Errno) -> Errno {
         let ready = self.tasks.connection().ok_or(Errno::NOTCONN).and_then(|(connection, session)| {
             fcntl_setfd(connection, FdFlags::empty())?;
@@ -91,7 +92,7 @@ impl Begun {
     }
 }
 
-/// What a shadow has otherwise than the program before it, which is given it again when this is dropped.
+/// The program's signal mask and parent-death signal, restored on drop.
 #[derive(Debug)]
 struct Before {
     blocked: u64,

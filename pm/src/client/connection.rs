@@ -13,12 +13,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-/// The conversation's name in the admin socket's hello.
+/// The service name in the admin socket's hello.
 pub(crate) const SERVICE: &str = "tasks";
-/// The version of [`crate::wire::client`] that we speak.
+/// The client protocol version.
 pub(crate) const VERSION: u32 = 1;
 
-/// More than what is said first of a task: that it could not be started, with the path of its program.
+/// Larger than a task's first event, which at worst is a failure with the program's path.
 const PEEK_BYTES: usize = 16 << 10;
 
 /// An open connection, the hello already on its way.
@@ -29,7 +29,7 @@ pub(crate) struct Connection {
     frames: FrameReader,
 }
 
-/// What came of reading.
+/// The result of a read.
 pub(crate) enum Received {
     /// These messages, perhaps none.
     Messages(Vec<ToClient>),
@@ -37,16 +37,16 @@ pub(crate) enum Received {
     Closed(Vec<ToClient>, String),
 }
 
-/// Why a connection cannot be made: worth another attempt or not.
+/// Why a connection attempt failed.
 pub(crate) enum Refused {
-    /// Nobody listens at the moment.
+    /// No daemon is listening now; worth a retry.
     Absent(std::io::Error),
     /// Trying again would not help.
     Final(Error),
 }
 
 impl Connection {
-    /// Connects and names the conversation.
+    /// Connects and queues the service hello.
     pub(crate) fn open(path: &Path) -> Result<Connection, Refused> {
         let stream = UnixStream::connect(path).map_err(|source| match source.kind() {
             ErrorKind::NotFound | ErrorKind::ConnectionRefused | ErrorKind::WouldBlock => {
@@ -64,17 +64,17 @@ impl Connection {
         Ok(Connection { stream, outgoing, frames: FrameReader::default() })
     }
 
-    /// One that another program had opened, and from which it has taken nothing.
+    /// Wraps a connection inherited over exec, from which nothing has been read.
     pub(crate) fn taken_over(socket: OwnedFd) -> Connection {
         // It was to stay open over one exec.
         let _ = fcntl_setfd(&socket, FdFlags::CLOEXEC);
         Connection { stream: socket.into(), outgoing: Rope::default(), frames: FrameReader::default() }
     }
 
-    /// The first message that waits, which goes on to wait.
+    /// Peeks at the first waiting message.
     ///
     /// # Errors
-    /// Why the connection is of no more use.
+    /// Why the connection is unusable.
     pub(crate) fn peek(&self) -> Result<Option<ToClient>, String> {
         let mut seen = vec![0; PEEK_BYTES];
         let length = match recv(&self.stream, &mut seen[..], RecvFlags::PEEK) {
@@ -102,7 +102,7 @@ impl Connection {
         !self.outgoing.is_empty()
     }
 
-    /// What waits to be written is for another process with the same connection.
+    /// Drops the queued bytes, which another process with the same connection will send.
     pub(crate) fn leave_outgoing(&mut self) {
         self.outgoing = Rope::default();
     }
@@ -120,7 +120,7 @@ impl Connection {
     pub(crate) fn flush(&mut self) -> std::io::Result<()> {
         while !self.outgoing.is_empty() {
             let slices = self.outgoing.slices();
-            // In a C program SIGPIPE would be the end.
+            // SIGPIPE would kill a C program.
             match sendmsg(&self.stream, &slices, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL) {
                 Ok(n) => self.outgoing.advance(n),
                 Err(Errno::AGAIN) => break,
@@ -134,7 +134,7 @@ impl Connection {
     /// Reads what is there.
     pub(crate) fn receive(&mut self) -> Received {
         let mut messages = Vec::new();
-        // A bounded number of reads: who waits for other descriptors is served in between.
+        // Bound the reads, so that the caller's other descriptors are not starved.
         for _ in 0..16 {
             let read = self.frames.fill(|buffer| rustix::io::read(&self.stream, spare_capacity(buffer)));
             let is_all = !self.frames.is_full();

@@ -4,7 +4,7 @@ use crate::sys::signal::die_of;
 use crate::wire::{Change, Failed};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What became of a task.
+/// The outcome of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// It exited with this code.
@@ -68,7 +68,7 @@ impl Ending {
         }
     }
 
-    /// What the user must be told, if anything.
+    /// The message for the user, if any.
     pub fn message(&self) -> Option<&str> {
         match self {
             Ending::NotStarted { message, .. } | Ending::Lost { message } => Some(message),
@@ -96,7 +96,7 @@ fn die_by(signal: u8, core: bool) {
     // Refused at worst: then only the core-dump bit differs.
     let _ = setrlimit(Resource::Core, Rlimit { current, maximum: limit.maximum });
     if core {
-        // The core that sets the bit is nobody's: the task left its own where it ran. In a view this place is emptied.
+        // This core only sets the status bit; the task dumped the real one on its runner. `ssi-init` empties this directory.
         let _ = rustix::process::chdir(CORES);
     }
     die_of(i32::from(signal));

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 /// Why a command cannot run its tasks (any more).
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nobody answered on the admin socket for the whole grace time.
+    /// `ssid` was unreachable for the whole grace period.
     #[error("ssid on this node does not answer: {path} ({why}; tried for {} s)", GRACE_MS / 1000)]
     NoAnswer {
         /// The admin socket.
         path: PathBuf,
-        /// What the last attempt met.
+        /// The last attempt's error.
         why: String,
     },
     /// The admin socket may not be used.
@@ -20,10 +20,10 @@ pub enum Error {
     Connect {
         /// The admin socket.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// `ssid` sent what makes no sense.
+    /// `ssid` sent a malformed message.
     #[error("ssid on this node sent a malformed message: {0}")]
     Protocol(String),
     /// More tasks than one client may have.
@@ -34,7 +34,7 @@ pub enum Error {
         /// `limits::TASKS_PER_CLIENT_MAX`.
         max: usize,
     },
-    /// No other node can go where nothing is.
+    /// The working directory was deleted, so no other node can enter it.
     #[error("the working directory was deleted, so no other node has it: change to another one first")]
     NoDirectory,
     /// A system call of this process failed.
@@ -42,13 +42,13 @@ pub enum Error {
     System {
         /// Which step.
         what: &'static str,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
 }
 
 impl Error {
-    /// The number for a program that asked by a C function.
+    /// The errno for a caller of the C API.
     pub fn errno(&self) -> Errno {
         match self {
             Error::NoAnswer { .. } | Error::Connect { .. } => Errno::NOTCONN,

@@ -9,9 +9,9 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::time::Duration;
 
-/// How long those may stay silent whom the tasks have left behind with their output.
+/// How long to wait for more output from processes that exited tasks left behind.
 const SILENCE: Duration = Duration::from_millis(500);
-/// How long the last words of the conversation may take.
+/// The timeout for sending the final messages.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
 
 /// What to run, and where.
@@ -29,12 +29,12 @@ pub struct Everywhere<'a> {
     pub prefix: bool,
 }
 
-/// Runs the task on all nodes at once and waits for all of them. Lines of different nodes never mix. Gives back the
-/// highest exit code of all (128 and the signal for a killed one, 255 where a node could not run it or was lost).
-/// ^C goes to all tasks; a second one kills them. If they ended of that, so does this process: a loop around it ends as well.
+/// Runs the task on all nodes at once and waits for all. Lines of different nodes never mix. Returns the highest exit code: 128
+/// plus the signal for a killed task, 255 for one that could not start or was lost. ^C goes to all tasks, and a second one kills
+/// them. If they die of it, so does this process, which also ends an enclosing shell loop.
 ///
 /// # Errors
-/// [`Error`]: too many nodes, or our `ssid` stays away.
+/// [`Error`]: too many nodes, or the local `ssid` is unreachable.
 pub fn everywhere(options: &Everywhere<'_>) -> Result<u8, Error> {
     let mut all = All::start(options)?;
     while !all.step()? {}
@@ -43,13 +43,13 @@ pub fn everywhere(options: &Everywhere<'_>) -> Result<u8, Error> {
         Ending::Killed { signal, core: false }.imitate();
     }
     Ok(match all.highest {
-        // That signal was ours.
+        // We sent that SIGPIPE.
         0 | BROKEN_PIPE if all.has_lost => 1,
         highest => highest,
     })
 }
 
-/// The exit code of who has died of SIGPIPE.
+/// The exit code of a process killed by SIGPIPE.
 const BROKEN_PIPE: u8 = 128 + libc::SIGPIPE as u8;
 const CAUGHT: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
 
@@ -65,7 +65,7 @@ struct All<'a> {
     /// The last signal that we were sent.
     caught: Option<u8>,
     highest: u8,
-    /// Output was lost, and our user told.
+    /// Output was lost, and that was reported to the user.
     has_lost: bool,
 }
 
@@ -197,7 +197,7 @@ impl<'a> All<'a> {
     fn take_signals(&mut self) {
         for number in self.signals.take() {
             if self.caught.replace(number as u8).is_some() {
-                // Twice: whoever does not listen to signals is forgotten, which kills it.
+                // On the second signal, forget the remaining tasks, which kills them.
                 for index in std::mem::take(&mut self.running) {
                     self.tasks.forget(index);
                 }

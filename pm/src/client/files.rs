@@ -5,7 +5,7 @@ use crate::wire::image::OpenFile;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// The flag of `fdinfo` that says "closed by exec".
+/// The close-on-exec flag in `fdinfo`.
 const CLOEXEC: u32 = libc::O_CLOEXEC as u32;
 
 /// The files of the shared filesystem that `process` (a pid, or `self`) has open beyond its standard streams; those that exec closes
@@ -15,7 +15,7 @@ pub fn open_files(process: &str, all: bool) -> Vec<OpenFile> {
     let numbers = std::fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
     let numbers = numbers.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let numbers: Vec<u32> = numbers.filter(|number| *number > 2).collect();
-    // Asked for last: it takes longer than all the rest.
+    // Looked up lazily: it takes longer than all the rest.
     let mut shared = None;
     let mut file = |number: u32| {
         let path = std::fs::read_link(process.join("fd").join(number.to_string())).ok()?;
@@ -36,7 +36,7 @@ pub fn open_files(process: &str, all: bool) -> Vec<OpenFile> {
     numbers.into_iter().filter_map(&mut file).collect()
 }
 
-/// Where the view has the filesystem that every node sees.
+/// The mount point of the shared filesystem.
 fn shared_mount() -> Option<PathBuf> {
     let mounts = std::fs::read_to_string(PathBuf::from(LOCAL_PROC).join("self/mountinfo")).ok()?;
     let is_ours = |line: &&str| {

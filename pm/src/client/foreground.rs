@@ -21,16 +21,17 @@ use std::collections::BTreeSet;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
-/// How long those may stay silent whom a task without a shadow has left behind with its output, before we no longer wait for them. Those of a task with
-/// one are heard to their end, by an heir of ours.
+/// How long to wait for more output from the descendants of an exited task without a shadow. With a shadow, a background fork
+/// relays it to the end.
 const SILENCE: Duration = Duration::from_millis(500);
-/// How long the last words of the conversation may take.
+/// The timeout for sending the final messages.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
 
 /// What to run in the foreground, and where.
 #[derive(Debug)]
 pub struct Foreground<'a> {
-    /// Our node's `ssid`. It finds out who we are while the rest is put together. If it has begun a task already ([`Begun`](super::Begun)), that is the one.
+    /// The connection to the local `ssid`, opened early so that it identifies us meanwhile. If it already has a task
+    /// (`RexecTask`), that one is used.
     pub tasks: Tasks,
     /// Where the task shall run.
     pub node: NodeId,
@@ -38,18 +39,19 @@ pub struct Foreground<'a> {
     pub node_name: &'a str,
     /// The task; see [`TaskSpec::from_here`].
     pub spec: TaskSpec,
-    /// This process becomes the task's shadow: the task gets our pid, and `ssi-init` carries signals to it and its
-    /// stops and its death by a signal back to us. Only for a process of the view. Without it we forward signals.
+    /// Makes this process the task's shadow: the task gets our pid, and `ssi-init` forwards signals and mirrors stops and death
+    /// by a signal. Only for a process in the node view. Otherwise we forward signals ourselves.
     pub shadow: bool,
-    /// What the task becomes, sent down its channel.
+    /// A process image to send on the task's channel.
     pub parcel: Option<Parcel>,
 }
 
-/// Runs one task until it ends, with stdin, stdout, stderr, terminal and signals forwarded. Input is read ahead of the
-/// task, by at most one window; what that leaves of a file is there for the next reader. The caller prints [`Ending::message`] and calls [`Ending::imitate`].
+/// Runs one task until it ends, forwarding stdin, stdout, stderr, terminal and signals. Input is read ahead by at most one
+/// window; a file's unread part is left for the next reader. The caller prints `TaskOutcome::message` and calls
+/// `TaskOutcome::imitate`.
 ///
 /// # Errors
-/// [`Error`]: our `ssid` stays away, or this process cannot do what it must. The task is killed after the grace time.
+/// [`Error`]: the local `ssid` is unreachable, or a local system call failed. The task is killed after the grace period.
 pub fn foreground(options: Foreground<'_>) -> Result<Ending, Error> {
     keep_for_streams();
     let mut run = Run::start(options)?;
@@ -62,12 +64,12 @@ pub fn foreground(options: Foreground<'_>) -> Result<Ending, Error> {
         return Err(returning::become_stub());
     }
     if run.shadow && run.leaves_writers() {
-        // Whoever sets the terminal from now on finds it as it was.
+        // Restore the terminal before the next program configures it.
         run.inputs.take_back();
         match fork_whole() {
             Ok(None) => run.inherit(),
             Ok(Some(_)) => return Ok(run.ended()),
-            // Then what comes later is lost.
+            // Without the fork, later output is lost.
             Err(_) => {}
         }
     }
@@ -88,15 +90,15 @@ struct Run<'a> {
     /// Output streams that have not ended.
     open: BTreeSet<u32>,
     started: bool,
-    /// Between a stop of the task and its going on the terminal is the shell's.
+    /// The task is stopped, so the shell has the terminal.
     stopped: bool,
-    /// Input was lost, or output that is no mere message: the command has not succeeded, whatever the task says.
+    /// Input or stdout data was lost, so the command fails whatever the task's status.
     has_lost: bool,
-    /// We only write what those say whom the command has left behind: it has ended, and so has the process that stood for it.
+    /// This is the background fork that relays the descendants' output after the task and its shadow have exited.
     is_heir: bool,
-    /// See [`Change::key`].
+    /// See `StatusChange::key`.
     key: i32,
-    /// Then: our terminal, which may go while nobody writes there.
+    /// In that fork: our terminal, polled for a hang-up.
     window: Option<BorrowedFd<'static>>,
     ending: Option<Ending>,
     /// The task returns to replace this process: the input that we have read and it has not.
@@ -115,7 +117,7 @@ impl<'a> Run<'a> {
         caught.extend(FORWARDED.iter().filter(|_| !shadow));
         let signals = Signals::catch(&caught)?;
         if shadow {
-            // Until the task runs: the signals are meant for it, and not every one would reach it yet.
+            // Block signals until the task runs: they are meant for it, and some could not reach it yet.
             block_all();
         }
         spec.clocks = parcel.as_ref().map(|_| crate::migrate::clock::read(std::process::id()));
@@ -163,7 +165,7 @@ impl<'a> Run<'a> {
         let ready: Vec<i32> =
             watches.iter().filter(|watch| watch.is_ready()).map(|watch| watch.fd.as_raw_fd()).collect();
         let silent = events.is_empty() && ready.is_empty();
-        // Before what they have led to: a task that went on by a SIGCONT may be stopped again by now.
+        // Handle signals before their consequences: a task continued by SIGCONT may have stopped again.
         if caught {
             self.take_signals();
         }
@@ -191,7 +193,7 @@ impl<'a> Run<'a> {
         matches!(self.ending, Some(Ending::Exited(_) | Ending::Killed { .. })) && !self.open.is_empty()
     }
 
-    /// Goes on until nobody writes any more. As here, where whoever has the pipe writes to it, whether the command lives or not.
+    /// Relays output until no writer is left, as a local pipe stays open after the command's exit.
     fn inherit(&mut self) -> ! {
         self.is_heir = true;
         self.window = of_session();
@@ -205,8 +207,8 @@ impl<'a> Run<'a> {
         std::process::exit(0)
     }
 
-    /// Whoever reads what nobody writes to any more finds the end. While the task goes on, that is for its shadow alone to pass on, which has nothing
-    /// of its own to write but what may befall the node, to stderr.
+    /// Closes our outputs whose streams have ended. While the task runs only a shadow does so, and keeps stderr for its own
+    /// errors.
     fn pass_on_ends(&mut self) {
         let ours: &[u32] = match self.is_heir {
             true => &[STDOUT, STDERR],
@@ -219,7 +221,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Nothing more is wanted of the task.
+    /// Forgets the task and flushes the connection.
     fn let_go(&mut self) {
         self.tasks.forget(self.index);
         self.tasks.flush(FLUSH_TIMEOUT);
@@ -257,7 +259,7 @@ impl<'a> Run<'a> {
                     self.open.insert(TERMINAL);
                 }
                 if self.shadow {
-                    // From now on every signal is the task's business, which blocks what we did.
+                    // From now on every signal goes to the task, which has inherited our original mask.
                     block_only(0);
                 }
             }
@@ -310,14 +312,14 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Whoever waits for the copy hears why there is none.
+    /// Reports to the rfork caller why there is no copy.
     fn give_up_parcel(&mut self, errno: u32) {
         if let Some(parcel) = &mut self.parcel {
             parcel.tell(if errno == 0 { libc::EHOSTDOWN } else { errno.cast_signed() });
         }
     }
 
-    /// As much of it as there is room for.
+    /// Sends as much of the image as the window allows.
     fn send_parcel(&mut self) {
         let Some(parcel) = self.parcel.as_mut().filter(|_| self.started) else { return };
         while !parcel.is_told() {
@@ -352,12 +354,12 @@ impl<'a> Run<'a> {
     fn write(&mut self, ready: &[i32]) {
         if let Err((stream, error)) = self.outputs.write(ready, &mut self.tasks) {
             if self.pty && self.ending.is_none() {
-                // The terminal is gone, which its kernel tells by a hang-up: a shell ends its jobs then.
+                // The terminal is gone. Send SIGHUP as its kernel would, so that a shell ends its jobs.
                 return self.tasks.signal(self.index, libc::SIGHUP as u32);
             }
             let what = format!("cannot write the output of {}", self.node_name);
             self.has_lost |= self.outputs.tell_lost(&error, &what) && stream != STDERR;
-            // Whoever writes, the command or what it has started, meets what it would have met here.
+            // The remote writers get a broken pipe, as they would locally.
             for stream in self.outputs.broken() {
                 self.tasks.refuse(self.index, stream);
                 self.open.remove(&stream);
@@ -372,7 +374,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Whoever comes to the foreground has missed what happened to the terminal meanwhile.
+    /// Sends the terminal's size, which may have changed while we were in the background.
     fn tell_size(&mut self, foreground: bool) {
         if let Some(size) = self.inputs.window_size() {
             self.tasks.resize(self.index, WindowSize { foreground, ..size });
@@ -381,7 +383,7 @@ impl<'a> Run<'a> {
 
     fn ended(mut self) -> Ending {
         self.inputs.take_back();
-        // It ended before it became what it should.
+        // The task ended before it restored the image.
         self.give_up_parcel(libc::ECHILD.cast_unsigned());
         let killed_by = match self.ending {
             Some(Ending::Killed { signal, .. }) => i32::from(signal),
@@ -390,7 +392,7 @@ impl<'a> Run<'a> {
         self.inputs.keys().share(self.key, killed_by);
         match self.ending.take().expect("a run is over when it has an ending") {
             Ending::Exited(0) if self.has_lost => Ending::Exited(1),
-            // The signal was ours, for the same reason.
+            // The SIGPIPE resulted from our own write error.
             Ending::Killed { signal, .. } if self.has_lost && i32::from(signal) == libc::SIGPIPE => {
                 Ending::Exited(1)
             }

@@ -1,4 +1,4 @@
-//! What a task in the foreground has of its client: streams, terminal, the place among other processes.
+//! Determines what a foreground task inherits from its client: streams, terminal and pid.
 
 use super::here::streams_that_are;
 use super::input::Input;
@@ -14,19 +14,19 @@ use rustix::stdio::{stdin, stdout};
 use rustix::termios::isatty;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// The same whoever finds it out: the command that starts the task, or the program that began it and the shadow that this becomes.
+/// A foreground task's I/O setup. The rexec caller and the shadow that it executes both derive the same one.
 #[derive(Debug)]
 pub(super) struct Front {
     /// The task has a terminal for all three streams.
     pub pty: bool,
-    /// Ours, for a task that has only a part of it.
+    /// Our terminal, for a task that uses it for only some streams.
     pub terminal: Option<BorrowedFd<'static>>,
     /// What the task reads.
     pub inputs: Inputs,
 }
 
 impl Front {
-    /// Of this process, which is to be the task's shadow or not; `spec` says it to the task's node.
+    /// Derives the setup from this process, and records it in `spec`.
     pub fn here(spec: &mut TaskSpec, shadow: bool) -> Front {
         let pty = spec.stdio() == Stdio::Pty;
         // What a shadow's task writes to the terminal is a stream of its own.
@@ -34,13 +34,13 @@ impl Front {
         spec.keep_pid = if shadow { std::process::id() } else { 0 };
         spec.may_return = shadow;
         if shadow {
-            // `ssi-init` sees it; should there be none any more, the signal means nothing to us.
+            // `ssi-init` intercepts this signal; without it, the signal is ignored.
             let _ = set_parent_process_death_signal(Signal::from_named_raw(PARENT_DEATH));
         }
-        // Outside of the view no terminal is the cluster's business.
+        // A process outside the node view never counts as detached.
         spec.detached &= shadow;
         let terminal = if shadow && !pty { of_session() } else { None };
-        // Opened once more: of one descriptor nobody could tell whether it is ready for reading or for writing.
+        // Open the terminal again: readiness is tracked per descriptor, so reading and writing need one each.
         let mut inputs = Inputs::new(pty, terminal.and_then(|_| Input::of_session()));
         (spec.on_terminal, spec.sips, spec.on_null) =
             (inputs.on_terminal(), inputs.sips(), streams_that_are(null::stands_for));
@@ -51,7 +51,8 @@ impl Front {
         if spec.has_keys() {
             inputs.want();
         } else if spec.on_terminal.is_some() {
-            // A shell ignores these, and so does what it runs for `$(..)` and `>(..)`. But they are how the task tells that it wants the terminal.
+            // A shell ignores these, as do its `$(..)` and `>(..)` commands. But the task needs them to signal that it wants the
+            // terminal.
             let waits = !(bit(libc::SIGTTIN) | bit(libc::SIGTTOU));
             (spec.ignored_signals, spec.blocked_signals) =
                 (spec.ignored_signals & waits, spec.blocked_signals & waits);
@@ -62,7 +63,7 @@ impl Front {
         Front { pty, terminal, inputs }
     }
 
-    /// The task is another program's business, or nobody's: what was opened for it does not stay open.
+    /// Closes the descriptors opened for a task that another program will relay, or that failed.
     pub fn close(self) {
         let opened = self.terminal.into_iter().chain(self.inputs.descriptors());
         for fd in opened.map(|fd| fd.as_raw_fd()).filter(|fd| *fd > 2) {

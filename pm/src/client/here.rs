@@ -21,8 +21,8 @@ const OWN_STATUS: [&str; 2] = ["/run/ssi/localproc/self/status", "/proc/self/sta
 const USUAL_UMASK: u32 = 0o022;
 
 impl TaskSpec {
-    /// `argv` with what a child of this process would inherit, and `ssid` cannot find out better itself: environment, working directory, umask,
-    /// ignored signals, and the kind of its standard streams (see [`stdio_here`]).
+    /// A task for `argv` with the inherited state that `ssid` cannot read itself: environment, working directory, umask, ignored
+    /// signals, and the kind of standard streams (see `stdio_here`).
     ///
     /// # Errors
     /// The working directory is gone.
@@ -31,12 +31,12 @@ impl TaskSpec {
         TaskSpec::with_environment(argv, environment()).map(TaskSpec::begun_in_rust)
     }
 
-    /// Without the signal that Rust's runtime ignores on its own account.
+    /// Drops SIGPIPE from the ignored signals if only Rust's runtime ignores it.
     pub fn begun_in_rust(self) -> TaskSpec {
         TaskSpec { ignored_signals: inherited(self.ignored_signals), ..self }
     }
 
-    /// The same with another environment, in any program and any of its threads.
+    /// As `from_here` with the given environment; usable in any program and thread.
     ///
     /// # Errors
     /// The working directory is gone.
@@ -45,7 +45,7 @@ impl TaskSpec {
             std::io::ErrorKind::NotFound => Error::NoDirectory,
             _ => Error::system("find the working directory")(error),
         })?;
-        // Whoever may not enter the directory that it is in (su) can do nothing there; elsewhere the task could not even get there.
+        // After su(1) the working directory may be inaccessible, and the task could not enter it on its runner.
         let is_closed = accessat(CWD, ".", Access::EXEC_OK, AtFlags::EACCESS) == Err(Errno::ACCESS);
         let cwd = if is_closed { Vec::new() } else { cwd.into_os_string().into_vec() };
         let (stdio, status) = (stdio_here(), own_status());
@@ -104,7 +104,7 @@ pub fn stdio_here() -> Stdio {
     }
 }
 
-/// Which of our three standard streams are so, bit n for stream n.
+/// The standard streams that satisfy the predicate, bit n for stream n.
 pub(super) fn streams_that_are(so: impl Fn(BorrowedFd<'static>) -> bool) -> u32 {
     let ours = [(stdin(), STDIN), (stdout(), STDOUT), (stderr(), STDERR)];
     ours.into_iter().map(|(fd, stream)| u32::from(so(fd)) << stream).sum()
@@ -114,21 +114,21 @@ fn same_file(a: &Stat, b: &Stat) -> bool {
     (a.st_dev, a.st_ino) == (b.st_dev, b.st_ino)
 }
 
-/// True if this process of the view has left every terminal behind: it is in a session that somebody made with setsid(2), and that has none.
+/// True if this process is in a session created by setsid(2) that has no controlling terminal.
 fn is_detached() -> bool {
-    // What `ssi-init` starts without a terminal is in its own session.
+    // Tasks without a terminal are in the session of `ssi-init`, 1.
     let in_own_session = session::session() > 1;
     in_own_session && std::fs::File::open("/dev/tty").is_err()
 }
 
-/// Ours, as a task has it.
+/// This process's environment, as `NAME=value` strings.
 pub fn environment() -> Vec<Bytes> {
     std::env::vars_os()
         .map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat().into())
         .collect()
 }
 
-/// umask(2) cannot only read it: another thread might create a file in between.
+/// Reads the umask from `status`. umask(2) would change it briefly, racing with other threads.
 fn umask_in(status: &str) -> u32 {
     let mask = status.lines().find_map(|line| line.strip_prefix("Umask:"));
     mask.and_then(|mask| u32::from_str_radix(mask.trim(), 8).ok()).unwrap_or(USUAL_UMASK)
@@ -138,7 +138,7 @@ fn own_status() -> String {
     OWN_STATUS.iter().find_map(|path| read_text(path).ok()).unwrap_or_default()
 }
 
-/// A set of signals as `status` has it: those that this process was started to ignore, or to block.
+/// A signal mask from `status`.
 fn signals(status: &str, name: &str) -> u64 {
     mask_in(status, name).unwrap_or(0)
 }

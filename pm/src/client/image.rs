@@ -1,6 +1,7 @@
-//! The sending end of an image: a process that stands still is read from /proc and goes down the channel of the task that becomes it.
+//! The sending side of rfork: reads a paused process from /proc, and streams its image on the channel of the task that restores
+//! it.
 //!
-//! Invariant: whoever waits for the outcome is told exactly once; the process that was read is gone afterwards.
+//! Invariant: the waiting caller gets the outcome exactly once, and the paused process is gone afterwards.
 
 use super::open_files;
 use crate::procfs::LOCAL_PROC;
@@ -15,12 +16,12 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-/// Pages without content between two that have some are sent along, if they are no more than this.
+/// Holes of at most this many pages are sent along with their neighbours.
 const HOLE_PAGES_MAX: u64 = 4;
 /// Bits of a page's entry in `pagemap`: it is in memory, or swapped out.
 const PRESENT: u64 = 0b11 << 62;
 
-/// A process that stands still, and where it shall go on.
+/// A paused process, and where its copy resumes.
 #[derive(Debug)]
 pub struct Still {
     /// Its pid: a child of ours.
@@ -31,18 +32,18 @@ pub struct Still {
     pub argument: u64,
     /// See [`Image::thread`].
     pub thread: u64,
-    /// A byte comes from here as soon as it stands still.
+    /// Yields a byte once the process has paused.
     pub ready: File,
-    /// Who waits for the outcome: an errno, 0 when the copy runs.
+    /// Receives the outcome: an errno, or 0 when the copy runs.
     pub outcome: File,
 }
 
-/// An image on its way.
+/// Produces the byte stream of a process image.
 #[derive(Debug)]
 pub struct Parcel {
     still: Still,
     memory: File,
-    /// The description, as far as it has not been taken.
+    /// The unsent part of the description.
     head: Vec<u8>,
     runs: std::vec::IntoIter<Run>,
     run: Run,
@@ -51,10 +52,10 @@ pub struct Parcel {
 }
 
 impl Parcel {
-    /// Describes the process.
+    /// Builds the description of the process.
     ///
     /// # Errors
-    /// EOPNOTSUPP if it has memory that is shared or a device's; what /proc says. The waiting one has been told.
+    /// EOPNOTSUPP if it has shared or device memory, or an error from /proc. The outcome has then been reported.
     pub fn pack(mut still: Still) -> Result<Parcel, Errno> {
         match describe(&mut still) {
             Ok((image, memory)) => {
@@ -86,7 +87,7 @@ impl Parcel {
         bytes
     }
 
-    /// What came back from where it goes.
+    /// Handles the restorer's reply bytes.
     pub fn hear(&mut self, data: &[u8]) {
         self.said.extend_from_slice(data);
         if let Some(errno) = self.said.first_chunk() {
@@ -94,7 +95,7 @@ impl Parcel {
         }
     }
 
-    /// Tells the waiting one; only the first word counts.
+    /// Reports the outcome; only the first call counts.
     pub fn tell(&mut self, errno: i32) {
         if !std::mem::replace(&mut self.told, true) {
             conclude(&mut self.still, errno);
@@ -109,17 +110,17 @@ impl Parcel {
 
 fn conclude(still: &mut Still, errno: i32) {
     if let Some(pid) = i32::try_from(still.pid).ok().and_then(Pid::from_raw) {
-        // Its end is not to be told: what a shadow is sent goes to the task.
+        // Suppress SIGCHLD: a shadow's signals go to the task.
         ignore_children();
-        // It is our child: until we have waited for it, the number is its own.
+        // It is our unreaped child, so the pid cannot have been reused.
         let _ = kill_process(pid, Signal::KILL);
         let _ = rustix::io::retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()));
     }
-    // The parent may be gone: then nobody wants to know.
+    // The waiting parent may be gone.
     let _ = still.outcome.write_all(&errno.to_ne_bytes());
 }
 
-/// Pages that cannot be read are beyond the end of their file: whoever touches them there gets zeros instead of SIGBUS.
+/// Unreadable pages lie beyond the end of their file; the copy gets zeros there instead of SIGBUS.
 fn read_pages(memory: &File, start: u64, bytes: &mut [u8]) {
     let mut done = 0;
     while done < bytes.len() {
@@ -192,7 +193,7 @@ impl Part<'_> {
         let protection =
             [('r', 1), ('w', 2), ('x', 4)].into_iter().filter(|(flag, _)| permissions.contains(*flag));
         let protection: u32 = protection.map(|(_, bit)| bit).sum();
-        // What is shared could be written by others, here and there; what only can be read is as good as a copy.
+        // Writable shared memory would diverge between the nodes; a read-only mapping is as good as a copy.
         let written = permissions.ends_with('s') && permissions.contains('w');
         if written || name.starts_with("/dev/") && name != "/dev/zero" {
             return Err(Errno::OPNOTSUPP);
@@ -202,7 +203,7 @@ impl Part<'_> {
         Ok(Part { mapping, file: inode != "0", name })
     }
 
-    /// Adds what is to be sent: a file's part as a whole, of other memory what was touched.
+    /// Adds the ranges to send: all of a file mapping, and the touched pages of other memory.
     fn content(&self, pages: &File, runs: &mut Vec<Run>) -> Result<(), Errno> {
         let Mapping { start, length, protection, .. } = self.mapping;
         if self.file {
@@ -254,7 +255,7 @@ fn layout(stat: &str, mappings: &[Mapping]) -> Option<Vec<u64>> {
         .collect()
 }
 
-/// The line of /proc/cpuinfo that names what the first processor can do.
+/// The first processor's feature flags from /proc/cpuinfo.
 pub(crate) fn processor() -> String {
     let info = std::fs::read_to_string(PathBuf::from(LOCAL_PROC).join("cpuinfo")).unwrap_or_default();
     let flags = info.lines().find(|line| line.starts_with("flags") || line.starts_with("Features"));

@@ -17,26 +17,26 @@ use std::cell::Cell;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-/// How long a task may take to act on the hang-up of its terminal before it finds the end of its input. A shell that reads that first leaves without
-/// a word to its jobs; here the kernel sees to the order.
+/// The delay between a terminal's hang-up and end of input. A shell that reads end of file first exits without signalling its
+/// jobs; locally the kernel guarantees the order.
 const HANG_UP_FIRST: Duration = Duration::from_millis(200);
 
-/// How often we look whether a shell has moved us to the foreground of our terminal: `fg` of a running job is told by
-/// SIGCONT, which the tracer of a shadow keeps for the task.
+/// How often to check whether we are in the foreground: `fg` of a running job sends SIGCONT, which a shadow's tracer diverts to
+/// the task.
 pub(super) const FOREGROUND_CHECK: Duration = Duration::from_millis(500);
 
-/// How long bulk gathers in its pipe when that had less than a piece: each read costs four processes a turn.
+/// How long bulk input accumulates after a read shorter than a chunk; each read wakes four processes.
 const GATHER: Duration = Duration::from_micros(700);
-/// Who writes less at once may be waiting for an answer.
+/// A writer of less than this may be waiting for a response.
 const BULK_BYTES_MIN: usize = 16 << 10;
 
-/// What has become of it.
+/// The state of an input source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// The task has not begun, or has not asked for it, and others here may.
+    /// Not read yet: the task has not started or asked for it, and other local processes may read it.
     Unwanted,
     Open,
-    /// The terminal is gone; the task is told so at this time.
+    /// The source has ended; the task gets end of file at this time.
     Gone(Instant),
     Ended,
 }
@@ -47,23 +47,24 @@ pub struct Input {
     fd: BorrowedFd<'static>,
     stream: u32,
     is_terminal: bool,
-    /// We may read it, as a terminal: no other group had it when that was told last. When its shell has left it, it is nobody's, and not ours for that.
+    /// We were in the terminal's foreground at the last successful check. A terminal that its shell has left does not become
+    /// ours.
     has: Cell<bool>,
     /// It is the task's terminal, in raw mode: only a hang-up ends that.
     pty: bool,
     state: State,
     /// How much was read.
     read: u64,
-    /// It is a pipe that we take nothing from before the task has read something.
+    /// A pipe that is only peeked at until the task has read from it.
     sips: bool,
-    /// Others hold that pipe too: nothing is ever taken from it before the task has read it.
+    /// Other processes hold the pipe too, so bytes are never consumed before the task has read them.
     is_shared: bool,
-    /// What the task was given of it, and is still in the pipe.
+    /// Peeked bytes that were sent to the task and are still in the pipe.
     ahead: Vec<u8>,
     /// It is not read before this time.
     gathers: Option<Instant>,
     buffer: Vec<u8>,
-    /// It could not be read to its end.
+    /// The error that ended reading early.
     failure: Option<String>,
 }
 
@@ -101,7 +102,7 @@ impl Input {
         self.sips
     }
 
-    /// The task has begun, and will say when it has read something, or not.
+    /// Adopts the input mode that the started task's runner supports.
     pub fn begin(&mut self, started: &Started) {
         self.sips &= started.sips;
         self.is_shared = started.shares_input;
@@ -120,7 +121,6 @@ impl Input {
         self.state == State::Ended
     }
 
-    /// The descriptor.
     pub(super) fn fd(&self) -> BorrowedFd<'static> {
         self.fd
     }
@@ -135,14 +135,14 @@ impl Input {
         self.state == State::Open
     }
 
-    /// The task has asked for it.
+    /// Starts reading, because the task needs this input.
     pub(super) fn want(&mut self) {
         if self.state == State::Unwanted {
             self.state = State::Open;
         }
     }
 
-    /// To be watched while the task takes something of it, and we may read it without being stopped for that.
+    /// The descriptor to poll, while the task has room and reading would not stop us.
     pub fn watch(&self, tasks: &Tasks, index: u32) -> Option<Watch<'static>> {
         let is_open = self.state == State::Open
             && self.ahead.is_empty()
@@ -151,13 +151,13 @@ impl Input {
         (is_open && tasks.input_room(index, self.stream) > 0).then(|| Watch::new(self.fd, PollFlags::IN))
     }
 
-    /// How long to wait for news of it at most.
+    /// The longest poll timeout for this source.
     pub fn timeout(&self) -> Option<Duration> {
         let gathers = self.gathers.map(|until| until.saturating_duration_since(Instant::now()));
         self.ends_in().or(gathers).or_else(|| self.is_in_background().then_some(FOREGROUND_CHECK))
     }
 
-    /// It is a terminal that others have.
+    /// True if this is a terminal with another group in the foreground.
     fn is_in_background(&self) -> bool {
         if self.state != State::Open || !self.is_terminal {
             return false;
@@ -166,7 +166,7 @@ impl Input {
         !self.has.get()
     }
 
-    /// Gives the task `index` what there is, if the descriptor is in `ready`, and the end when that is due. Returns what it was given.
+    /// Sends task `index` the available input if the descriptor is in `ready`, and end of file when due. Returns the bytes sent.
     pub fn feed(&mut self, ready: &[i32], tasks: &mut Tasks, index: u32) -> Bytes {
         let room = tasks.input_room(index, self.stream);
         if [Window::NARROW.bytes, Window::WIDE.bytes].contains(&room) {
@@ -198,7 +198,7 @@ impl Input {
         let length = match rustix::io::read(self.fd, spare_capacity(&mut self.buffer)) {
             Ok(length) if length > 0 => length,
             Err(Errno::AGAIN | Errno::INTR) => 0,
-            // Whatever it is, nothing more comes.
+            // End of file or an error: either ends the input.
             ended => {
                 // EIO of a terminal: it is gone.
                 self.failure = ended.err().filter(|_| !self.is_terminal).map(|errno| errno.to_string());
@@ -221,7 +221,7 @@ impl Input {
         self.failure.take()
     }
 
-    /// What there is of a pipe, which stays there until the task has read it.
+    /// Peeks at the pipe; the bytes stay in it until the task has read them.
     fn look(&mut self, room: usize) -> Vec<u8> {
         let seen = match pipe::look(self.fd, room) {
             Ok(seen) => seen,
@@ -252,8 +252,8 @@ impl Input {
         pipe::skip(self.fd, length);
     }
 
-    /// The task has read `taken` bytes and will read no more. What was read ahead of it in a file is there again for whoever reads that next: the shell
-    /// whose loop over a list has run the task.
+    /// The task has read `taken` bytes and will read no more. Rewinds a file over the read-ahead for its next reader, such as the
+    /// shell loop that ran the task.
     ///
     /// Returns how many bytes could not be put back.
     pub fn give_back(&mut self, taken: u64) -> usize {
@@ -265,7 +265,7 @@ impl Input {
         if is_back { 0 } else { ahead as usize }
     }
 
-    /// How long until the task is to hear of the end.
+    /// The time until end of file is sent.
     fn ends_in(&self) -> Option<Duration> {
         match self.state {
             State::Gone(due) => Some(due.saturating_duration_since(Instant::now())),

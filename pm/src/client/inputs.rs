@@ -1,4 +1,4 @@
-//! All that a task in the foreground reads, and our terminal as long as that is its own.
+//! A foreground task's input sources, and our terminal's raw mode while the task has it.
 
 use super::here::streams_that_are;
 use super::input::{FOREGROUND_CHECK, Input};
@@ -12,15 +12,15 @@ use rustix::termios::{LocalModes, Termios, tcgetattr};
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
-/// Stdin; behind it our terminal, if the task has a part of that.
+/// Stdin, then our terminal if the task uses it for only some streams.
 #[derive(Debug)]
 pub(super) struct Inputs {
     list: Vec<Input>,
-    /// If it has: which of our standard streams are that terminal, bit n for stream n.
+    /// In that case: the standard streams that are the terminal, bit n for stream n.
     on_terminal: Option<u32>,
-    /// Of the task's terminal.
+    /// The terminal's signal keys.
     keys: Keys,
-    /// What the terminal was set to when the task was not there yet.
+    /// The terminal's modes before the task started.
     modes: Option<Termios>,
     raw: Option<RawMode<'static>>,
 }
@@ -39,20 +39,19 @@ impl Inputs {
         self.list.iter().find(|input| input.is_pty())
     }
 
-    /// How the task's terminal is to be set. Where it has neighbours, one of those may have it in raw mode by now, which is no wish of anybody's.
+    /// The modes for the task's terminal. In a pipeline, raw modes are ignored, since another member may have set them.
     pub fn modes(&self) -> Option<TerminalModes> {
         let is_meant =
             |modes: &&Termios| !self.has_neighbours() || modes.local_modes.contains(LocalModes::ICANON);
         self.modes.as_ref().filter(is_meant).map(TerminalModes::of)
     }
 
-    /// What is read.
+    /// The descriptors that are read.
     pub fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'static>> {
         self.list.iter().map(Input::fd)
     }
 
-    /// Which of the task's standard streams are the part of the terminal that it is to have, if it is: see
-    /// [`TaskSpec::on_terminal`](crate::wire::TaskSpec::on_terminal).
+    /// The value for `TaskSpec::on_terminal`.
     pub fn on_terminal(&self) -> Option<u32> {
         self.on_terminal
     }
@@ -62,7 +61,7 @@ impl Inputs {
         self.list.iter().any(Input::sips)
     }
 
-    /// The task runs, and has a part of the terminal or not: then our stdin is a pipe there, whatever it is here.
+    /// Adapts to the started task. If it did not get the terminal, our stdin reaches it through a pipe.
     pub fn begin(&mut self, started: &Started) {
         self.list.iter_mut().for_each(|input| input.begin(started));
         if !started.on_terminal {
@@ -83,7 +82,7 @@ impl Inputs {
         watches.extend(self.list.iter().filter_map(|input| input.watch(tasks, index)));
     }
 
-    /// How long to wait for news of them at most.
+    /// The longest poll timeout for these sources.
     pub fn timeout(&self) -> Option<Duration> {
         // A neighbour in the pipeline may change the modes of the terminal.
         let shares = self.raw.is_some() && self.on_terminal.is_some();
@@ -105,7 +104,7 @@ impl Inputs {
         self.list.iter_mut().find_map(Input::take_failure)
     }
 
-    /// The task has it: raw mode, if we are in the foreground. True if that is new.
+    /// Enters raw mode if the task has the terminal and we are in the foreground. True if newly entered.
     pub fn hand_over(&mut self) -> bool {
         if let Some(raw) = &mut self.raw {
             if self.on_terminal.is_some() {
@@ -124,7 +123,7 @@ impl Inputs {
         self.on_terminal.is_some() && !(self.has(STDIN) && self.has(STDOUT))
     }
 
-    /// The terminal is as it was before.
+    /// Restores the terminal's modes.
     pub fn take_back(&mut self) {
         self.raw = None;
     }
@@ -134,7 +133,7 @@ impl Inputs {
         self.terminal().and_then(|input| window_size(input.fd()))
     }
 
-    /// The task was stopped: the shell that sees us stop must find its terminal as it was. If it was for want of the terminal, it will read that.
+    /// Handles the task's stop: restores the terminal for the shell, and starts reading it if the task stopped to get it.
     pub fn stopped(&mut self, change: &Change) {
         self.take_back();
         if change.wants_terminal() {
@@ -147,12 +146,11 @@ impl Inputs {
         self.list.iter_mut().for_each(Input::want);
     }
 
-    /// The task has ended, and has read so much of a pipe.
+    /// Puts back the read-ahead after the task's exit; returns the bytes that could not be.
     pub fn give_back(&mut self, taken: u64) -> usize {
         self.list.iter_mut().filter(|input| !input.is_pty()).map(|input| input.give_back(taken)).sum()
     }
 
-    /// See [`Keys`].
     pub fn keys(&mut self) -> &mut Keys {
         &mut self.keys
     }

@@ -1,17 +1,18 @@
-//! Keys that mean a signal to the whole foreground.
+//! Propagates signal keys to the rest of the local foreground.
 //!
-//! While a command elsewhere has our terminal, that is in raw mode: its kernel turns no key into a signal any more, the command's does, for the
-//! command alone. But the script that runs it, or make(1), is in the foreground as well:
+//! While a remote command has our terminal, that is in raw mode, and only the remote pty turns keys into signals. But the calling
+//! script, or make(1), is in the foreground too:
 //!
-//! - ^C, ^\\: when the command has ended we hear whether it was sent such a signal, whatever it has made of that, and send it to the rest here.
-//! - ^Z: the command may take it otherwise, and nobody stops before it does. It is itself stopped then, by `ssi-init`, once our terminal is as it was; the
-//!   rest is stopped too if [`KEY_PRESSED`] is blocked.
+//! - ^C and ^\\: when the command exits we learn whether it got such a signal, however it reacted, and send it to the rest of our
+//!   group.
+//! - ^Z: the command may handle it, so nothing stops before it does. `ssi-init` then stops the shadow, once our terminal is
+//!   restored, and the rest of the group too if `KEY_PRESSED` is blocked.
 
 use crate::sys::signal::{block, signal_others};
 use crate::wire::kin::KEY_PRESSED;
 use rustix::termios::{LocalModes, SpecialCodeIndex, Termios};
 
-/// The keys of our terminal, and which was the last one.
+/// Our terminal's signal keys, and the signal of the last key typed.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
     codes: Vec<(u8, i32)>,
@@ -33,7 +34,7 @@ impl Keys {
         Keys { codes, pressed: None }
     }
 
-    /// These were typed.
+    /// Notes the last of the typed bytes.
     pub fn typed(&mut self, bytes: &[u8]) {
         let Some(last) = bytes.last() else { return };
         let before = self.pressed;
@@ -43,20 +44,20 @@ impl Keys {
         }
     }
 
-    /// Everybody goes on.
+    /// Clears the last key when the job continues.
     pub fn release(&mut self) {
         self.pressed = None;
         block(KEY_PRESSED, false);
     }
 
-    /// The command has ended, of the signal `killed_by` or by itself. If a key was a signal for it (`told`; a node of the last version does not say), the rest of the
-    /// foreground gets that too.
+    /// After the command's exit, sends the rest of the foreground the signal that a key generated. An older node does not report
+    /// it; then the last key counts if it matches `killed_by`.
     pub fn share(&mut self, told: i32, killed_by: i32) {
         let seen = self.pressed.take().filter(|pressed| *pressed == killed_by);
         Some(told).filter(|told| *told != 0).or(seen).into_iter().for_each(signal_others);
     }
 
-    /// The command was stopped, and nobody but this process stops the rest; it has to stop itself, too.
+    /// Without a shadow: stops the rest of the foreground after the suspend key. The caller then stops itself.
     pub fn share_stop(&mut self) {
         if self.pressed.take() == Some(libc::SIGTSTP) {
             signal_others(libc::SIGTSTP);

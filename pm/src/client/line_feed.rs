@@ -1,16 +1,16 @@
-//! What a program writes to its own terminal, for one that turns each line feed into the beginning of a line.
+//! Translates a remote pty's output for a local terminal that still maps line feeds to CR LF.
 
 /// "Down, in the same column" (ECMA-48 IND): what a line feed means to a program that has set the modes of its terminal.
 const INDEX: &[u8] = b"\x1bD";
 
-/// The translation, and what it has to remember from one piece to the next.
+/// The translator's state between chunks.
 #[derive(Debug, Default)]
 pub(super) struct LineFeed {
     after_return: bool,
 }
 
 impl LineFeed {
-    /// The next piece.
+    /// Translates the next chunk.
     pub fn translate(&mut self, data: &[u8]) -> Vec<u8> {
         let mut translated = Vec::with_capacity(data.len());
         for (at, byte) in data.iter().enumerate() {

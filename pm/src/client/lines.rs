@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A line that grows longer than this is passed on in parts, and the lines of others wait for its end.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
-/// So much of a source waits.
+/// The most bytes held back for one source.
 pub const HELD_BYTES_MAX: usize = 1 << 20;
 
 /// Collects the output of many sources (the ranks of a job, the nodes of `onall`) line by line. Pure.
 #[derive(Debug, Default)]
 pub struct LineMux {
     sources: BTreeMap<u32, Source>,
-    /// Whose unfinished line stands at the end of the output.
+    /// The source whose unfinished line ends the output.
     open: Option<u32>,
-    /// Who has something to say when that line is at its end.
+    /// The sources waiting for that line to end.
     waiting: BTreeSet<u32>,
 }
 
@@ -77,14 +77,14 @@ impl LineMux {
         output
     }
 
-    /// Those who have waited for the end of a long line have their turn.
+    /// Emits the sources that waited for a long line to end.
     fn release(&mut self, output: &mut Vec<u8>) {
         for source in std::mem::take(&mut self.waiting) {
             output.extend(self.lines_of(source));
         }
     }
 
-    /// What may be written now of what is held of a source.
+    /// The held bytes of a source that may be written now.
     fn lines_of(&mut self, source: u32) -> Vec<u8> {
         let is_open =
             |owner| owner != source && !self.sources.get(&owner).is_some_and(|owner| owner.has_ended);
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(mux.push(1, &part).len(), part.len() + 1, "behind a line that was left open");
         assert_eq!(mux.finish(1), b"");
         assert_eq!(mux.push(2, b"on\n"), b"\non\n");
-        // Nobody waits for ever.
+        // The wait is bounded.
         mux.push(2, &part);
         assert_eq!(mux.push(4, &vec![b'\n'; HELD_BYTES_MAX]).len(), HELD_BYTES_MAX + 1);
     }

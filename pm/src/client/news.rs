@@ -1,4 +1,4 @@
-//! What a command hears of its tasks.
+//! The events that a command receives about its tasks.
 
 use crate::wire::{Change, Failed, Started};
 use bytes::Bytes;
@@ -8,14 +8,14 @@ use bytes::Bytes;
 pub struct TaskEvent {
     /// The task, as [`Session::spawn`](super::Session::spawn) numbered it.
     pub index: u32,
-    /// What.
+    /// The event.
     pub news: News,
 }
 
 /// What can happen to a task.
 #[derive(Clone, Debug, PartialEq)]
 pub enum News {
-    /// It runs. Told once.
+    /// The task is running. Reported once.
     Started(Started),
     /// It could not be started. It is forgotten already.
     Failed(Failed),
@@ -36,7 +36,7 @@ pub enum News {
         /// Which stream.
         stream: u32,
     },
-    /// It stopped, went on or ended. An end is told once, behind its output; what others write whom it left behind may follow.
+    /// The task stopped, continued or exited. An exit is reported once, after its output; its descendants' output may follow.
     Changed(Change),
     /// Its node is DOWN. It is forgotten already.
     Lost(Failed),

@@ -63,10 +63,10 @@ impl<Fd: AsFd> Outlet<Fd> {
         self.broken
     }
 
-    /// Writes as much of what waits as the descriptor takes now.
+    /// Writes as much of the queue as the descriptor takes now.
     ///
     /// # Errors
-    /// The descriptor is broken (EPIPE, ENOSPC, ...): told once; what comes later is dropped and credited.
+    /// The descriptor is broken (EPIPE, ENOSPC, ...). Reported once; later data is dropped and credited.
     pub fn write(&mut self) -> std::io::Result<()> {
         if self.queue.is_empty() {
             return Ok(());
@@ -93,7 +93,7 @@ impl<Fd: AsFd> Outlet<Fd> {
         match self.kind {
             FileType::RegularFile | FileType::BlockDevice => at_most(Window::WIDE.piece),
             FileType::Socket => match send(fd, front, SendFlags::DONTWAIT) {
-                // It is for datagrams, or /dev/null has taken its place.
+                // A datagram socket, or /dev/null has replaced it.
                 Err(Errno::MSGSIZE | Errno::NOTSOCK) => at_most(PIPE_BUF),
                 sent => sent,
             },

@@ -9,10 +9,10 @@ use rustix::event::PollFlags;
 use rustix::stdio::{dup2_stderr, dup2_stdout, stderr, stdout};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// The stream of each outlet.
+/// The stream of each queue.
 const STREAMS: [u32; 3] = [STDOUT, STDERR, TERMINAL];
 
-/// The outlets of a command.
+/// A command's output queues.
 #[derive(Debug)]
 pub struct Outputs {
     /// Of stdout, of stderr and, for a task that has only a part of it, of the terminal.
@@ -42,7 +42,7 @@ impl Outputs {
         outputs
     }
 
-    /// What comes on this stream is for a terminal that has its usual output modes, for others.
+    /// Translates this stream for a terminal that keeps its normal output modes for other processes.
     pub(super) fn share(&mut self, stream: u32) {
         self.feed = Some((stream, LineFeed::default()));
     }
@@ -63,7 +63,7 @@ impl Outputs {
         self.push(STDERR, format!("{line}\n").into(), None);
     }
 
-    /// Tells our user that output is lost, and why. False if only its reader has gone, which is no loss.
+    /// Reports lost output to the user. Returns false for EPIPE, which is no loss.
     pub fn tell_lost(&mut self, error: &std::io::Error, what: &str) -> bool {
         let is_lost = error.kind() != std::io::ErrorKind::BrokenPipe;
         if is_lost {
@@ -72,7 +72,7 @@ impl Outputs {
         is_lost
     }
 
-    /// Whoever reads what we write to this stream finds the end; what is written there from now on goes nowhere.
+    /// Gives the stream's reader end of file, and discards later writes.
     pub fn close(&mut self, stream: u32) {
         if std::mem::replace(&mut self.closed[usize::from(stream == STDERR)], true) {
             return;
@@ -98,10 +98,10 @@ impl Outputs {
         watches.extend(waiting.map(|outlet| Watch::new(outlet.fd(), PollFlags::OUT)));
     }
 
-    /// Writes to the descriptors named in `ready`, and acknowledges what is written.
+    /// Writes to the descriptors in `ready`, and acknowledges what is written.
     ///
     /// # Errors
-    /// One of them is broken (EPIPE, ENOSPC, ...): told once, with its stream; later output for it is dropped.
+    /// One of them is broken (EPIPE, ENOSPC, ...). Reported once, with its stream; later output for it is dropped.
     pub fn write(&mut self, ready: &[i32], tasks: &mut Tasks) -> Result<(), (u32, std::io::Error)> {
         let mut outcome = Ok(());
         for (stream, outlet) in STREAMS.into_iter().zip(&mut self.outlets) {

@@ -1,14 +1,14 @@
-//! The pure part of a client: which bytes of which stream it has, and what it must send again.
+//! The client's pure state machine: stream offsets, and what to retransmit.
 //!
 //! ```text
-//!  output   received (offset)                     what lies below is dropped, what leaves a gap breaks the connection
+//!  output   received (offset)                     bytes below it are dropped; a gap breaks the connection
 //!           |<-- written by the caller: acknowledged
 //!  input    accepted      accepted + kept
-//!           |<- kept here ->|                     at most one window; sent again after a reconnection
+//!           |<- kept here ->|                     at most one window; resent after a reconnect
 //! ```
 //!
-//! Invariants: `received` only grows, by exactly the bytes told to the caller; `kept` starts at `accepted`. The end of a task is told behind
-//! all that it has written: the two come by different ways, of which one may stand still for long.
+//! Invariants: `received` grows by exactly the bytes passed to the caller, and `kept` starts at `accepted`. A task's exit is
+//! reported after all its output, although the two travel on different channels and one may stall.
 
 use super::{Error, News, TaskEvent};
 use crate::wire::client::{Event, Hello, Request, Resume, Spawn, ToClient, ToDaemon};
@@ -24,7 +24,7 @@ pub struct Session {
     id: u64,
     next_index: u32,
     tasks: BTreeMap<u32, Task>,
-    /// Ends that wait for nothing any more since the caller refused output.
+    /// Exits that became reportable when the caller refused output.
     due: Vec<TaskEvent>,
 }
 
@@ -33,16 +33,16 @@ struct Task {
     node: NodeId,
     /// Kept until the task is known to run: an `ssid` that died may never have read it.
     spec: Option<TaskSpec>,
-    /// The caller was told that it runs.
+    /// The start was reported to the caller.
     runs: bool,
     shadow: bool,
-    /// See [`Started::wide`].
+    /// See `StartedTask::wide`.
     wide: bool,
     pid: u32,
     ended: bool,
-    /// The last that was told of it while it lived.
+    /// The last stop or continue reported.
     change: Option<Change>,
-    /// How it has ended, until all of its output is here.
+    /// The exit status, held until all output has arrived.
     ending: Option<Change>,
     outputs: BTreeMap<u32, Output>,
     inputs: BTreeMap<u32, Input>,
@@ -79,7 +79,7 @@ impl Session {
         Session { id, next_index: 0, tasks: BTreeMap::new(), due: Vec::new() }
     }
 
-    /// That of a program which has begun a task on `node`, its first, as the shadow of which it went on to be another program.
+    /// The session inherited over exec by a shadow whose first task runs on `node`.
     pub fn taken_over(id: u64, node: NodeId) -> Session {
         Session {
             next_index: 1,
@@ -88,12 +88,12 @@ impl Session {
         }
     }
 
-    /// What the tasks were made from is not needed any more: their node has it.
+    /// Drops the tasks' specifications, which their runners now have.
     pub fn forget_specs(&mut self) {
         self.tasks.values_mut().for_each(|task| task.spec = None);
     }
 
-    /// Its number.
+    /// The session id.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -164,8 +164,8 @@ impl Session {
         input.pieces(index, stream, task.wide, input.accepted + input.kept.len() as u64)
     }
 
-    /// The caller has written `bytes` more of what it was told of this stream. Acknowledged when it is worth a message: what is left at the
-    /// end is forgotten with the task.
+    /// Records that the caller has written `bytes` more of this stream. Returns an acknowledgement when one is due; the remainder
+    /// is dropped with the task.
     pub fn written(&mut self, index: u32, stream: u32, bytes: usize) -> Option<ToDaemon> {
         let task = self.tasks.get_mut(&index)?;
         let output = task.outputs.get_mut(&stream)?;
@@ -178,7 +178,8 @@ impl Session {
         })
     }
 
-    /// Nobody reads this stream any more: whoever writes to it is told so. `None` if the task is forgotten, or the stream at its end.
+    /// Closes a stream whose reader is gone, so that its writers get a broken pipe. `None` if the task is forgotten or the stream
+    /// has ended.
     pub fn refuse(&mut self, index: u32, stream: u32) -> Option<ToDaemon> {
         let task = self.tasks.get_mut(&index)?;
         let has_ended = std::mem::replace(&mut task.outputs.entry(stream).or_default().ended, true);
@@ -187,7 +188,7 @@ impl Session {
         (!has_ended).then(|| ask(index, Request::Acknowledge(all)))
     }
 
-    /// What has happened to tasks though `ssid` has said nothing.
+    /// Events that arose without a message from `ssid`.
     pub fn take_due(&mut self) -> Vec<TaskEvent> {
         std::mem::take(&mut self.due)
     }
@@ -207,7 +208,7 @@ impl Session {
         self.tasks.remove(&index).map(|_| ask(index, Request::Forget(())))
     }
 
-    /// What an `ssid` must be told on a new connection, after [`Session::hello`].
+    /// The messages that restore the session on a new connection, after `hello`.
     pub fn resume(&self) -> Vec<ToDaemon> {
         let mut messages = Vec::new();
         for (&index, task) in &self.tasks {
@@ -219,10 +220,10 @@ impl Session {
         messages
     }
 
-    /// One message of `ssid`: what to tell the caller.
+    /// Handles one message from `ssid`, and returns the events for the caller.
     ///
     /// # Errors
-    /// A text that says why the stream of messages cannot be right: connect again and resume.
+    /// A description of the protocol violation; reconnect and resume.
     pub fn receive(&mut self, message: ToClient) -> Result<Vec<TaskEvent>, String> {
         let index = message.index;
         // Of a forgotten task there may still be something on its way.
@@ -301,12 +302,12 @@ impl Task {
             (self.ended, self.ending) = (true, Some(change));
             return Vec::new();
         }
-        // A new connection tells the last change again. Who has been continued meanwhile must not take it for another stop.
+        // A new connection repeats the last change, which a caller continued meanwhile must not take for another stop.
         let is_news = self.change.replace(change.clone()) != Some(change.clone());
         if is_news { vec![News::Changed(change)] } else { Vec::new() }
     }
 
-    /// How it has ended, once all that it has written is here.
+    /// The exit event, once all of the task's output has arrived.
     fn take_ending(&mut self) -> Option<News> {
         let is_here = |mark: &Mark| match self.outputs.get(&mark.stream) {
             Some(output) => output.ended || output.received >= mark.offset,
@@ -358,7 +359,7 @@ impl Task {
             input.kept.advance((accepted - input.accepted) as usize);
             input.accepted = accepted;
         }
-        // Whoever stopped reading because nothing fitted waits for this, or until the first piece was read.
+        // The caller may be waiting for room in the window, or for the task to read the first chunk.
         let is_awaited = was_full || input.kept.is_empty();
         let room = is_awaited && !input.ended && input.kept.len() < before;
         Ok(if room { vec![News::InputRoom { stream: mark.stream }] } else { Vec::new() })

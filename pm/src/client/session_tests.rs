@@ -1,4 +1,4 @@
-//! The session as a pure core: no byte twice, none lost, no end told twice, whatever a daemon's restart sends again.
+//! The session never duplicates or loses a byte or an exit, whatever a restarted daemon resends.
 
 use super::*;
 use crate::wire::{TO_THE_END, WIDE_FROM};
@@ -117,7 +117,7 @@ fn an_end_is_told_once_and_a_forgotten_task_is_silent() {
     assert!(session.resume().is_empty());
 }
 
-/// Each new connection begins with the last one.
+/// Each new connection repeats the last change.
 #[test]
 fn a_stop_is_told_once() {
     let mut session = running();
@@ -130,7 +130,7 @@ fn a_stop_is_told_once() {
     }
 }
 
-/// The news of its end and its output come by different ways.
+/// The exit and the output travel on different channels.
 #[test]
 fn an_end_that_overtakes_the_output_waits_for_it() {
     let written = vec![Mark { stream: 1, offset: 5 }, Mark { stream: 2, offset: TO_THE_END }];

@@ -1,8 +1,8 @@
-//! Who stays connected while a client is suspended.
+//! Keeps a suspended client's session alive.
 //!
-//! A stopped process cannot tell the next `ssid` that it is still there, and its tasks would be killed after the grace time. So it leaves a copy of
-//! itself behind, which takes nothing from the connection and makes another one if it must. The client ends the copy when it goes on, and finds
-//! its own connection broken or as it was; the kernel ends it when the client is killed.
+//! A stopped process cannot reconnect to a restarted `ssid`, so its tasks would be killed after the grace period. It therefore
+//! forks a copy, which reads nothing from the connection and reconnects if needed. On continuing, the client kills the copy and
+//! finds its own connection broken or unchanged. If the client is killed, the kernel kills the copy.
 
 use super::Tasks;
 use crate::sys::clone::fork_whole;
@@ -15,7 +15,7 @@ pub(super) fn suspend(tasks: &mut Tasks) {
     let client = rustix::process::getpid();
     let copy = match fork_whole() {
         Ok(None) => {
-            // What the shell sends to its job is for the client. If that is gone already there is nobody to stand in for.
+            // Leave the job, whose signals are for the client. If the client is already gone, just exit.
             let _ = setpgid(None, None);
             if set_parent_process_death_signal(Some(Signal::KILL)).is_ok() && getppid() == Some(client) {
                 let _ = tasks.stay_connected();

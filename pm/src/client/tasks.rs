@@ -1,4 +1,4 @@
-//! The shell around [`Session`]: its connection, poll(2), and connecting again.
+//! Drives a `Session`: its connection, poll(2), and reconnection.
 
 use super::connection::{Connection, Received, Refused};
 use super::{Error, Session, TaskEvent, Watch};
@@ -68,7 +68,7 @@ impl Tasks {
         Ok(tasks)
     }
 
-    /// The connection and the session of the program that was this process before, which has begun one task on `node`.
+    /// Adopts the connection and session inherited over exec, with one task started on `node`.
     pub fn taken_over(socket: &Path, connection: OwnedFd, session: u64, node: NodeId) -> Tasks {
         let (connection, since) = (Connection::taken_over(connection), Instant::now());
         let link = Link::Up { connection, since, grace_end: since + grace() };
@@ -76,7 +76,7 @@ impl Tasks {
         Tasks { path: socket.to_owned(), session, link, held: Vec::new() }
     }
 
-    /// The task that was begun by the program before, if that is so.
+    /// The inherited task, if any.
     pub(super) fn begun(&self) -> Option<u32> {
         self.session.tasks().next()
     }
@@ -89,11 +89,11 @@ impl Tasks {
         }
     }
 
-    /// Waits for what is said first of the only task, and leaves it where it is: for the program that this process becomes. What the task was made from is
-    /// dropped: after vfork(2) the memory is the parent's.
+    /// Waits for the only task's first event without consuming it, for the program that this process executes next. Frees the
+    /// specification, because after vfork(2) the memory is the parent's.
     ///
     /// # Errors
-    /// As [`Tasks::wait`].
+    /// As `wait`.
     pub(super) fn first_word(&mut self) -> Result<Event, Error> {
         loop {
             self.send_queued();
@@ -147,14 +147,14 @@ impl Tasks {
         messages.iter().for_each(|message| self.send(message));
     }
 
-    /// `bytes` more of the output told of are written where they belong.
+    /// Acknowledges that `bytes` more of this stream's output are written.
     pub fn written(&mut self, index: u32, stream: u32, bytes: usize) {
         if let Some(message) = self.session.written(index, stream, bytes) {
             self.send(&message);
         }
     }
 
-    /// Nobody reads this stream any more: whoever writes to it has the end of a pipe that nobody reads.
+    /// Closes a stream whose reader is gone, so that its writers get a broken pipe.
     pub fn refuse(&mut self, index: u32, stream: u32) {
         if let Some(message) = self.session.refuse(index, stream) {
             self.send(&message);
@@ -167,13 +167,13 @@ impl Tasks {
         self.send_or_hold(message);
     }
 
-    /// Tells the task its terminal's size.
+    /// Sends the task its terminal's size.
     pub fn resize(&mut self, index: u32, size: WindowSize) {
         let message = self.session.resize(index, size);
         self.send_or_hold(message);
     }
 
-    /// The task's end is dealt with, or nobody wants it any more: then it is killed.
+    /// Drops the task, killing it if it still runs.
     pub fn forget(&mut self, index: u32) {
         if let Some(message) = self.session.forget(index) {
             self.send(&message);
@@ -207,7 +207,7 @@ impl Tasks {
         }
     }
 
-    /// Keeps the session, and takes nothing that is said in it: that is for the process whose copy we are. Gives back why it no longer can.
+    /// Keeps the session connected without reading, on behalf of the suspended parent. Returns only when that fails.
     pub(super) fn stay_connected(&mut self) -> Error {
         if let Link::Up { connection, .. } = &mut self.link {
             connection.leave_outgoing();
@@ -253,13 +253,13 @@ impl Tasks {
     }
 
     fn send(&mut self, message: &ToDaemon) {
-        // While the link is down nothing need be queued: the session says it all again.
+        // Nothing is queued while the link is down: the session resends it all.
         if let Link::Up { connection, .. } = &mut self.link {
             connection.send(message);
         }
     }
 
-    /// What is sent once only must not go into a connection that has ended, of which not all was read yet.
+    /// Sends a message that is never retransmitted, first checking for a hang-up hidden behind unread data.
     fn send_or_hold(&mut self, message: Option<ToDaemon>) {
         if let Link::Up { connection, .. } = &self.link
             && connection.is_hung_up()
@@ -374,7 +374,7 @@ impl Tasks {
                 let resume = if again { self.session.resume() } else { Vec::new() };
                 resume.iter().chain(&self.held).for_each(|message| connection.send(message));
                 self.held.clear();
-                // Whoever waits finds out if it is broken.
+                // The next wait detects a broken connection.
                 let _ = connection.flush();
                 self.link = Link::Up { connection, since: now, grace_end: *grace_end };
                 Ok(())

@@ -1,4 +1,4 @@
-//! What a core is told, and what it wants done.
+//! The inputs and outputs of the process-control state machine.
 
 use super::lane::{Ticket, Track};
 use crate::wire::Credentials;
@@ -11,40 +11,40 @@ use membership::View;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What a core is told about itself.
+/// The configuration of a `Core`.
 #[derive(Clone, Copy, Debug)]
 pub struct CoreConfig {
     /// The node.
     pub node: NodeId,
     /// How pids are cut into home regions.
     pub regions: PidRegions,
-    /// Larger in each life of this daemon: nanoseconds since the epoch at its start.
+    /// The daemon's incarnation: its start time in nanoseconds since the epoch.
     pub life: u64,
 }
 
-/// One connection of a client, numbered by the shell; never used again.
+/// Identifies a client connection. Assigned by the runtime, and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
-/// What happens to a core.
+/// An input to `Core`.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A view was agreed.
+    /// A new membership view was committed.
     View(Arc<View>),
-    /// A client connected and said hello.
+    /// A client connected and sent `Hello`.
     ClientOpened {
         /// The connection.
         client: ClientId,
         /// Its first message.
         hello: Hello,
-        /// Who it is, by the kernel.
+        /// Its peer credentials.
         credentials: Credentials,
         /// Its pid in the view; 0 if it lives outside of it.
         pid: u32,
         /// It may start nothing on other nodes.
         confined: bool,
     },
-    /// Everything that one read of the client's socket brought.
+    /// The messages from one read of a client's socket.
     ClientSaid {
         /// The connection.
         client: ClientId,
@@ -60,56 +60,56 @@ pub enum Event {
     },
     /// The connection is gone.
     ClientClosed(ClientId),
-    /// A kin shadow is made here, or gone: a process with this pid is not the process of that number.
+    /// A placeholder or pidfd proxy was created or removed. While it exists, the local process with this pid is not the real one.
     Kin {
         /// Its pid.
         pid: u32,
-        /// It is made.
+        /// True if it was created.
         here: bool,
     },
-    /// The numbers of other nodes that process groups and sessions have here.
+    /// The remote ids that local process groups and sessions use.
     Groups(BTreeSet<u32>),
     /// What [`Effect::Reserve`] named is reserved.
     Reserved,
-    /// A node that hands a task on asks where it runs, for all this home knows; exactly one [`Effect::Answer`] follows.
+    /// A migration's source asks the home for the task's current runner; exactly one `Effect::Answer` follows.
     FindRunner(crate::wire::TaskId),
-    /// `ssi-init` reported.
+    /// A message from `ssi-init`.
     Init(FromInit),
-    /// Another node's numbered request; exactly one [`Effect::Answer`] follows.
+    /// Another node's ordered request; exactly one `Effect::Answer` follows.
     Peer {
-        /// Who asks.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The request.
         request: Request,
     },
-    /// A peer answered a numbered request.
+    /// A peer replied to an ordered request.
     Answered {
-        /// Who.
+        /// The peer.
         from: NodeId,
-        /// In which lane.
+        /// The channel.
         track: Track,
-        /// Which attempt.
+        /// The attempt.
         ticket: Ticket,
-        /// 0 or why not.
+        /// 0 or an errno.
         errno: u32,
     },
-    /// A numbered request got no answer.
+    /// An ordered request got no reply.
     CallFailed {
-        /// From whom.
+        /// The peer.
         from: NodeId,
-        /// In which lane.
+        /// The channel.
         track: Track,
-        /// Which attempt.
+        /// The attempt.
         ticket: Ticket,
     },
     /// The time that [`Core::deadline`] named has come.
     Tick,
 }
 
-/// What the shell does for a core, in the order given.
+/// An action that the runtime executes for `Core`, in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Send this to a client; tell [`Event::ClientWritten`] with its encoded length when it went out.
+    /// Send this to a client, and raise `Event::ClientWritten` with its encoded length once it is written.
     Client {
         /// The connection.
         client: ClientId,
@@ -125,11 +125,11 @@ pub enum Effect {
     },
     /// Send this to `ssi-init`.
     Init(ToInit),
-    /// Send this to a peer, in the order of its track; tell the outcome.
+    /// Send this to a peer, in order on its channel, and report the outcome.
     Call {
-        /// To whom.
+        /// The peer.
         to: NodeId,
-        /// The lane.
+        /// The channel.
         track: Track,
         /// To be returned with the outcome.
         ticket: Ticket,
@@ -138,11 +138,10 @@ pub enum Effect {
     },
     /// A command of this node's clients has ended, with all its tasks.
     Finished(Finished),
-    /// Answer the request that is being handled.
+    /// Reply to the request being handled.
     Answer(Answer),
-    /// See to it that the kernel of this node gives none of these numbers out: they run elsewhere. Then tell [`Event::Reserved`].
+    /// Keep the local kernel from allocating these pids, which run elsewhere; then raise `Event::Reserved`.
     Reserve(Vec<u32>),
-    /// These numbers are process groups or sessions elsewhere: the kernel of this node is to give none of them out, and may give out all that
-    /// were named before.
+    /// Reserve these ids, which remote process groups or sessions use, replacing the previous set.
     Keep(Vec<u32>),
 }

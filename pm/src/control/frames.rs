@@ -1,4 +1,4 @@
-//! What is on its way to the processes of this node, clients and `ssi-init`: what comes of one occasion is one write for each, so that it is woken once.
+//! Batches frames for clients and `ssi-init`, so that one event costs each of them one write and one wake-up.
 
 use super::ClientId;
 use super::shell::Shared;
@@ -26,7 +26,7 @@ impl Frames {
 impl Shared {
     /// Sends all that was collected.
     pub(super) fn send_frames(&self) {
-        // Held until all is sent: what is collected meanwhile comes behind it.
+        // Hold the lock while sending, so that later frames cannot overtake these.
         let mut frames = self.frames.lock();
         let Frames { clients, init } = std::mem::take(&mut *frames);
         for (client, frames) in clients {

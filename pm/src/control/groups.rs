@@ -1,14 +1,14 @@
-//! What a process does to a whole process group, or to everybody: kill(-G), kill(0), kill(-1), and the priorities of a group or of a user.
+//! Calls on a process group or on all processes: kill(-G), kill(0), kill(-1), and the priorities of a group or user.
 //!
 //! ```text
-//!  where are its members?   node of the number --shadows of the group--> the nodes where these run --...
-//!  then all at once         each of these nodes: its ssi-init signals the members there, but no shadow
+//!  find the members   the group id's origin --shadows in the group--> their runners --...
+//!  then in parallel   each of these nodes: its ssi-init signals its members, but no shadow
 //! ```
 //!
-//! Nobody keeps a table of it: a member elsewhere has a shadow here, and the kernel says in which group that is. Only what a
-//! task left behind when it ended has none; so when nobody is found, every node is asked.
+//! No table lists a group's nodes: a remote member has a shadow, whose group the kernel knows. Only the descendants of an exited
+//! task have none, so if no member is found, every node is queried.
 //!
-//! Invariant: a process is in one group of one node, and of each node each group is asked once: each member gets a signal once.
+//! Invariant: a process is in one group on one node, and each such pair is signalled once, so each member gets a signal once.
 
 use super::calls::raw;
 use super::errand::{Errand, Patience, UNKNOWN};
@@ -23,14 +23,14 @@ use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Every process of a node, where a group is expected.
+/// The pseudo group id for all processes of a node.
 const EVERYBODY: u32 = 1;
 
-/// A group of a node.
+/// A process group on one node.
 type Place = (NodeId, u32);
 
 impl Shared {
-    /// True if the kernel of this node alone can answer a kill(2) of this group (negative) or of everybody (-1).
+    /// True if the local kernel alone can handle a kill(2) of this group (negative) or of all processes (-1).
     pub(crate) fn is_here_alone(&self, target: i32) -> bool {
         let (routes, group) = (self.routes(), target.unsigned_abs());
         if group == EVERYBODY {
@@ -45,7 +45,7 @@ impl Shared {
         ours && self.is_led(group) && !routes.seized.keys().any(is_member)
     }
 
-    /// True if the leader of a group is a living process here: one that has ended leaves open where there are other members.
+    /// True if the group's leader is a live local process. Without one, members may be on any node.
     fn is_led(&self, group: u32) -> bool {
         let leader = self.view().and_then(|procfs| procfs.stat(group));
         leader.is_some_and(|leader| leader.group == group && !leader.ended)
@@ -57,7 +57,7 @@ impl Shared {
         self.routes().seized.keys().any(|pid| procfs.stat(*pid).is_some_and(|stat| stat.group == group))
     }
 
-    /// kill(2) of a group or of everybody.
+    /// kill(2) of a group or of all processes.
     pub(super) async fn kill_many(&self, signal: Signal) -> u32 {
         if !self.has_view().await {
             return raw(UNKNOWN);
@@ -65,7 +65,7 @@ impl Shared {
         let (group, everybody) = (signal.target.unsigned_abs(), self.everywhere(EVERYBODY));
         if group == EVERYBODY {
             let errno = self.signal_places(&signal, everybody).await;
-            // The kernel's own answer: that nobody may be signalled is no failure here.
+            // As in the kernel, kill(-1) does not fail with EPERM.
             return if errno == raw(Errno::PERM) { 0 } else { errno };
         }
         let places = match self.spread(group).await {
@@ -85,7 +85,7 @@ impl Shared {
         }
     }
 
-    /// getpriority(2) and its kin, of a group or of a user.
+    /// getpriority(2) and related calls on a group or a user.
     pub(super) async fn act_many(&self, call: Call) -> Called {
         let kind = call.kind();
         if !self.has_view().await {
@@ -107,7 +107,7 @@ impl Shared {
         combine(kind, join_all(answers).await)
     }
 
-    /// Waits for the first view: without one there seem to be no members elsewhere. False if none came in time.
+    /// Waits for the first membership view, without which remote members would be missed. False on timeout.
     async fn has_view(&self) -> bool {
         let mut patience = Patience::begin();
         while self.routes().nodes().epoch() == 0 {
@@ -122,7 +122,8 @@ impl Shared {
         self.routes().nodes().alive().map(|node| (node, group)).collect()
     }
 
-    /// [`UNKNOWN`] if a node has not answered; 0 if anybody got it, else why somebody did not, else ESRCH.
+    /// Signals the given groups. Returns `UNKNOWN` if a node did not reply, 0 if any process got the signal, else the first
+    /// refusal, else ESRCH.
     async fn signal_places(&self, signal: &Signal, places: BTreeSet<Place>) -> u32 {
         let answers = places.into_iter().map(|(node, group)| {
             let call = signal.call.map(|call| CallId { part: group, ..call });
@@ -137,7 +138,7 @@ impl Shared {
         if errnos.contains(&0) { 0 } else { refused.unwrap_or(raw(Errno::SRCH)) }
     }
 
-    /// An errand to a group of exactly this node.
+    /// Forwards a call on one node's part of a group.
     async fn carry_to_many(&self, node: NodeId, errand: Errand) -> Called {
         if node == self.node {
             self.ask_init(errand.for_init()).await
@@ -149,10 +150,10 @@ impl Shared {
         }
     }
 
-    /// Where the group has members, and which groups of these nodes they are in.
+    /// The nodes with members of the group, each with the local groups that they are in.
     ///
     /// # Errors
-    /// [`UNKNOWN`]: a living node has not said who of it is there.
+    /// `UNKNOWN`: a live node did not reply.
     async fn spread(&self, group: u32) -> Result<BTreeSet<Place>, Errno> {
         let routes = self.routes();
         let origin = routes.origin(group);
@@ -168,7 +169,7 @@ impl Shared {
                 let members = members?;
                 places.extend(members.groups.into_iter().map(|group| (node, group)));
                 for member in members.elsewhere {
-                    // Each is asked for once, so it ends.
+                    // Each member is queried once, so the search terminates.
                     let node = NodeId(member.node);
                     if routes.nodes().is_alive(node) && known.insert((node, member.pid)) {
                         open.entry(node).or_default().push(member.pid);
@@ -189,7 +190,7 @@ impl Shared {
         }
     }
 
-    /// The group in which the shadow of a task is that leads one of its own elsewhere, but was put there (`Started::alone`).
+    /// The group of the shadow of a task that was put in its own group on its runner (`StartedTask::alone`).
     pub(super) async fn group_at_home(&self, pid: u32) -> Option<u32> {
         let group = self.view()?.stat(pid)?.group;
         let node = self.routes().place(pid).filter(|_| group != pid)?;
@@ -201,7 +202,7 @@ impl Shared {
     pub(super) fn members_here(&self, group: &Group) -> Members {
         let (routes, procfs) = (self.routes(), self.view());
         let group_of = |pid: &u32| procfs.as_ref()?.stat(*pid).map(|stat| stat.group);
-        // A task that a relative has started, and that is in no group of a relative, has left its group itself.
+        // A placeholder's child that is in no placeholder's group has changed its group itself.
         let group_of_task = |pid: &u32| {
             let stat = procfs.as_ref()?.stat(*pid)?;
             let is_alone = routes.alone.contains(pid) && stat.group == *pid;
@@ -213,20 +214,20 @@ impl Shared {
         let counts =
             |pid: &u32| *pid == group.number || group_of(pid).is_some_and(|group| groups.contains(&group));
         let away = routes.seized.iter().filter(|(pid, node)| **node != self.node && counts(pid));
-        // Those that a leader of this node has left behind there have no shadow.
+        // The remote descendants of an exited local leader have no shadow.
         let left =
             routes.books.group_places(group.number).map(|node| Member { node: node.0, pid: group.number });
         let elsewhere = away.map(|(pid, node)| Member { node: node.0, pid: *pid }).chain(left).collect();
         Members { groups: groups.into_iter().collect(), elsewhere }
     }
 
-    /// The processes of this node's view.
+    /// The node view's procfs.
     pub(crate) fn view(&self) -> Option<Procfs> {
         self.procfs.clone().map(Procfs::new)
     }
 }
 
-/// What the call gives for a group when its parts gave this.
+/// Combines the nodes' results into the result for the whole group.
 fn combine(kind: CallKind, parts: Vec<Called>) -> Called {
     let nobody = raw(Errno::SRCH);
     if let Some(silent) = parts.iter().find(|called| called.errno == raw(UNKNOWN)) {
@@ -236,7 +237,7 @@ fn combine(kind: CallKind, parts: Vec<Called>) -> Called {
     let best = match kind {
         CallKind::Getpriority => values.max(),
         CallKind::IoprioGet => values.min(),
-        // To set something is a failure if it fails for anybody.
+        // A setter fails if it fails for any process.
         _ => match parts.iter().find(|called| ![0, nobody].contains(&called.errno)) {
             Some(failed) => return failed.clone(),
             None => values.max(),

@@ -1,4 +1,4 @@
-//! The home part, towards its clients: sessions, and what clients ask for their tasks.
+//! The home's client side: sessions, and clients' requests about their tasks.
 
 use super::limits::{CLIENT_QUEUE_BYTES_MAX, SPAWN_BYTES_MAX, SPAWN_LONGEST};
 use super::session::{Session, SessionId, Task};
@@ -64,7 +64,7 @@ impl Core {
         }
     }
 
-    /// Carries out a batch. Spawns that follow each other travel together, one message a node.
+    /// Handles a batch. Consecutive spawns are sent as one message per node.
     pub(super) fn take_batch(&mut self, client: ClientId, batch: Vec<ToDaemon>) {
         let mut spawns = Spawns::new();
         for ToDaemon { index, request } in batch {
@@ -96,7 +96,7 @@ impl Core {
         let id = self.task_id(session, index);
         let node = NodeId(spawn.node);
         if self.task(id).is_some() {
-            // Sent again by a client that connected again: it wants to know what became of it.
+            // A reconnected client repeated the spawn: report the task's state.
             return self.resume(id, Resume { node: node.0, ..Resume::default() });
         }
         match self.check_spawn(session, node, spawn.spec) {
@@ -109,7 +109,7 @@ impl Core {
                 let until = self.now + SPAWN_LONGEST;
                 let bearer = spec.keep_pid;
                 if node == self.config.node {
-                    // The number is taken here, by the shadow itself: the task gets one of its own.
+                    // The shadow holds the pid on this node, so the task gets a new one.
                     (spec.keep_pid, spec.family) = (0, None);
                 }
                 self.add_task(id, Task::spawning(node, spec.clone(), until));
@@ -119,7 +119,7 @@ impl Core {
                 }
                 let one = SpawnOne { task: Some(id), spec: Some(spec) };
                 if self.sessions.get(&session).is_some_and(|session| session.again) {
-                    // It may run already and have said something that nobody was there to hear.
+                    // The task may already run, and its earlier output may have been lost.
                     self.post(node, Body::Spawn(SpawnMany { tasks: vec![one] }));
                     self.order(id, Order::Resume(Resume { node: node.0, ..Resume::default() }));
                 } else {
@@ -204,7 +204,7 @@ impl Core {
     pub(super) fn offer_input(&mut self, id: TaskId, piece: Piece) -> Result<(), InputError> {
         let Some(task) = self.task(id) else { return Ok(()) };
         let new = task.input.entry(piece.stream).or_default().offer(piece)?;
-        // Before its node has answered the task may not exist there; news of its start sends it.
+        // The task may not exist on its runner yet; the input is sent once it has started.
         if let Some(new) = new.filter(|_| task.started.is_some()) {
             self.order(id, Order::Input(new));
         }
@@ -233,7 +233,7 @@ impl Core {
         self.order(id, Order::Signal(signal));
     }
 
-    /// The client is connected again and says where it left off.
+    /// Resumes a task at the offsets that its reconnected client reports.
     fn resume(&mut self, id: TaskId, resume: Resume) {
         self.unclaimed.remove(&id);
         // The client does not follow migrations; `ssi-init` does.
@@ -256,14 +256,14 @@ impl Core {
         task.lagging = false;
         let received = task.take_marks(&resume.received);
         self.tell_state(id);
-        // What it has it need not be kept for, and its acknowledgement may have died with a daemon on the way.
+        // Acknowledge again: the earlier acknowledgement may have been lost with a daemon.
         for mark in received.iter().filter(|mark| mark.offset > 0) {
             self.order(id, Order::Acknowledge(mark.clone()));
         }
         self.order(id, Order::Resume(Resume { received, ..resume }));
     }
 
-    /// The client has all it wants of the task.
+    /// Handles the client's `Forget`.
     fn forget(&mut self, id: TaskId) {
         self.remove_task(id, Parting::default());
         let session = self.sessions.get(&id.into());
@@ -289,14 +289,14 @@ impl Core {
         }
     }
 
-    /// Sends an order to where the task runs, unless there is nothing there any more.
+    /// Sends a command to the task's runner, unless the task has failed or is lost.
     pub(super) fn order(&mut self, id: TaskId, order: Order) {
         let Some(task) = self.task(id).filter(|task| task.over.is_none()) else { return };
         let node = task.node;
         self.post(node, Body::Command(Command { task: Some(id), order: Some(order) }));
     }
 
-    /// Tells the client if it is connected.
+    /// Sends an event to the client, if it is connected.
     pub(super) fn tell(&mut self, id: TaskId, event: Told) {
         let Some(session) = self.sessions.get_mut(&id.into()) else { return };
         let Some(client) = session.client else { return };
@@ -305,7 +305,7 @@ impl Core {
         self.effects.push(Effect::Client { client, message });
     }
 
-    /// Tells the client all that is known of the task, except output.
+    /// Sends the client the task's whole state, except output.
     fn tell_state(&mut self, id: TaskId) {
         let Some(task) = self.task(id) else { return };
         let marks = task.input.iter().filter(|(stream, input)| **stream != SIGNALS && input.mark() > 0);
@@ -320,8 +320,8 @@ impl Core {
         self.conclude(id);
     }
 
-    /// Tells a connected client that nothing more will come from the task; with that both sides forget it. Should the
-    /// message be lost with the connection, the client's next question about the task ends the same way.
+    /// Sends a connected client the task's `Failed` or `Lost`, after which both sides forget it. If the message is lost, the
+    /// client's next request about the task fails the same way.
     pub(super) fn conclude(&mut self, id: TaskId) {
         let Some(session) = self.sessions.get_mut(&id.into()).filter(|session| session.client.is_some())
         else {

@@ -1,22 +1,22 @@
-//! Numbered requests between two `ssid`s: each is carried out once and in order, whatever the link does.
+//! Ordered channels between two `ssid`s: each request is executed once and in order, whatever the link does.
 //!
-//! A sender has one [`Lane`] for each peer and [`Track`]; the receiver has an [`Inlet`] for it. The receiver carries out
-//! only the request that comes next, so an answer of 0 to number n says that 1..=n were carried out.
+//! The sender has an `OrderedChannel` for each peer and `TrafficClass`, and the receiver a `ChannelReceiver`. The receiver
+//! executes only the next request in sequence, so a reply of 0 to number n acknowledges 1..=n.
 //!
 //! ```text
-//!  sender:    sent ... | under way (at most LANE_WINDOW) | waiting ...
-//!             ^ answered 0: dropped, with all before it
-//!  receiver:  number == next: carry out, next += 1, answer 0     number < next: answer 0 (a repetition)
-//!             number >  next: EAGAIN, a gap: the sender goes back and sends all unanswered ones again
-//!             lane unknown and number != 1: ESTALE, "I was restarted": the sender counts anew in a larger lane; also if a gap is before
-//!             the first number that was not answered: then a late copy of number 1 came before it
-//!             request unknown: EINVAL, whatever its number: the sender leaves it out and counts anew
+//!  sender:    sent ... | in flight (at most CHANNEL_WINDOW) | waiting ...
+//!             ^ reply 0: dropped, with all before it
+//!  receiver:  number == next: execute, next += 1, reply 0     number < next: reply 0 (a duplicate)
+//!             number >  next: EAGAIN, a gap: the sender resends all unacknowledged requests
+//!             channel unknown and number != 1: ESTALE, the receiver restarted: the sender renumbers under a larger channel id.
+//!               It also does so for a gap before its first unacknowledged number, which a late copy of number 1 causes
+//!             request unknown: EINVAL, whatever its number: the sender skips it and renumbers
 //! ```
 //!
-//! The last is a receiver of an earlier version, while a cluster is upgraded node by node.
+//! The last case is an older receiver during a rolling upgrade.
 //!
-//! Invariant: while both daemons live no request is lost, doubled or overtaken by another of its track. A restart of the
-//! receiver may repeat those that were under way; a restart of the sender forgets them: `control` tells both state again.
+//! Invariant: while both daemons live, no request is lost, duplicated or reordered within its class. A receiver's restart may
+//! repeat those in flight; a sender's restart forgets them. In both cases `control` resends its state.
 
 use super::limits::{LANE_WINDOW, RETRY_LONGEST, RETRY_SHORTEST};
 use crate::wire::SIGNALS;
@@ -26,7 +26,7 @@ use rustix::io::Errno;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Which of the two lanes to a node: a signal never waits behind output.
+/// Selects one of the two channels to a node, so that a signal never waits behind output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Track {
     /// Spawns, signals, states.
@@ -36,7 +36,7 @@ pub enum Track {
 }
 
 impl Track {
-    /// The lane that `body` travels in: pieces of streams and their acknowledgements do not hold up the rest.
+    /// The class of `body`. Stream data and acknowledgements are kept apart from the rest.
     pub fn of(body: &Body) -> Track {
         match body {
             Body::Command(Command { order: Some(Order::Input(piece)), .. }) if piece.stream == SIGNALS => {
@@ -51,14 +51,14 @@ impl Track {
     }
 }
 
-/// One attempt to send one numbered request.
+/// One attempt to send an ordered request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket {
-    /// The lane it was sent in.
+    /// The channel id.
     pub lane: u64,
-    /// Its number there.
+    /// The sequence number.
     pub sequence: u64,
-    /// Which time round; a failure of an earlier one says nothing.
+    /// The retransmission round; failures of earlier rounds are ignored.
     pub attempt: u32,
 }
 
@@ -77,16 +77,16 @@ pub struct Lane {
     bytes: usize,
     under_way: usize,
     attempt: u32,
-    /// The number that this attempt began with: all before it were answered.
+    /// The first sequence number of this round; all before it are acknowledged.
     begun_at: u64,
     retry_at: Option<Time>,
     backoff: Duration,
-    /// The receiver did not know something that was sent.
+    /// The receiver has rejected a request as unknown.
     is_ahead: bool,
 }
 
 impl Lane {
-    /// An empty lane called `id`, which must be larger than any that this node used towards this peer.
+    /// An empty channel. `id` must be larger than any that this node has used with this peer.
     pub fn new(id: u64) -> Lane {
         Lane {
             id,
@@ -102,19 +102,19 @@ impl Lane {
         }
     }
 
-    /// Adds a request behind all others.
+    /// Appends a request.
     pub fn push(&mut self, body: Body) {
         let bytes = body.encoded_len();
         self.bytes += bytes;
         self.queue.push_back(Waiting { body, bytes });
     }
 
-    /// Bytes that were not answered yet.
+    /// The size of the unacknowledged requests in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// When to look again, if a failed attempt waits for its repetition.
+    /// The time of the next retry, if one is pending.
     pub fn retry_at(&self) -> Option<Time> {
         self.retry_at
     }
@@ -125,7 +125,7 @@ impl Lane {
             return None;
         }
         self.retry_at = None;
-        // The first goes alone: a second that overtook it would look like one to a restarted receiver.
+        // The first request goes alone: a second that overtook it would look as if the receiver had restarted.
         let window = if self.first == 1 { 1 } else { LANE_WINDOW };
         if self.under_way >= window {
             return None;
@@ -136,7 +136,7 @@ impl Lane {
         Some((Ticket { lane: self.id, sequence, attempt: self.attempt }, waiting.body.clone()))
     }
 
-    /// The peer answered `errno` to `ticket`. True if it does not know what was asked, the first time that this happens.
+    /// Handles the peer's reply. True the first time that the peer rejects a request as unknown.
     pub fn answered(&mut self, now: Time, ticket: Ticket, errno: u32) -> bool {
         const STALE: u32 = Errno::STALE.raw_os_error() as u32;
         const INVAL: u32 = Errno::INVAL.raw_os_error() as u32;
@@ -147,12 +147,12 @@ impl Lane {
         match errno {
             0 => self.drop_through(ticket.sequence),
             STALE => self.restart(),
-            // Or it does not know this node yet, or no more: there is no hurry.
+            // The peer may also not consider this node alive, so back off.
             AGAIN if self.begins_with(ticket) => {
                 self.restart();
                 self.pause(now);
             }
-            // All before it are answered, so none is sent twice.
+            // All earlier requests are acknowledged, so renumbering repeats none.
             INVAL if ticket.sequence == self.first => {
                 self.drop_through(ticket.sequence);
                 self.restart();
@@ -163,7 +163,7 @@ impl Lane {
         false
     }
 
-    /// Nothing is known of what became of `ticket`: all that is unanswered is sent again after a short wait.
+    /// Handles an attempt with unknown outcome: all unacknowledged requests are resent after a backoff.
     pub fn failed(&mut self, now: Time, ticket: Ticket) {
         let current = (self.id, self.attempt) == (ticket.lane, ticket.attempt);
         if !current || ticket.sequence < self.first {
@@ -180,7 +180,7 @@ impl Lane {
         self.backoff = (self.backoff * 2).min(RETRY_LONGEST);
     }
 
-    /// The receiver has forgotten this lane: counts anew, with all that is unanswered.
+    /// Renumbers the unacknowledged requests under a new id, because the receiver has lost the channel.
     pub fn restart(&mut self) {
         self.id += 1;
         self.first = 1;
@@ -190,7 +190,7 @@ impl Lane {
         self.retry_at = None;
     }
 
-    /// True if nothing of this attempt was sent before `ticket`, so that none can have overtaken another.
+    /// True if `ticket` is the first of this round, so that no reordering is possible.
     fn begins_with(&self, ticket: Ticket) -> bool {
         ticket.attempt == self.attempt && ticket.sequence == self.first && self.first == self.begun_at
     }
@@ -206,12 +206,12 @@ impl Lane {
     }
 }
 
-/// What to do with a numbered request that arrived.
+/// The receiver's decision about an ordered request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Carry it out and answer 0.
+    /// Execute it and reply 0.
     Next,
-    /// Answer this; do nothing.
+    /// Reply with this errno without executing it.
     Answer(u32),
 }
 
@@ -223,7 +223,7 @@ pub struct Inlet {
 }
 
 impl Inlet {
-    /// Judges number `sequence` of `lane`.
+    /// Checks a request's channel id and sequence number.
     pub fn admit(&mut self, lane: u64, sequence: u64) -> Admission {
         if lane > self.lane && sequence == 1 {
             *self = Inlet { lane, next: 1 };

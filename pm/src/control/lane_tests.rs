@@ -1,4 +1,4 @@
-//! Lanes over links that lose, delay, double and reorder, between daemons that are restarted.
+//! Ordered channels over links that lose, delay, duplicate and reorder, between daemons that restart.
 
 use super::*;
 use base::Prng;
@@ -10,7 +10,8 @@ fn number(body: &Body) -> u32 {
     }
 }
 
-/// Sends 200 numbers over so many ways, each of which loses, delays and reorders requests and answers, to a receiver that knows some of them.
+/// Sends 200 numbers over `ways` paths, each of which loses, delays and reorders requests and replies, to a receiver that
+/// supports only some.
 fn deliver(seed: u64, ways: usize, knows: impl Fn(u32) -> bool) -> Vec<u32> {
     let mut prng = Prng::new(seed);
     let (mut lane, mut inlet) = (Lane::new(7), Inlet::default());
@@ -43,7 +44,7 @@ fn deliver(seed: u64, ways: usize, knows: impl Fn(u32) -> bool) -> Vec<u32> {
     received
 }
 
-/// The receiver's answer; what it carries out is `received`.
+/// The receiver's reply; executed requests are added to `received`.
 fn admit(inlet: &mut Inlet, ticket: Ticket, body: &Body, received: &mut Vec<u32>) -> u32 {
     match inlet.admit(ticket.lane, ticket.sequence) {
         Admission::Next => {
@@ -54,7 +55,7 @@ fn admit(inlet: &mut Inlet, ticket: Ticket, body: &Body, received: &mut Vec<u32>
     }
 }
 
-/// What a receiver carries out of all that waits, over a good link.
+/// The queued requests that a receiver executes over a reliable link.
 fn rest(lane: &mut Lane, inlet: &mut Inlet, now: Time) -> Vec<u32> {
     let mut received = Vec::new();
     while let Some((ticket, body)) = lane.poll(now) {
@@ -117,7 +118,7 @@ fn a_late_copy_of_the_first_request_misleads_a_receiver_that_was_restarted_only_
     let (third, _) = lane.poll(Time(0)).unwrap();
     let Admission::Answer(errno) = new.admit(third.lane, third.sequence) else { panic!("there is a gap") };
     lane.answered(Time(0), third, errno);
-    // That one might have been overtaken; the first of an attempt was not.
+    // That request might have been overtaken; the first of a round cannot be.
     let later = Time(0) + RETRY_LONGEST;
     let (again, _) = lane.poll(later).unwrap();
     assert_eq!((again.lane, again.sequence), (third.lane, third.sequence));

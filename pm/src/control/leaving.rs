@@ -1,4 +1,4 @@
-//! Clients that are turned away, and those that leave.
+//! Rejecting clients, and ending the sessions of those that disconnect.
 
 use super::home::{GRACE, failed};
 use super::limits::{SESSIONS_MAX, SESSIONS_OF_ROOT};
@@ -10,13 +10,13 @@ use crate::wire::kin::Parting;
 use rustix::io::Errno;
 
 impl Core {
-    /// True if one more session may begin. The last places are root's: nobody can keep him out.
+    /// True if another session may begin. The last slots are reserved, so that root cannot be locked out.
     pub(super) fn has_room_for(&self, who: &Credentials) -> bool {
         let most = if who.uid == 0 { SESSIONS_MAX } else { SESSIONS_MAX - SESSIONS_OF_ROOT };
         self.sessions.len() < most
     }
 
-    /// Its first task fails, which it says to its user.
+    /// Rejects a client by failing its first task, which it reports to its user.
     pub(super) fn turn_away(&mut self, client: ClientId) {
         let what = format!("start another command on this node: {} are already running", self.sessions.len());
         let event = Some(Told::Failed(failed(Errno::AGAIN, what, self.config.node)));
@@ -47,7 +47,7 @@ impl Core {
         self.end_session(number);
     }
 
-    /// The session is over: what it has used is written down.
+    /// Ends a session and records its usage.
     pub(super) fn end_session(&mut self, id: SessionId) {
         let usage = self.sessions.remove(&id).map(|session| session.usage);
         let finished = usage.and_then(|usage| usage.finish(self.config.node, id.uid));

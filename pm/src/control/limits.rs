@@ -1,4 +1,4 @@
-//! The named maximum of everything that process control keeps or waits for.
+//! The size limits and timeouts of process control.
 
 use std::time::Duration;
 
@@ -10,44 +10,44 @@ pub const SESSIONS_OF_ROOT: usize = 256;
 pub const HOSTED_MAX: usize = 16_384;
 /// Encoded bytes of specifications in one message to a node; more travel in several.
 pub const SPAWN_BYTES_MAX: usize = 1 << 20;
-/// Bytes that wait for a client to read its socket; beyond them output stays with `ssi-init` and is asked for again.
+/// Bytes queued for a client; beyond this, output stays in `ssi-init` and is requested again.
 pub const CLIENT_QUEUE_BYTES_MAX: usize = 16 << 20;
-/// Bytes of output that wait in a lane to one node; beyond them output stays with `ssi-init`.
+/// Output bytes queued in the channel to one node; beyond this, output stays in `ssi-init`.
 pub const LANE_QUEUE_BYTES_MAX: usize = 16 << 20;
-/// Numbered requests to one node that are under way at the same time, in each lane.
+/// Ordered requests in flight per channel.
 pub const LANE_WINDOW: usize = 64;
-/// Tasks whose shadows ended before this daemon had heard of the task, after a restart of `ssid`.
+/// Tasks remembered whose shadows exited before a restarted daemon learned of the task.
 pub const WIDOWED_MAX: usize = 1_024;
-/// Foreign kills under way at the same time on one node; each holds one stopped caller.
+/// Concurrent remote kills on one node; each blocks one caller.
 pub const KILLS_MAX: usize = 4_096;
 
-/// Shortest wait before a failed request is sent again; doubles up to [`RETRY_LONGEST`].
+/// The initial retry backoff; it doubles up to `RETRY_MAX`.
 pub const RETRY_SHORTEST: Duration = Duration::from_millis(5);
-/// Longest wait before a failed request is sent again.
+/// The longest retry backoff.
 pub const RETRY_LONGEST: Duration = Duration::from_millis(200);
-/// How long one attempt of a numbered request may take.
+/// The timeout for one attempt of an ordered request.
 pub const ATTEMPT: Duration = Duration::from_secs(5);
-/// What nobody waits for goes to another node this often, if nothing else does.
+/// How often non-urgent messages are flushed to a node without other traffic.
 pub const BY_AND_BY: Duration = Duration::from_millis(32);
-/// How long a node may take until it says that a task runs or cannot run.
+/// The timeout for a runner to report a task's start or failure.
 pub const SPAWN_LONGEST: Duration = Duration::from_secs(30);
-/// How long a daemon that begins waits for the other nodes to say which of its node's numbers run there.
+/// How long a starting daemon waits for the other nodes' location reports.
 pub const ROLLS_LONGEST: Duration = Duration::from_secs(1);
 /// How long a foreign kill may take, restarts of `ssid` on the way included.
 pub const KILL_LONGEST: Duration = Duration::from_secs(3);
 /// Bytes of content that one scan of /proc brings along at first, from all nodes together.
 pub const SCAN_BYTES_MAX: usize = 16 << 20;
-/// Tables read at the same time for other nodes; more questions wait.
+/// Concurrent table reads for other nodes; further requests wait.
 pub const TABLE_READERS_MAX: usize = 4;
-/// How long another node may take to answer for its table or a file of it.
+/// The timeout for a request for another node's process table or /proc file.
 pub const TABLE_LONGEST: Duration = Duration::from_millis(1_000);
-/// How long a node may be silent before it counts for more than the restart of its daemon.
+/// A node silent for less than this may only be restarting its daemon.
 pub const REPLACED_WITHIN: Duration = Duration::from_millis(1_500);
-/// How long a node that fell silent is shown as it was last.
+/// How long an unresponsive node's last rows are shown.
 pub const TABLE_KEPT: Duration = Duration::from_secs(10);
-/// How long after a silence a node is asked in a hurry.
+/// How long after a timeout requests to that node use `SHORT_TIMEOUT`.
 pub const HURRIED_FOR: Duration = Duration::from_secs(5);
-/// How long it may take then: `ps` asks several times for every process.
+/// The timeout for a recently unresponsive node; `ps` sends several requests per process.
 pub const HURRIED_LONGEST: Duration = Duration::from_millis(20);
-/// How long `ssi-init` may take to answer.
+/// The timeout for a reply from `ssi-init`.
 pub const INIT_LONGEST: Duration = Duration::from_secs(5);

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 const FABRIC_SERVICE: ServiceId = ServiceId(28);
 /// Finished moves that a node remembers, and that a listing shows.
 const HISTORY_MAX: usize = 256;
-/// How long `Follow` waits for news, and another node may take to answer a command.
+/// How long `Follow` waits for progress, and the timeout for another node's reply to a command.
 const FOLLOW_WITHIN: Duration = Duration::from_millis(250);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
@@ -63,7 +63,7 @@ struct Service {
     arriving: Mutex<HashMap<u64, Arriving>>,
 }
 
-/// The running service. Clones are the same.
+/// A shared handle to the running service.
 #[derive(Clone)]
 pub struct Migration(Arc<Service>);
 

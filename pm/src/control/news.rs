@@ -1,4 +1,4 @@
-//! The home part, towards the nodes where its tasks run: news of them, and the end of a node.
+//! The home's runner side: events from the nodes on which its tasks run, and the loss of such a node.
 
 use super::home::{GRACE, failed};
 use super::session::Task;
@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use std::collections::BTreeMap;
 
 impl Core {
-    /// The node `from` has news of a task of this home.
+    /// Handles an event from runner `from` about one of this home's tasks.
     pub(super) fn hear(&mut self, from: NodeId, id: TaskId, news: News) {
         if let News::Started(started) = &news
             && self.task(id).is_some_and(|task| task.node.0 == started.from && task.over.is_none())
@@ -21,7 +21,7 @@ impl Core {
             self.relocate(id, from);
         }
         match self.task(id) {
-            // News of a node that the task does not run on: of an earlier life. It means nothing.
+            // Ignore a stale event from a node on which the task does not run.
             Some(task) if task.node != from => {}
             Some(Task { withheld: Some(withheld), .. }) => withheld.push(news),
             Some(_) => self.hear_of_known(id, news),
@@ -29,7 +29,7 @@ impl Core {
         }
     }
 
-    /// The task has migrated to `node`, which gets all that its predecessor may have swallowed.
+    /// Follows a task that has migrated to `node`, resending whatever the previous runner may have dropped.
     fn relocate(&mut self, id: TaskId, node: NodeId) {
         let Some(task) = self.task(id) else { return };
         task.node = node;
@@ -46,7 +46,7 @@ impl Core {
         self.order(id, Order::Resume(resume));
     }
 
-    /// Answers with the task's node; 0 if there is no such task, EAGAIN until its client has reconnected.
+    /// Replies with the task's node: 0 if there is no such task, EAGAIN until its client has reconnected.
     pub(super) fn find_runner(&mut self, id: TaskId) {
         let node = self.task(id).map_or(0, |task| task.node.0);
         let is_pending = node == 0 && (!self.settled || self.found_shadows.contains_key(&id));
@@ -64,10 +64,10 @@ impl Core {
         }
     }
 
-    /// This daemon was restarted, or the client forgot the task while the news travelled: the client gets the grace
-    /// time to claim it.
+    /// Handles an event for an unknown task, after a daemon restart or a concurrent `Forget`. The client gets the grace period to
+    /// claim it.
     fn hear_of_unknown(&mut self, from: NodeId, id: TaskId, news: &News) {
-        // A stop waits for the client, which has a terminal to give back first.
+        // A stop is not mirrored without the client, which must restore its terminal first.
         if let News::Changed(change) = news
             && change.stopped_by().is_none()
         {
@@ -85,7 +85,7 @@ impl Core {
     }
 
     pub(super) fn unclaimed_due(&mut self, id: TaskId) {
-        // Its client lives, and may be stopped: the end of the shadow tells when it does not.
+        // The client is alive but may be stopped; the shadow's exit will show when it is gone.
         if self.found_shadows.contains_key(&id) {
             return;
         }
@@ -94,7 +94,7 @@ impl Core {
         }
     }
 
-    /// Nobody wants this task: it is killed where it runs.
+    /// Kills an unclaimed task on its runner.
     pub(super) fn drop_unclaimed(&mut self, id: TaskId, parting: Parting) {
         if let Some(unclaimed) = self.unclaimed.remove(&id) {
             let order = Command { task: Some(id), order: Some(Order::Forget(parting)) };
@@ -117,13 +117,13 @@ impl Core {
         }
     }
 
-    /// There will be no more news of the task: it could not be started, or it is lost.
+    /// Marks a task as failed to start or lost; no further events follow.
     pub(super) fn lose(&mut self, id: TaskId, failed: Failed) {
         let Some(task) = self.task(id).filter(|task| task.over.is_none()) else { return };
         let has_run = task.started.is_some();
         task.end_without_status(failed);
         if has_run {
-            // What its shadow was sent was for the task, and is lost with it.
+            // The signals that its shadow received are lost with the task.
             self.mirror(id, Change { ended: true, ..Change::default() });
         }
         self.release_shadow(id);
@@ -134,19 +134,19 @@ impl Core {
         let room = self.has_room(id.into());
         let Some(task) = self.task(id) else { return };
         if task.spec.is_some() {
-            // A client that has not heard of the start would ask for the start again, and for all output.
+            // Hold it back: a client that has not seen the start would repeat the spawn and request all output again.
             task.early.push(piece);
             return;
         }
         if !room {
-            // Nothing is lost: ssi-init keeps it, and the stream goes on from the offset that was sent last.
+            // Nothing is lost: `ssi-init` retains it, and the stream resumes from the last offset sent.
             task.lagging = true;
             return;
         }
         let is_known = task.lagging;
         let output = task.output.entry(piece.stream).or_default();
         if !is_known && output.misses(&piece) {
-            // `ssi-init` has it still: whatever has lost it, nobody is to see a stream with a hole.
+            // `ssi-init` still has the missing bytes; the client must never see a gap.
             tracing::warn!(
                 "output of a task of {} is missing before offset {}: requesting it again",
                 task.node,
@@ -164,7 +164,7 @@ impl Core {
         let Some(task) = self.task(id) else { return };
         let news = task.input.entry(mark.stream).or_default().accepted(mark.offset);
         if mark.stream == SIGNALS {
-            // Always: the acknowledgement of before may have died with a daemon.
+            // Always forward it: the previous acknowledgement may have been lost with a daemon.
             self.order_init(id, Request::Acknowledge(mark));
         } else if news {
             self.tell(id, Told::Accepted(mark));
@@ -185,7 +185,7 @@ impl Core {
         self.mirror(id, change);
     }
 
-    /// The processes of `node` have ended for everybody else.
+    /// Marks all tasks on `node` as lost.
     pub(super) fn lose_node(&mut self, node: NodeId) {
         let lost: Vec<TaskId> = self.tasks_on(node).collect();
         for id in lost {
@@ -204,7 +204,7 @@ impl Core {
         })
     }
 
-    /// The daemon of `node` was restarted: what its predecessor may have taken down with it is sent again.
+    /// Resends what the previous daemon of `node` may have lost.
     pub(super) fn tell_again_as_home(&mut self, node: NodeId) {
         let mut spawns: BTreeMap<NodeId, Vec<SpawnOne>> = BTreeMap::new();
         for id in self.tasks_on(node).collect::<Vec<_>>() {

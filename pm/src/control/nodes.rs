@@ -1,4 +1,4 @@
-//! The cluster view as process control needs it: who lives, in which life, and how to say so to a user.
+//! Process control's copy of the membership view: the live nodes and their incarnations.
 
 use base::{NodeId, Pid, PidRegions};
 use membership::{Ranges, View};
@@ -15,13 +15,12 @@ struct Known {
     alive: bool,
 }
 
-/// Who knows where the processes with a node's numbers are: the node itself; while it is DOWN the living node that follows it.
+/// The owner of an origin's location directory: the origin itself or, while it is DOWN, the next live node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keeper {
     /// The node.
     pub node: NodeId,
-    /// Another one each time when somebody begins to keep the book: the lives, added up, of all nodes from the one that hands out the
-    /// numbers to the keeper.
+    /// Changes whenever ownership does: the sum of the incarnations of all nodes from the origin to the owner.
     pub term: u64,
 }
 
@@ -37,14 +36,14 @@ pub struct Nodes {
 /// What a new view changed for process control.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// Nodes whose processes of before have ended: DOWN, removed, or back in a new life.
+    /// Nodes whose processes have ended: DOWN, removed, or in a new incarnation.
     pub ended: Vec<NodeId>,
-    /// Nodes that live now and did not before, or are in a new life.
+    /// Nodes that have become alive, or are in a new incarnation.
     pub arrived: Vec<NodeId>,
 }
 
 impl Nodes {
-    /// Takes a view over. Views that are not newer change nothing.
+    /// Applies a membership view, unless it is not newer.
     pub fn update(&mut self, view: &Arc<View>) -> Changes {
         if view.epoch <= self.epoch && self.epoch != 0 {
             return Changes::default();
@@ -74,12 +73,12 @@ impl Nodes {
         changes
     }
 
-    /// A pid's meaning in the cluster: which node hands it out, from a spare block or its home region.
+    /// The node that allocates `pid`, from a spare block or its home region.
     pub fn origin(&self, regions: PidRegions, pid: u32) -> Option<NodeId> {
         self.spare.pid_holder(Pid(pid)).or_else(|| regions.origin(Pid(pid)))
     }
 
-    /// Who keeps the book of the numbers that `origin` hands out (see [`super::origin`]); `None` if it is no node of the cluster, or nobody lives.
+    /// The owner of the location directory of `origin`; `None` if that is not a member, or no node is alive.
     pub fn keeper(&self, origin: NodeId) -> Option<Keeper> {
         self.known.get(&origin)?;
         let ring = self.known.range(origin..).chain(self.known.range(..origin));
@@ -108,7 +107,7 @@ impl Nodes {
         self.known.iter().filter(|(_, known)| known.alive).map(|(id, _)| *id)
     }
 
-    /// The number of the view that this is of; 0 before the first.
+    /// The epoch of the applied view; 0 before the first.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }

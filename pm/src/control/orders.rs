@@ -1,6 +1,6 @@
-//! What the rest of the daemon has `ssi-init` do that is about no task.
+//! The daemon's node-wide requests to `ssi-init`, which concern no particular task.
 //!
-//! Invariant: orders are sent in the order in which they are given.
+//! Invariant: requests are sent in the order of the calls.
 
 use super::Handle;
 use crate::cgroup::Tree;
@@ -19,17 +19,17 @@ impl Handle {
         self.shared.tell_init(Request::Heartbeat(Heartbeat { watchers, interval_ms, node, by_turns }));
     }
 
-    /// Tells `ssi-init` until when this node has its lease.
+    /// Sends `ssi-init` the node's lease expiry.
     pub fn tell_lease(&self, until: base::Time) {
         self.shared.tell_init(Request::Lease(until.0));
     }
 
-    /// Takes spare blocks of pids from the cluster when this node's own run short, and gives them back, from now on.
+    /// Starts acquiring spare pid blocks when this node runs low, and returning them.
     pub fn supply_pids(&self, membership: membership::Handle) {
         self.shared.spawn(crate::supply::run(self.shared.clone(), membership));
     }
 
-    /// Holds this node's shares of what users may have in the whole cluster, from now on. `state_dir` names the node on its machine.
+    /// Starts managing this node's shares of users' cluster-wide limits. `state_dir` identifies the node on its machine.
     pub fn share_limits(&self, membership: membership::Handle, state_dir: &Path) {
         let tree = Tree::of(state_dir);
         self.shared.spawn(crate::quota::run(self.shared.clone(), membership, tree));
@@ -40,7 +40,7 @@ impl Handle {
         self.shared.tell_init(Request::Key(key.to_vec()));
     }
 
-    /// Has `ssi-init` keep `state` for this daemon's next life: what was agreed with the kernel about /proc.
+    /// Saves the negotiated FUSE state of /proc in `ssi-init`, for the next daemon.
     pub fn keep_fuse_state(&self, state: Vec<u8>) {
         self.shared.tell_init(Request::FuseState(state));
     }

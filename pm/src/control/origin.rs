@@ -1,15 +1,15 @@
-//! Where the processes are that do not run on the node which hands out their numbers.
+//! The location directory: where processes run that are not on their origin, the node that allocated their pids.
 //!
-//! Each node keeps the book of its own numbers. While it is DOWN its surrogate does, the living node that follows it: so the view alone says
-//! whom to ask ([`Nodes::keeper`]).
+//! Each node owns the directory of its own pids. While it is DOWN the next live node does, so the membership view alone
+//! determines the owner (`Nodes::keeper`).
 //!
 //! ```text
-//!  every other node --Roll: all that run there --------> [ book of one origin ] <-- "where is P?"
-//!                   --Moved: one more, one that ended --^
+//!  every other node --LocationReport: all that run there--> [ directory of one origin ] <-- "where is P?"
+//!                   --LocationUpdate: one arrival or exit---^
 //! ```
 //!
-//! Invariant: a process that a complete book does not have is on the origin itself, or nowhere. A book is complete when every other
-//! living node has told its roll in this term of its keeper. Before that nobody is told "no such process".
+//! Invariant: a process missing from a complete directory is on its origin, or does not exist. A directory is complete once every
+//! other live node has reported in the owner's current term. Until then no lookup returns "no such process".
 
 use super::nodes::Nodes;
 use crate::wire::Started;
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Place {
     /// The node.
     pub node: NodeId,
-    /// Its start time there, see [`crate::wire::Signal::start_time`].
+    /// Its start time there; see `Signal::start_time`.
     pub start_time: u64,
 }
 
@@ -32,55 +32,55 @@ impl Place {
     }
 }
 
-/// What a node said when it told a roll.
+/// The term and epoch of a node's last report.
 #[derive(Clone, Copy, Debug)]
 struct Told {
     term: u64,
     epoch: u64,
 }
 
-/// The books that this node keeps.
+/// The location directories that this node owns.
 #[derive(Clone, Debug, Default)]
 pub struct Books {
     places: BTreeMap<u32, Place>,
-    /// Processes that are being killed. Their runner may still list them in a roll, which must not bring them back.
+    /// Processes that are being killed. A report from their runner may still list them, and must not bring them back.
     struck: BTreeMap<u32, Place>,
-    /// Numbers that process groups or sessions have, by the node that told.
+    /// The ids that process groups or sessions use, by reporting node.
     groups: BTreeMap<NodeId, BTreeSet<u32>>,
-    /// By origin and the node that told.
+    /// The last report, by origin and reporting node.
     told: BTreeMap<(NodeId, NodeId), Told>,
 }
 
 impl Books {
-    /// Where the process is, if it is in a book.
+    /// The process's location, if it is recorded.
     pub fn place(&self, pid: u32) -> Option<Place> {
         self.places.get(&pid).copied()
     }
 
-    /// All processes in the books, by pid.
+    /// All recorded processes, by pid.
     pub fn places(&self) -> impl Iterator<Item = (u32, Place)> + '_ {
         self.places.iter().map(|(pid, place)| (*pid, *place))
     }
 
-    /// Where a process group or a session has the number.
+    /// The nodes on which a process group or session uses this id.
     pub fn group_places(&self, number: u32) -> impl Iterator<Item = NodeId> + '_ {
         self.groups.iter().filter(move |(_, groups)| groups.contains(&number)).map(|(node, _)| *node)
     }
 
-    /// All numbers that process groups or sessions have, and no process elsewhere.
+    /// The ids that only remote process groups or sessions use, not a remote process.
     pub fn groups(&self) -> impl Iterator<Item = u32> + '_ {
         let is_process = |number: &u32| self.places.contains_key(number) || self.struck.contains_key(number);
         self.groups.values().flatten().copied().filter(move |number| !is_process(number))
     }
 
-    /// True if this node, `here`, keeps the book of `origin` and has all rolls for it.
+    /// True if node `here` owns the directory of `origin` and has all reports for it.
     pub fn is_complete(&self, origin: NodeId, here: NodeId, nodes: &Nodes) -> bool {
         let Some(keeper) = nodes.keeper(origin).filter(|keeper| keeper.node == here) else { return false };
         let has_told = |node| self.told.get(&(origin, node)).is_some_and(|told| told.term == keeper.term);
         nodes.alive().all(|node| node == here || has_told(node))
     }
 
-    /// `from` tells its roll. Numbers of other origins in it are nonsense and left out.
+    /// Applies a report from `from`, ignoring pids of other origins.
     pub fn take_roll(&mut self, from: NodeId, roll: &Roll, nodes: &Nodes, regions: PidRegions) {
         let origin = NodeId(roll.origin);
         let belongs = |pid: u32| nodes.origin(regions, pid) == Some(origin);
@@ -113,7 +113,7 @@ impl Books {
         }
     }
 
-    /// For this node the process has ended, though `node` has not said so yet. True if it was in a book.
+    /// Removes a process that is being killed, before `node` reports its exit. True if it was recorded.
     pub fn strike(&mut self, pid: u32, node: NodeId) -> bool {
         let Some(place) = self.place(pid).filter(|place| place.node == node) else { return false };
         self.places.remove(&pid);
@@ -121,12 +121,12 @@ impl Books {
         true
     }
 
-    /// The next roll of `node` counts in full: a new daemon reports the survivors of a kill only that way.
+    /// Lets the next report of `node` count in full: a new daemon reports the survivors of a kill only that way.
     pub fn forget_struck(&mut self, node: NodeId) {
         self.struck.retain(|_, place| place.node != node);
     }
 
-    /// The processes of `node` have ended.
+    /// Removes all entries of a node whose processes have ended.
     pub fn lose_node(&mut self, node: NodeId) {
         self.places.retain(|_, place| place.node != node);
         self.forget_struck(node);
@@ -134,7 +134,8 @@ impl Books {
         self.told.retain(|(_, from), _| *from != node);
     }
 
-    /// Closes the books that `here` does not keep any more. What was told under a later view than this node has is for a book that it will keep.
+    /// Drops the directories that `here` no longer owns. Reports from a later membership view are kept, for a directory that it
+    /// will own.
     pub fn close_others(&mut self, here: NodeId, nodes: &Nodes, regions: PidRegions) {
         let keeps = |origin| nodes.keeper(origin).is_some_and(|keeper| keeper.node == here);
         self.told.retain(|(origin, _), told| keeps(*origin) || told.epoch > nodes.epoch());

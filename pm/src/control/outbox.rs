@@ -1,7 +1,7 @@
-//! Frames on their way into a Unix stream socket: written at once where possible, otherwise by a task of their own.
+//! The write queue of a Unix stream socket. Frames are written at once where possible, otherwise by a background task.
 //!
-//! Invariant: frames leave in the order of [`Outbox::send`], whole. How much may wait is the sender's business: the core
-//! counts what a client has not read, and what goes to `ssi-init` is bounded by the windows of streams.
+//! Invariant: frames leave whole and in order. Senders bound the queue: the core counts a client's unread bytes, and stream
+//! windows limit what goes to `ssi-init`.
 
 use crate::sys::stream::Stream;
 use base::Rope;
@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Bytes written directly are told together, every so many.
+/// Directly written bytes are reported in batches of this size.
 const TOLD_EVERY: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// The outbox of `stream`; somebody must run [`Outbox::run`].
+    /// The queue for `stream`; the caller must drive `run`.
     pub fn new(stream: Arc<Stream>) -> Outbox {
         Outbox { stream, queue: Mutex::default(), work: Notify::new(), closed: Notify::new() }
     }
@@ -64,7 +64,7 @@ impl Outbox {
         }
     }
 
-    /// No more is taken; what waits is still written, then [`Outbox::run`] ends.
+    /// Stops accepting frames; `run` ends after writing the queued ones.
     pub fn close(&self) {
         self.queue.lock().closing = true;
         self.work.notify_one();
@@ -76,7 +76,7 @@ impl Outbox {
         self.closed.notified().await;
     }
 
-    /// Writes what waits until the outbox is closed; tells how many bytes went out.
+    /// Writes queued frames until the outbox is closed, reporting the bytes written to the callback.
     ///
     /// # Errors
     /// The other end is gone.

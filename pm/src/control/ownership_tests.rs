@@ -1,4 +1,4 @@
-//! A session number is no key: what it names belongs to the user that the kernel names beside it.
+//! A session id is not a capability: it is scoped to the uid that the kernel reports.
 
 use super::*;
 use crate::wire::client::{self, Hello, Resume, ToDaemon};
@@ -29,7 +29,7 @@ fn restarted() -> Core {
     core.handle(Time(0), Event::Init(found));
     let settled = FromInit { task: None, request_id: FENCE, report: Some(Report::Errno(0)) };
     core.handle(Time(0), Event::Init(settled));
-    // Clients are let in when the other node has told which numbers of this one run there.
+    // Clients are admitted once the other node has sent its location report.
     let roll = Body::Roll(Roll { origin: 1, ..Roll::default() });
     let request = Request { body: Some(roll), lane: 1, sequence: 1 };
     core.handle(Time(0), Event::Peer { from: NodeId(2), request });

@@ -1,10 +1,10 @@
-//! Numbers of this node that are in use elsewhere: its kernel does not give them out again.
+//! Keeps the local kernel from reusing this node's pids while they are in use elsewhere.
 //!
-//! A process elsewhere has a shadow here as long as its client lives. One that has survived that, or the node itself, gets a watch shadow
-//! (`watch`): so whoever signals its number here reaches it.
+//! A remote process has a local shadow while its client lives. One that outlives its client, or this node, gets a pidfd proxy
+//! (`exit_watch`), through which local signals also reach it.
 //!
-//! A process group, and a session, outlives its leader. Each node tells with its rolls which numbers these have there, and `ssi-init` of the
-//! node of the number keeps them (`init::numbers`).
+//! Process groups and sessions outlive their leaders. Each node lists their ids in its location reports, and the origin's
+//! `ssi-init` reserves them (`init::reserved_pids`).
 
 use super::Event;
 use super::errand::Patience;
@@ -18,12 +18,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Between two looks at all processes for their groups, at least. A number that has become free is the last that a kernel gives out again.
+/// The shortest interval between scans of all processes' groups. A freed pid is the last that the kernel reuses.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The part of the time that may go into them: one of so many.
+/// Scans take at most one part in this many of the time.
 const SHARE: u32 = 20;
 
-/// Tells the core which groups of other nodes have members here, each time when tasks have begun or ended, and now and then.
+/// Reports to the core which remote groups have local members, after tasks start or exit and periodically.
 pub(super) async fn find_groups(shared: Arc<Shared>) {
     loop {
         let _ = tokio::time::timeout(REVIEW, shared.regrouped.notified()).await;
@@ -37,7 +37,7 @@ pub(super) async fn find_groups(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Numbers of other nodes that process groups and sessions have here.
+    /// The remote ids that local process groups and sessions use.
     pub(super) fn foreign_groups(&self) -> BTreeSet<u32> {
         let (routes, Some(procfs)) = (self.routes(), self.view()) else { return BTreeSet::new() };
         let others = procfs.pids().into_iter().filter(|pid| !routes.is_kin(*pid));
@@ -47,18 +47,18 @@ impl Shared {
         numbers.filter(|number| routes.origin(*number).is_some_and(|node| node != self.node)).collect()
     }
 
-    /// `ssi-init` sees to it that these are not given out.
+    /// Has `ssi-init` reserve these ids.
     pub(super) fn keep(&self, numbers: Vec<u32>) {
         self.tell_init(Request::Kin(KinOrder { errand: Some(Errand::Keep(Numbers { numbers })) }));
     }
 
-    /// Of these numbers, which run elsewhere, none is given out here. Then the core is told.
+    /// Reserves these pids, which run elsewhere, and then notifies the core.
     pub(super) async fn reserve(self: Arc<Self>, pids: Vec<u32>) {
         self.bear(pids).await;
         self.drive(Event::Reserved);
     }
 
-    /// Those whose shadows have gone since, unheard.
+    /// Reserves remote processes' pids whose shadows have disappeared unnoticed.
     pub(super) async fn reserve_rest(self: &Arc<Self>) {
         let routes = self.routes();
         let away = routes.books.places().map(|(pid, _)| pid).filter(|pid| routes.is_home(*pid as i32));
@@ -67,13 +67,13 @@ impl Shared {
         }
     }
 
-    /// Makes watch shadows for those numbers that no living process here bears.
+    /// Creates pidfd proxies for those pids that no live local process holds.
     async fn bear(self: &Arc<Self>, pids: Vec<u32>) {
         // A shadow may have just been killed. Its task is then killed too, and reported again only if it survives.
         let routes = self.routes();
         let needs_watch = |pid: u32| routes.books.place(pid).is_some() && !routes.is_seized(pid);
         let free = pids.into_iter().filter(|pid| needs_watch(*pid) && !self.lives(*pid));
-        // All at once: a node that is silent for long costs its time once.
+        // Query in parallel, so that an unresponsive node costs one timeout.
         let asked = join_all(free.map(async |pid| (pid, self.ask_watch(pid, 0).await))).await;
         for (pid, answer) in asked {
             let mut patience = Patience::begin();
@@ -84,7 +84,7 @@ impl Shared {
                     Err(errno) => Err(errno),
                 };
                 drop(turn);
-                // The parent of a shadow that has ended has yet to take note of that.
+                // An exited shadow holds the pid until its parent reaps it.
                 let is_left = made == Err(Errno::EXIST) && !self.lives(pid);
                 if !is_left || !patience.pause().await {
                     break made;
@@ -98,7 +98,7 @@ impl Shared {
         }
     }
 
-    /// True if a process of this node bears the number.
+    /// True if a live local process has this pid.
     fn lives(&self, pid: u32) -> bool {
         self.view().and_then(|procfs| procfs.stat(pid)).is_some_and(|stat| !stat.ended)
     }

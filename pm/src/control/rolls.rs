@@ -1,12 +1,12 @@
-//! The core's part in the books of [`super::origin`]: it tells what runs here, takes what others tell, and lets clients in when all is known.
+//! The core's side of the location directory: sends and receives location reports, and admits clients once they are complete.
 //!
 //! ```text
-//!  CLOSED --ssi-init has told its tasks, all rolls are in (or ROLLS_LONGEST)--> RESERVING --no number that runs elsewhere is free--> OPEN
+//!  CLOSED --ssi-init's tasks and all reports are in (or REPORTS_TIMEOUT)--> RESERVING --remote pids are reserved--> OPEN
 //! ```
 //!
-//! Until OPEN clients wait and nothing is started here: a node that returns gives out no number that still runs elsewhere.
+//! Until OPEN, clients wait and nothing starts here, so a returning node reuses no pid that still runs elsewhere.
 //!
-//! Invariant: whoever keeps a book is told the roll for it before anything else that belongs in it.
+//! Invariant: a directory's owner receives the full report before any update.
 
 use super::limits::ROLLS_LONGEST;
 use super::nodes::Keeper;
@@ -25,15 +25,15 @@ enum Gate {
     Open,
 }
 
-/// Whom this node has told its rolls, and what waits until it knows those of the others.
+/// The reports that this node has sent, and the work held until the others' have arrived.
 #[derive(Debug, Default)]
 pub(super) struct Rolls {
     gate: Gate,
-    /// By origin.
+    /// The owner last reported to, by origin.
     told: BTreeMap<NodeId, Keeper>,
-    /// Numbers of other nodes that process groups and sessions have here.
+    /// The remote ids that local process groups and sessions use.
     groups: BTreeSet<u32>,
-    /// Numbers of this node that process groups and sessions have elsewhere, as last given to [`Effect::Keep`].
+    /// This node's ids that remote groups and sessions use, as last passed to `Effect::Keep`.
     kept: Option<BTreeSet<u32>>,
     /// From clients.
     events: VecDeque<Event>,
@@ -47,29 +47,29 @@ impl Rolls {
         self.gate == Gate::Open
     }
 
-    /// True once all rolls are in, or have been waited for.
+    /// True once all reports have arrived, or the wait has timed out.
     pub fn knows(&self) -> bool {
         self.gate != Gate::Closed
     }
 
-    /// Something of a client has to wait.
+    /// Holds a client's event until the gate opens.
     pub fn hold_event(&mut self, event: Event) {
         self.events.push_back(event);
     }
 
-    /// Something for a task has to wait.
+    /// Holds a peer's command until the gate opens.
     pub fn hold_order(&mut self, from: NodeId, order: Body) {
         self.orders.push_back((from, order));
     }
 
-    /// The node is no more: its orders mean nothing.
+    /// Drops the held commands of a lost node.
     pub fn lose_node(&mut self, node: NodeId) {
         self.orders.retain(|(from, _)| *from != node);
     }
 }
 
 impl Core {
-    /// Tells everybody who has begun to keep a book, by the newest view, what belongs in it.
+    /// Sends a report to every directory owner that is new in the latest membership view.
     pub(super) fn tell_rolls(&mut self) {
         for origin in self.routes.nodes.all().collect::<Vec<_>>() {
             let keeper = self.routes.nodes.keeper(origin);
@@ -79,7 +79,7 @@ impl Core {
         }
     }
 
-    /// The daemon of `node` has forgotten all books.
+    /// Resends the reports to a node whose daemon has restarted.
     pub(super) fn tell_rolls_again(&mut self, node: NodeId) {
         for origin in self.routes.nodes.all().collect::<Vec<_>>() {
             if let Some(keeper) = self.routes.nodes.keeper(origin).filter(|keeper| keeper.node == node) {
@@ -105,7 +105,7 @@ impl Core {
         self.post(keeper.node, Body::Roll(roll));
     }
 
-    /// Whose process groups and sessions have members here, has changed.
+    /// Updates the remote groups and sessions with local members, and reports the changes.
     pub(super) fn take_groups(&mut self, groups: BTreeSet<u32>) {
         let before = std::mem::replace(&mut self.rolls.groups, groups);
         let changed = before.symmetric_difference(&self.rolls.groups);
@@ -117,8 +117,8 @@ impl Core {
         }
     }
 
-    /// The kernel here keeps the numbers of groups and sessions that live elsewhere. None is let go before everybody has told theirs. First those
-    /// of processes are reserved: who keeps a group is a process, and gets the next free number.
+    /// Reserves the ids of remote groups and sessions. None is released until all nodes have reported. Process pids are reserved
+    /// first, because a group's idle member takes the next free pid.
     fn keep_groups(&mut self) {
         if !self.rolls.is_open() || !self.routes.is_complete() {
             return;
@@ -131,7 +131,7 @@ impl Core {
         }
     }
 
-    /// A process with a number of another node runs here, or does not any more.
+    /// Reports the arrival or exit of a process with a remote pid.
     pub(super) fn tell_moved(&mut self, process: &Started, ended: bool) {
         let keeper = self.routes.origin(process.pid).and_then(|origin| self.routes.nodes.keeper(origin));
         if let Some(keeper) = keeper.filter(|keeper| self.settled && keeper.node != self.config.node) {
@@ -146,7 +146,7 @@ impl Core {
             return;
         }
         if self.rolls.is_open() && !roll.processes.is_empty() {
-            // It comes late: whoever has a shadow here is passed over.
+            // A late report; pids with a local shadow are skipped.
             let pids = roll.processes.iter().map(|process| process.pid);
             let pids = pids.filter(|pid| self.routes.is_home(*pid as i32)).collect();
             self.effects.push(Effect::Reserve(pids));
@@ -167,21 +167,21 @@ impl Core {
         self.keep_groups();
     }
 
-    /// `ssi-init` has told its tasks: now the others have to tell theirs, if they can.
+    /// Starts waiting for the other nodes' reports, after `ssi-init` has reported its tasks.
     pub(super) fn await_rolls(&mut self) {
         self.due.insert((self.now + ROLLS_LONGEST, Due::Rolls));
         self.tell_rolls();
         self.open();
     }
 
-    /// Opens if all is known.
+    /// Opens the gate if the directory is complete.
     pub(super) fn open(&mut self) {
         if self.settled && self.routes.is_complete() {
             self.open_with_what_is_known();
         }
     }
 
-    /// Opens if that has not begun yet.
+    /// Begins to open the gate, unless that has already begun.
     pub(super) fn open_with_what_is_known(&mut self) {
         if self.rolls.gate != Gate::Closed {
             return;
@@ -195,7 +195,7 @@ impl Core {
         }
     }
 
-    /// No number of this node that runs elsewhere can be given out here.
+    /// Opens the gate: all of this node's pids that run elsewhere are reserved.
     pub(super) fn reserved(&mut self) {
         if self.rolls.gate != Gate::Reserving {
             return;

@@ -1,12 +1,12 @@
-//! Where a signal for a pid must go: from the number, the table of spare blocks, and the few processes that are not where their number says.
+//! Routes a call on a pid, using the pid's region, the spare blocks, and the few processes that run away from their origin.
 //!
 //! ```text
 //!  kill(T) trapped here --- hosted here --------------------------> native: the pid exists in this kernel
-//!                       \-- this node keeps the book of T's number:
+//!                       \-- this node owns the directory of T's origin:
 //!                       |     T is in it --------------------------> the node where it runs
-//!                       |     it is not, the number is of this node > native
-//!                       |     it is not, the book is complete ------> ESRCH; or else: ask again
-//!                       \-- another one keeps the book ------------> that node
+//!                       |     it is not, and we are the origin ----> native
+//!                       |     it is not, the directory is complete > ESRCH; otherwise retry
+//!                       \-- another node owns the directory -------> that node
 //! ```
 
 use super::nodes::Nodes;
@@ -16,21 +16,21 @@ use base::{NodeId, PidRegions};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What to do with a kill.
+/// Where a call on a pid goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// The kernel of this node knows the id.
+    /// To the local kernel.
     Here,
-    /// Ask this node.
+    /// To the given node.
     Node(NodeId),
-    /// Nobody can know it: answer this errno.
+    /// Nowhere: fail with this errno.
     Errno(Errno),
-    /// This node cannot say, yet or any more: whoever wants to know asks again.
+    /// This node cannot tell at present; the caller retries.
     Unknown,
 }
 
-/// The ids of this node's region that run elsewhere, those of other regions that run here, and those of other regions
-/// that a kin shadow bears here.
+/// The routing table: this node's pids that run elsewhere, remote pids that run here, and remote pids that placeholders or
+/// proxies hold here.
 #[derive(Clone, Debug)]
 pub struct Routes {
     node: NodeId,
@@ -40,9 +40,9 @@ pub struct Routes {
     pub(super) hosted: BTreeSet<u32>,
     /// Threads that have migrated here with their process.
     pub(super) threads: BTreeSet<u32>,
-    /// Which hosted processes are in a process group of their own, which stands for that at their home.
+    /// Hosted processes whose own process group stands for the one at their home.
     pub(super) alone: BTreeSet<u32>,
-    /// Every child shadow here, whatever its number, and where its process runs.
+    /// Every local shadow, and its task's node.
     pub(super) seized: BTreeMap<u32, NodeId>,
     pub(super) kin: BTreeSet<u32>,
     /// The launcher of each job agent here.
@@ -83,7 +83,7 @@ impl Routes {
         match self.books.place(id) {
             // The shadow of a group's leader is in the group, with members of this node.
             Some(place) if target > 0 || origin != self.node => Route::Node(place.node),
-            // Its command has not begun elsewhere yet, or has just ended.
+            // Its task has not started yet, or has just exited.
             _ if target > 0 && self.seized.contains_key(&id) => Route::Unknown,
             _ if origin == self.node => Route::Here,
             _ if self.books.is_complete(origin, self.node, &self.nodes) => Route::Errno(Errno::SRCH),
@@ -91,39 +91,38 @@ impl Routes {
         }
     }
 
-    /// True if this node knows where the processes with numbers of `origin` are.
+    /// True if this node owns the location directory of `origin`.
     fn keeps(&self, origin: NodeId) -> bool {
         origin == self.node || self.nodes.keeper(origin).is_some_and(|keeper| keeper.node == self.node)
     }
 
-    /// The node that hands out `pid`; `None`: it means something on one node only.
+    /// The node that allocates `pid`; `None` if the pid is node-local.
     pub fn origin(&self, pid: u32) -> Option<NodeId> {
         self.nodes.origin(self.regions, pid)
     }
 
-    /// True if this node hands out the id: there a process with it may be only a shadow.
+    /// True if this node allocates the id, so that a local process with it may be a shadow.
     pub fn is_home(&self, target: i32) -> bool {
         self.origin(target.unsigned_abs()) == Some(self.node)
     }
 
-    /// The route of a kill that another node sent here: never to a third node unless this one keeps the book of the number,
-    /// so no message goes in circles.
+    /// The route of a call from another node. Only the directory's owner forwards it again, which prevents cycles.
     pub fn from_peer(&self, target: i32) -> Route {
         let id = target.unsigned_abs();
         match self.origin(id) {
             _ if self.hosted.contains(&id) => Route::Here,
             Some(origin) if self.keeps(origin) => self.from_here(target),
-            // Its view is another one, or the process has just ended here.
+            // The peer's membership view differs, or the process has just exited here.
             _ => Route::Unknown,
         }
     }
 
-    /// True if this node knows all processes with its numbers that run elsewhere.
+    /// True if this node knows all its pids that run elsewhere.
     pub fn is_complete(&self) -> bool {
         self.books.is_complete(self.node, self.node, &self.nodes)
     }
 
-    /// True if there is no such process anywhere when the kernel of this node does not know it.
+    /// True if the local kernel's ESRCH for `target` holds for the whole cluster.
     pub fn is_final(&self, target: i32) -> bool {
         !self.is_home(target) || self.is_complete()
     }
@@ -132,12 +131,12 @@ impl Routes {
         self.books.take_roll(from, roll, &self.nodes, self.regions);
     }
 
-    /// By the newest view other nodes may keep books that this one kept.
+    /// Drops the directories that other nodes own in the latest membership view.
     pub(super) fn close_others(&mut self) {
         self.books.close_others(self.node, &self.nodes, self.regions);
     }
 
-    /// Where the process runs, if this node knows that it is not where its number says.
+    /// The process's node, if it is known to run away from its origin.
     pub fn place(&self, pid: u32) -> Option<NodeId> {
         match self.hosted.contains(&pid) {
             true => Some(self.node),
@@ -145,7 +144,7 @@ impl Routes {
         }
     }
 
-    /// The node to ask about the process itself: where it is known to run, else who keeps the book of its number.
+    /// The node to query about a process: its known runner, else the owner of its directory.
     pub fn whereabouts(&self, pid: u32) -> Option<NodeId> {
         let keeper = |origin| self.nodes.keeper(origin).map(|keeper| keeper.node);
         self.place(pid).or_else(|| self.origin(pid).map_or(Some(self.node), keeper))
@@ -166,12 +165,12 @@ impl Routes {
         self.launchers.get(&pid).copied()
     }
 
-    /// True if a command here stands for the process, as far as is known.
+    /// True if a local command is known to be the process's shadow.
     pub fn is_seized(&self, pid: u32) -> bool {
         self.seized.contains_key(&pid)
     }
 
-    /// True if a process of this number here is a kin shadow.
+    /// True if a placeholder or pidfd proxy holds this pid here.
     pub fn is_kin(&self, pid: u32) -> bool {
         self.kin.contains(&pid)
     }
@@ -200,7 +199,8 @@ mod tests {
         Started { pid, start_time: 7, node: 2, ..Started::default() }
     }
 
-    /// Node 1 of three (3 is DOWN, so this one keeps its book), regions of 1,024: 1030 and 3080 run on node 2, 2060 (of node 2) runs here.
+    /// Node 1 of three, with regions of 1,024. Node 3 is DOWN, so node 1 owns its directory. 1030 and 3080 run on node 2; node
+    /// 2's 2060 runs here.
     fn routes() -> Routes {
         let mut routes = Routes::new(NodeId(1), PidRegions::new(1024).unwrap());
         let node = |id, state: NodeState| Node { id, state: state as i32, ..Node::default() };

@@ -1,5 +1,5 @@
-//! The runner part: the tasks of any home that run on this node. `ssi-init` has the truth about them; this part knows
-//! enough to tell a home again, and to know which foreign pids are here.
+//! The runner part: the tasks of any home that run on this node. `ssi-init` holds their authoritative state; this part keeps
+//! enough to resend it to a home, and to know which remote pids are here.
 
 use super::home::failed;
 use super::lane::Track;
@@ -23,7 +23,7 @@ pub(super) struct Hosted {
     accepted: BTreeMap<u32, u64>,
     /// By stream.
     outputs: BTreeMap<u32, Relay>,
-    /// Its home is gone for good: nobody is told of it, and it is forgotten when it has ended.
+    /// Its home is gone for good: it is not reported, and is forgotten when it exits.
     orphan: bool,
 }
 
@@ -34,14 +34,14 @@ impl Hosted {
 }
 
 impl Core {
-    /// A home wants these started.
+    /// Handles a home's spawn request.
     pub(super) fn host(&mut self, home: NodeId, many: SpawnMany) {
         for one in many.tasks {
             let (Some(task), Some(mut spec)) = (one.task, one.spec) else { continue };
             let is_borne = self.routes.books.place(spec.keep_pid).is_some()
                 || self.routes.seized.contains_key(&spec.keep_pid);
             if self.routes.is_home(spec.keep_pid as i32) && is_borne {
-                // It comes back to where its number is from: that is borne here by what it left behind.
+                // The process returns to its origin, where its shadow still holds the pid.
                 spec.keep_pid = 0;
             }
             if task.home != home.0 {
@@ -53,12 +53,12 @@ impl Core {
                 continue;
             }
             self.hosted.entry(task).or_default();
-            // Known or not: ssi-init answers a repeated one with what is known of it.
+            // Forward it even if known: `ssi-init` replies to a repeated spawn with the task's state.
             self.order_init(task, Request::Spawn(Box::new(spec)));
         }
     }
 
-    /// The home of `task` orders.
+    /// Executes a command from the task's home.
     pub(super) fn obey(&mut self, task: TaskId, order: Order) {
         match order {
             Order::Input(piece) => self.order_init(task, Request::Input(piece)),
@@ -106,7 +106,7 @@ impl Core {
         self.order_init(task, Request::Forget(()));
     }
 
-    /// Somebody has killed the shadow of the task. Should that one survive it, it is nobody's from now on.
+    /// Kills a task whose shadow was killed. If it survives, it is an orphan.
     fn kill_hosted(&mut self, task: TaskId) {
         match self.hosted.get_mut(&task) {
             Some(hosted) if !hosted.has_ended() => {
@@ -117,8 +117,7 @@ impl Core {
         }
     }
 
-    /// The home `node` is no more: nobody will ever ask for its tasks. Who has detached itself lives on, and is found by its number as long
-    /// as the cluster knows whose that is.
+    /// Orphans the tasks of a lost home. Detached ones survive, and stay reachable by pid while their origin is a cluster member.
     pub(super) fn drop_home(&mut self, node: NodeId) {
         let member = self.routes.nodes.all().any(|known| known == node);
         let of_home = |(task, hosted): (&TaskId, &Hosted)| {
@@ -150,7 +149,7 @@ impl Core {
         }
     }
 
-    /// `ssi-init` reports.
+    /// Handles a report from `ssi-init`.
     pub(super) fn take_report(&mut self, from_init: FromInit) {
         let (Some(task), Some(report)) = (from_init.task, from_init.report) else {
             if from_init.request_id == FENCE && !self.settled {
@@ -198,7 +197,7 @@ impl Core {
     }
 
     fn hosted_report(&mut self, task: TaskId, report: Report) {
-        // A task that was being launched when this daemon began is first heard of now.
+        // A task that was launching when this daemon started is first reported now.
         let first = matches!(report, Report::Started(_) | Report::Failed(_));
         if !first && !self.hosted.contains_key(&task) {
             return;
@@ -252,7 +251,7 @@ impl Core {
         }
     }
 
-    /// The lane to `home` has room again: what was left out is sent after all.
+    /// Requests the skipped output again, now that the channel to `home` has room.
     pub(super) fn catch_up(&mut self, home: NodeId) {
         let mut rewinds = Vec::new();
         for (task, hosted) in self.hosted.iter_mut().filter(|(task, _)| task.home == home.0) {
@@ -265,14 +264,14 @@ impl Core {
         }
     }
 
-    /// Tells `home` of all its tasks here.
+    /// Reports all its local tasks to `home`.
     pub(super) fn announce_all(&mut self, home: NodeId) {
         for task in self.hosted.keys().filter(|task| task.home == home.0).copied().collect::<Vec<_>>() {
             self.announce(task);
         }
     }
 
-    /// Tells a task's home all that is known of it, except output.
+    /// Sends a task's whole state, except output, to its home.
     fn announce(&mut self, task: TaskId) {
         let Some(hosted) = self.hosted.get(&task) else { return };
         let started = hosted.started.clone().map(News::Started);

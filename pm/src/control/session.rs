@@ -1,15 +1,15 @@
-//! What the home node keeps of a client: its session and its tasks.
+//! The home's state for a client: its session and its tasks.
 //!
 //! ```text
 //!  session:  CONNECTED --connection ends--> AWAY --GRACE_MS--> gone, its tasks are killed
-//!                ^------- Hello, same number --'
+//!                ^--------- Hello, same id ---'
 //!
 //!  task:     SPAWNING (spec kept) --Started--> RUNNING --Changed(ended)--> ENDED --Forget--> gone
-//!                |  '--Failed, no answer-----> FAILED ----------------------------Forget--^
+//!                |  '--Failed, no reply------> FAILED ----------------------------Forget--^
 //!                '----------------node DOWN--> FAILED (Lost)
 //! ```
 //!
-//! Invariant: a task is here until its client has said Forget, or the session is over.
+//! Invariant: a task is kept until its client sends `Forget`, or the session ends.
 
 use super::ClientId;
 use super::streams::{Input, Output};
@@ -20,12 +20,11 @@ use crate::wire::{Change, Credentials, Failed, Mark, OUTPUTS, Piece, Started, Ta
 use base::{NodeId, Time};
 use std::collections::BTreeMap;
 
-/// Names a session: the number is its client's choice, so it counts only together with the user that the kernel names.
+/// Identifies a session. The client chooses the number, so it is scoped to the uid that the kernel reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SessionId {
-    /// The user.
     pub uid: u32,
-    /// What the client said.
+    /// Chosen by the client.
     pub number: u64,
 }
 
@@ -38,7 +37,7 @@ impl From<TaskId> for SessionId {
 /// One client's session.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// What the kernel said of the client at its newest connection: the rights of what it starts.
+    /// The peer credentials of the latest connection, with which tasks are started.
     pub credentials: Credentials,
     /// The client's pid in the view; 0 if it lives outside.
     pub client_pid: u32,
@@ -80,27 +79,27 @@ impl Session {
 pub(super) struct Task {
     /// Where it runs.
     pub node: NodeId,
-    /// What it was started from, until its node has answered.
+    /// The specification, kept until the runner replies.
     pub spec: Option<TaskSpec>,
-    /// When a start that was not answered has failed.
+    /// The spawn's deadline.
     pub spawn_until: Time,
     /// Its process, once known.
     pub started: Option<Started>,
     /// Its last change.
     pub change: Option<Change>,
-    /// Why there is nothing more to come from it.
+    /// The pending `Failed` or `Lost` event.
     pub over: Option<Event>,
     /// Input by stream.
     pub input: BTreeMap<u32, Input>,
     /// Output by stream.
     pub output: BTreeMap<u32, Output>,
-    /// Output that overtook the news of the start; the windows of the streams bound it.
+    /// Output that overtook the `Started` event; bounded by the stream windows.
     pub early: Vec<Piece>,
     /// Output was left out because the client reads too slowly.
     pub lagging: bool,
     /// The pid of its shadow on this node.
     pub shadow: Option<u32>,
-    /// What its node has told, until its shadow is seized.
+    /// The runner's events, held until the shadow is seized.
     pub withheld: Option<Vec<News>>,
 }
 
@@ -110,7 +109,7 @@ impl Task {
         Task { spec: Some(spec), spawn_until, ..Task::resumed(node) }
     }
 
-    /// A task that a client of an earlier life of this daemon had started.
+    /// A task started under a previous daemon.
     pub fn resumed(node: NodeId) -> Task {
         Task {
             node,
@@ -138,7 +137,7 @@ impl Task {
         self.started.as_ref().and_then(|started| started.agent).map_or(1, |agent| agent.ranks.max(1))
     }
 
-    /// The client is connected again and has `received`: gives back from where each output stream goes on.
+    /// Rewinds to a reconnected client's offsets, and returns where each output stream resumes.
     pub fn take_marks(&mut self, received: &[Mark]) -> Vec<Mark> {
         for stream in OUTPUTS {
             let told = received.iter().find(|mark| mark.stream == stream).map_or(0, |mark| mark.offset);
@@ -153,7 +152,7 @@ impl Task {
         self.output.iter().map(|(stream, output)| Mark { stream: *stream, offset: output.sent() }).collect()
     }
 
-    /// What became of a task that can send nothing more: it never ran, or its node is gone.
+    /// Marks the task as never started, or lost with its node.
     pub fn end_without_status(&mut self, failed: Failed) {
         let known = self.spec.take().is_none();
         self.over = Some(if known { Event::Lost(failed) } else { Event::Failed(failed) });

@@ -1,18 +1,18 @@
-//! The home part, towards shadows: the process here that bears the pid of a task elsewhere.
+//! The home's management of shadows: local processes that hold the pids of remote tasks.
 //!
 //! ```text
-//!  none --Spawn(keep_pid)--> asked for --> SEIZED --task stops, goes on, ends--> mirrored at once; after the end it is a
-//!                                            |                                   plain process, which ends itself as the task did
-//!                                            |--there is no task after all-----> released
-//!                                            '--the shadow is gone-------------> the task is killed: if the shadow was killed, alone and by
-//!                                                                                the rights of its owner; else with its group
+//!  none --Spawn(keep_pid)--> requested --> SEIZED --task stops, continues, exits--> mirrored at once; after the exit it is an
+//!                                            |                                     ordinary process, and exits as the task did
+//!                                            |--there is no task after all-------> released
+//!                                            '--the shadow is gone---------------> the task is killed: alone and with its owner's
+//!                                                                                  rights if the shadow was killed, else with its group
 //! ```
 //!
-//! The task is started meanwhile. Its client is told nothing before the shadow is seized, and lets no signal through before it was told that the task runs:
-//! whoever hears of the task can signal it.
+//! The task starts concurrently. Its client gets no event until the shadow is seized, and blocks signals until it learns that the
+//! task runs, so any process that knows of the task can signal it.
 //!
-//! A shadow outlives this daemon: `ssi-init` tells the next one of it. As long as it lives so does its client, which may be stopped, and
-//! nobody but that client can say that the task is not wanted.
+//! A shadow outlives this daemon, and `ssi-init` reports it to the next. While it lives so does its client, which may be stopped,
+//! and only that client can abandon the task.
 
 use super::home::failed;
 use super::limits::WIDOWED_MAX;
@@ -24,7 +24,7 @@ use crate::wire::{Change, Piece, Signal, TaskId, init};
 use base::NodeId;
 use rustix::io::Errno;
 
-/// `request_id` of the question whose answer says that `ssi-init` has seized the shadow of a task.
+/// The `request_id` of the barrier request, whose reply means that `ssi-init` has seized a task's shadow.
 const SEIZED: u64 = u64::MAX - 1;
 
 impl Core {
@@ -39,19 +39,19 @@ impl Core {
         self.routes_version += 1;
     }
 
-    /// As [`Core::seize`]; its client hears of the task afterwards.
+    /// As `seize`, withholding the task's events from the client until that is done.
     pub(super) fn seize_and_tell(&mut self, id: TaskId, pid: u32, node: NodeId) {
         self.seize(id, pid, node);
         if let Some(task) = self.task(id) {
             task.withheld = Some(Vec::new());
         }
-        // Answered in its turn, whatever the version of `ssi-init`; nobody has this number, so that there is nothing to look up.
+        // Every version of `ssi-init` replies to this in order. No process has this pid, so it is cheap.
         let question = init::Request::Signal(Signal { target: i32::MAX, ..Signal::default() });
         let question = ToInit { task: Some(id), request_id: SEIZED, request: Some(question) };
         self.effects.push(Effect::Init(question));
     }
 
-    /// `ssi-init` has answered a question about a task.
+    /// Releases the withheld events when the barrier's reply arrives.
     pub(super) fn answered_by_init(&mut self, id: TaskId, request_id: u64) {
         let Some(task) = self.task(id).filter(|_| request_id == SEIZED) else { return };
         for news in task.withheld.take().unwrap_or_default() {
@@ -59,14 +59,14 @@ impl Core {
         }
     }
 
-    /// `ssi-init` has this shadow of before this daemon.
+    /// Records a shadow that predates this daemon.
     pub(super) fn found_shadow(&mut self, id: TaskId, shadow: &init::Shadow) {
         self.found_shadows.insert(id, shadow.pid);
         self.routes.seized.insert(shadow.pid, NodeId(shadow.node));
         self.routes_version += 1;
     }
 
-    /// The tasks of those shadows have ended with their nodes, where these `have_ended`. Clients that were stopped come to hear of it.
+    /// Ends the unclaimed shadows whose runners satisfy `have_ended`, which wakes stopped clients.
     pub(super) fn lose_found(&mut self, have_ended: impl Fn(&Core, NodeId) -> bool) {
         for (id, pid) in self.found_shadows.clone() {
             if self.routes.seized.get(&pid).is_some_and(|node| have_ended(self, *node)) {
@@ -75,7 +75,7 @@ impl Core {
         }
     }
 
-    /// What was begun before this daemon is not begun again: its shadow is an ordinary process.
+    /// Releases the unclaimed shadow of a spawn that predates this daemon and is not repeated.
     pub(super) fn release_found(&mut self, id: TaskId) {
         if self.drop_found(id) {
             self.order_release(id);
@@ -91,9 +91,11 @@ impl Core {
         self.routes_version += 1;
     }
 
-    /// A client claims its task, after a restart of this daemon or after its own migration. A pid that is not the client's is ignored.
+    /// A client claims its task, after a restart of this daemon or after its own migration. A pid that is not the client's is
+    /// ignored.
     ///
-    /// `pid` is 0 if the client has not been told that the task runs. It will unblock its signals then, so that must wait until it is seized.
+    /// `pid` is 0 if the client has not yet seen the task start. It unblocks its signals on that event, which must therefore wait
+    /// until it is seized.
     pub(super) fn seize_again(&mut self, id: TaskId, pid: u32, node: NodeId) {
         let own = self.sessions.get(&id.into()).map(|session| session.client_pid);
         let has_heard = pid != 0;
@@ -111,7 +113,7 @@ impl Core {
         }
     }
 
-    /// The shadow does what the task did, also one whose client has not claimed the task: while it is stopped it cannot.
+    /// Mirrors a status change in the shadow, even an unclaimed one: a stopped client cannot claim its task.
     pub(super) fn mirror(&mut self, id: TaskId, change: Change) {
         if change.returned.is_some() {
             // The process lives on: the shadow keeps collecting its signals until the client lets go.
@@ -125,14 +127,14 @@ impl Core {
         );
     }
 
-    /// There is no task any more: the process that was its shadow goes on as itself.
+    /// Turns the shadow of a task that no longer exists into an ordinary process.
     pub(super) fn release_shadow(&mut self, id: TaskId) {
         if self.drop_shadow(id) {
             self.order_release(id);
         }
     }
 
-    /// By its task alone: the number may be another process's by now.
+    /// Identifies the shadow by its task only, since the pid may have been reused.
     fn order_release(&mut self, id: TaskId) {
         let release = init::Shadow { release: true, ..init::Shadow::default() };
         self.order_init(id, init::Request::Shadow(release));
@@ -142,21 +144,21 @@ impl Core {
         let Some((node, pid)) = self.task(id).and_then(|task| Some((task.node, task.shadow.take()?))) else {
             return false;
         };
-        // Whoever waited for the task has seen its end: it does not show again while it is being killed there.
+        // The parent has seen the task end, so it must not reappear while its runner kills it.
         self.routes.books.strike(pid, node);
         self.leave_seized(pid);
         true
     }
 
-    /// What the shadow was sent is meant for the task. Of an unknown one `ssi-init` keeps it until the client, which comes back,
-    /// has claimed the task.
+    /// Forwards a shadow's signals to its task. For an unknown task `ssi-init` retains them until the client claims it.
     pub(super) fn shadow_signals(&mut self, id: TaskId, piece: Piece) {
         if let Err(error) = self.offer_input(id, piece) {
             tracing::error!("signals for the task of a shadow are lost: {error}");
         }
     }
 
-    /// The shadow is no more: nobody is left to wait for the task. If that has ended, an heir of the client may still write what others say there.
+    /// Handles a shadow's exit, after which no process waits for the task. If the task has exited, a fork of the client may still
+    /// relay its descendants' output.
     pub(super) fn shadow_gone(&mut self, id: TaskId, parting: Parting) {
         self.drop_found(id);
         let is_heard = self.sessions.get(&id.into()).is_some_and(|session| session.client.is_some());
@@ -165,7 +167,7 @@ impl Core {
             let is_awaited = task.started.is_none();
             self.drop_shadow(id);
             if is_awaited {
-                // If the client lives, it cannot be the shadow: it is another user's process than it said.
+                // If the client is alive, the seize was refused because the process belongs to another user.
                 let why = failed(Errno::PERM, "take the task's pid", self.config.node);
                 self.tell(id, Told::Failed(why));
             }
@@ -199,7 +201,7 @@ mod tests {
     const PID: u32 = 16_500;
     const TASK: TaskId = TaskId { home: 1, session: 7, index: 0, uid: 0 };
 
-    /// The daemon of the only node; `ssi-init` has told this when it began.
+    /// The core of a single node, after `ssi-init` has sent these initial reports.
     fn core(told: Vec<Report>) -> Core {
         let config = CoreConfig { node: NodeId(1), regions: PidRegions::new(16_384).unwrap(), life: 1 };
         let (mut core, _) = Core::start(config, Time(0));
@@ -229,7 +231,7 @@ mod tests {
         effects.filter(|effect| matches!(effect, Effect::Client { .. })).count()
     }
 
-    /// What `ssi-init` is to do.
+    /// The requests to `ssi-init` among the effects.
     fn ordered(effects: Vec<Effect>) -> Vec<init::Request> {
         let request = |effect| match effect {
             Effect::Init(ToInit { request, .. }) => request,
@@ -238,7 +240,7 @@ mod tests {
         effects.into_iter().filter_map(request).collect()
     }
 
-    /// The process `PID` asks for a task on `node`, whose shadow it is to be; what `ssi-init` is to do then.
+    /// Process `PID` spawns a task on `node` as its shadow; returns the requests to `ssi-init`.
     fn asks_for_task(core: &mut Core, node: u32, again: bool) -> Vec<init::Request> {
         let (client, hello) = (ClientId(1), Hello { session: TASK.session, again });
         let credentials = Credentials::default();
@@ -249,7 +251,7 @@ mod tests {
         ordered(core.handle(Time(0), Event::ClientSaid { client, batch }))
     }
 
-    /// Requests to other nodes that follow an event; they are answered.
+    /// Counts and acknowledges the requests to other nodes that follow an event.
     fn posted(core: &mut Core, now: Time, event: Event) -> usize {
         let (mut count, mut effects) = (0, core.handle(now, event));
         while let Some(effect) = effects.pop() {

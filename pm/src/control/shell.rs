@@ -1,7 +1,7 @@
-//! The thin shell of process control: it carries out what the core decides, on tokio.
+//! The tokio runtime of process control, which executes the core's effects.
 //!
-//! Owns: the core behind one lock, the link to `ssi-init`, the clients' sockets. Invariant: effects are carried out in the
-//! order in which the core gave them, under the lock under which it gave them; nothing under that lock waits.
+//! It owns the core behind one lock, the link to `ssi-init`, and the clients' sockets. Invariant: effects are executed in order,
+//! under the lock that produced them, and nothing blocks under that lock.
 
 use super::accounts::Accounts;
 use super::calls::{Outgoing, Posters};
@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, oneshot, watch};
 
-/// What the shell is started with. The descriptors are those of `ssi-init`'s welcome.
+/// The runtime's configuration. The descriptors come from `ssi-init`'s `Welcome`.
 #[derive(Debug)]
 pub struct Config {
     /// The node.
@@ -51,11 +51,11 @@ pub struct Config {
     pub regions: PidRegions,
     /// Root directory of the view's own procfs; without it no process is visible to other nodes.
     pub procfs: Option<OwnedFd>,
-    /// The user-notification listener; without it no foreign kill is answered.
+    /// The user-notification listener; without it no trapped call is served.
     pub listener: Option<OwnedFd>,
-    /// The in-flight ledger that belongs to the listener.
+    /// The listener's table of pending calls.
     pub ledger: Option<OwnedFd>,
-    /// Where the usage of finished commands is written down; without it a restart forgets it.
+    /// The accounting file; without it a restart loses the records.
     pub accounts: Option<PathBuf>,
 }
 
@@ -65,22 +65,22 @@ pub enum Error {
     /// The link to `ssi-init` cannot be used.
     #[error(transparent)]
     Link(#[from] link::Error),
-    /// Something of this machine failed.
+    /// A local system call failed.
     #[error("process control: {what}: {source}")]
     Machine {
         /// What failed.
         what: &'static str,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
 }
 
-/// Names the step for an error of the machine.
+/// Wraps an I/O error with the step that failed.
 pub(super) fn machine(what: &'static str) -> impl Fn(std::io::Error) -> Error {
     move |source| Error::Machine { what, source }
 }
 
-/// Everything that the tasks and threads of the shell share.
+/// The state that the runtime's tasks and threads share.
 pub(crate) struct Shared {
     pub(super) node: NodeId,
     pub(super) endpoint: Endpoint,
@@ -88,7 +88,7 @@ pub(crate) struct Shared {
     pub(crate) runtime: tokio::runtime::Handle,
     core: Mutex<Core>,
     started: Instant,
-    /// A copy of the core's, made when somebody asks: they change with every start and end of a task, and are as long as there are tasks.
+    /// A lazy copy of the core's routes, which change with every task's start and exit and grow with the number of tasks.
     routes: RwLock<Option<Arc<Routes>>>,
     pub(super) init: Outbox,
     pub(super) init_process: OwnedFd,
@@ -106,9 +106,9 @@ pub(crate) struct Shared {
     pub(super) stop: watch::Sender<bool>,
     /// See [`Core::knows_processes`].
     knows: watch::Sender<bool>,
-    /// A task has begun or ended here: other numbers may be process groups.
+    /// Notified when a task starts or exits, which may change the set of process groups.
     pub(super) regrouped: Notify,
-    /// Which ids new processes get; set anew each time when they were gone through.
+    /// The current pid range; set again whenever it wraps around.
     pub(super) pids: watch::Sender<Option<Pids>>,
 }
 
@@ -117,8 +117,8 @@ pub(crate) struct Shared {
 pub struct Pm;
 
 impl Pm {
-    /// Starts process control on the current tokio runtime: registers the service on `endpoint`, answers what
-    /// `ssi-init` and the kernel have waiting, and follows `view`.
+    /// Starts process control on the current tokio runtime: registers the service on `endpoint`, serves what `ssi-init` and the
+    /// kernel have pending, and follows `view`.
     ///
     /// # Errors
     /// See [`Error`]; nothing is left running then.
@@ -186,7 +186,6 @@ fn nanoseconds_since_epoch() -> u64 {
 }
 
 impl Shared {
-    /// The node.
     pub(crate) fn node(&self) -> NodeId {
         self.node
     }
@@ -195,14 +194,14 @@ impl Shared {
         Time(0) + self.started.elapsed()
     }
 
-    /// Hands `event` to the core and carries out what follows; returns the answer if the event was a request.
+    /// Passes `event` to the core and executes the effects; returns the reply if the event was a request.
     pub(super) fn drive(self: &Arc<Self>, event: Event) -> Option<Answer> {
         let answer = self.take(event);
         self.send_frames();
         answer
     }
 
-    /// As [`Shared::drive`], for one of several events: whoever has no more of them calls [`Shared::send_frames`].
+    /// As `drive`, for one of several events. The caller calls `send_frames` after the last.
     pub(super) fn take(self: &Arc<Self>, event: Event) -> Option<Answer> {
         let mut core = self.core.lock();
         let version = core.routes_version();
@@ -251,18 +250,18 @@ impl Shared {
         }
     }
 
-    /// True once this daemon knows enough to say who a number means: see [`Core::knows_processes`].
+    /// True once this daemon knows where its pids run; see `Core::knows_processes`.
     pub(crate) fn knows_processes(&self) -> bool {
         *self.knows.borrow()
     }
 
-    /// Waits for that. It comes soon, whatever other nodes do.
+    /// Waits for `knows_processes`, which becomes true soon whatever other nodes do.
     pub(crate) async fn until_known(&self) {
         // The sender lives as long as this.
         let _ = self.knows.subscribe().wait_for(|knows| *knows).await;
     }
 
-    /// Where signals go, as of now. Not for who holds the core.
+    /// The current routing table. Must not be called with the core locked.
     pub(crate) fn routes(&self) -> Arc<Routes> {
         if let Some(routes) = self.routes.read().clone() {
             return routes;
@@ -271,7 +270,7 @@ impl Shared {
         self.routes.write().get_or_insert_with(|| Arc::new(core.routes().clone())).clone()
     }
 
-    /// Runs `future` until it ends or the shell is closed.
+    /// Runs `future` until it ends or the runtime is closed.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         let mut stop = self.stop.subscribe();
         self.runtime.spawn(async move {
@@ -294,7 +293,7 @@ impl Shared {
         self.core.lock().started_by()
     }
 
-    /// Which ids new processes get; changed each time when they were gone through.
+    /// Subscribes to the current pid range, which is sent again whenever it wraps around.
     pub(crate) fn pids(&self) -> watch::Receiver<Option<Pids>> {
         self.pids.subscribe()
     }
@@ -315,7 +314,7 @@ async fn wait_for_deadlines(shared: Arc<Shared>) {
         let deadline = {
             let core = shared.core.lock();
             let deadline = core.deadline().map_or(u64::MAX, |at| at.0);
-            // Under the lock: whoever makes an earlier one compares it with this one, not with one that is over.
+            // Store it under the lock, so that a new, earlier deadline is never compared with a stale one.
             shared.armed.store(deadline, Ordering::Release);
             deadline
         };
@@ -327,7 +326,7 @@ async fn wait_for_deadlines(shared: Arc<Shared>) {
     }
 }
 
-/// What the daemon holds of process control. Clones are the same.
+/// The daemon's shared handle to process control.
 #[derive(Clone)]
 pub struct Handle {
     pub(crate) shared: Arc<Shared>,
@@ -356,13 +355,13 @@ impl Handle {
         self.shared.open_pidfd(pid.0, 0).await.is_ok()
     }
 
-    /// kill(2) of any process of the cluster: 0 or the errno that a local kill would give; ESTALE if nobody could say in time. `signal`
-    /// carries the sender's credentials.
+    /// kill(2) of any process of the cluster: 0 or the errno that a local kill would return; ESTALE if its location could not be
+    /// found in time. `signal` carries the sender's credentials.
     pub async fn kill(&self, signal: Signal) -> u32 {
         self.shared.kill(signal).await
     }
 
-    /// What finished commands have used, of the clients of all nodes that answer: the newest so many, oldest first.
+    /// The newest accounting records of all responsive nodes, oldest first.
     pub async fn usage(&self, wanted: UsageWanted) -> Vec<Finished> {
         self.shared.usage(wanted).await
     }
@@ -372,7 +371,7 @@ impl Handle {
         Arc::new(ForeignProcesses::new(self.shared.clone()))
     }
 
-    /// The processes of all nodes in brief, each once, in the order of their pids: those that `asker` sees in /proc.
+    /// A page of the cluster's processes in pid order, limited to those that the requester sees in /proc.
     pub async fn census(&self, wanted: ProcessesWanted, asker: Asker) -> Processes {
         crate::census::everywhere(&self.shared, wanted, asker).await
     }
@@ -382,14 +381,14 @@ impl Handle {
         self.shared.core.lock().counts()
     }
 
-    /// Waits until `ssi-init` is gone (the view ended, or it welcomed another daemon) or [`Handle::close`] was called.
+    /// Waits until `ssi-init` has exited or accepted another daemon, or `close` was called.
     pub async fn closed(&self) {
         let mut stop = self.shared.stop.subscribe();
         // The sender lives in `shared`.
         let _ = stop.wait_for(|stop| *stop).await;
     }
 
-    /// Ends all tasks of the shell. What runs in the view goes on; `ssi-init` keeps all that a successor needs.
+    /// Stops the runtime's tasks. The view's processes keep running, and `ssi-init` retains all that a successor needs.
     pub fn close(&self) {
         self.shared.stop.send_replace(true);
         for (_, outbox) in self.shared.clients.lock().drain() {

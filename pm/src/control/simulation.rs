@@ -1,12 +1,12 @@
-//! Several cores, wired together by a network that delays, loses and reorders, with daemons that are killed and clients
-//! that come and go; all from one seed. `ssi-init` and the clients are small models that keep the truth:
-//! what a task printed and read, and what its client saw of it.
+//! A seeded simulation of several cores, with a network that delays, loses and reorders, daemons that are killed, and clients
+//! that come and go. `ssi-init` and the clients are small models that record what each task printed and read, and what its client
+//! saw.
 //!
-//! Checked all the time: no node ever says of a living process that it does not exist, also while a node is dead whose number it bears; and no
-//! number is given out that is still in use, also by a node that has returned.
+//! Checked at every step: no node reports a live process as missing, even while its origin is dead, and no pid in use is
+//! reallocated, even by a node that has returned.
 //!
-//! Checked at the end of each run: every client that lived saw each of its tasks whole (every byte of output once and in
-//! order, the right status; the task read exactly what was typed) or lost with its node, and nothing is left anywhere.
+//! Checked at the end: every surviving client saw each task either complete (all output once and in order, the right status,
+//! exactly the typed input read) or lost with its node, and no state is left.
 
 mod death;
 mod ends;

@@ -1,15 +1,15 @@
-//! The two directions of one stream of a task, as the daemons see them pass. Offsets count bytes since the start of
-//! the stream; its end counts as one more.
+//! The daemons' state for the two directions of a task's stream. Offsets count bytes from the start of the stream; its end counts
+//! as one more.
 //!
-//! Invariant: what [`Output::forward`] lets through is the stream itself, no byte twice and none left out; what
-//! [`Input`] holds is exactly what the client sent and `ssi-init` has not accepted.
+//! Invariant: `Output::forward` passes exactly the stream, without duplicates or gaps. `Input` holds exactly what the client sent
+//! and `ssi-init` has not accepted.
 
 use crate::wire::{Piece, Window};
 use base::rope;
 use bytes::Buf;
 use std::collections::VecDeque;
 
-/// The offset behind `piece`.
+/// The offset just past the chunk.
 pub fn behind(piece: &Piece) -> u64 {
     piece.offset.saturating_add(piece.data.len() as u64).saturating_add(u64::from(piece.end))
 }
@@ -46,22 +46,22 @@ pub struct Input {
 }
 
 impl Input {
-    /// Takes a piece from the client and gives back the part of it that is new.
+    /// Takes a chunk from the client and returns its new part.
     ///
     /// # Errors
-    /// The client does not keep to the conversation.
+    /// The client has violated the protocol.
     pub fn offer(&mut self, piece: Piece) -> Result<Option<Piece>, InputError> {
-        // What was accepted of a former daemon leaves no gap, whether it is sent again or not.
+        // Bytes accepted under a previous daemon leave no gap, whether or not they are resent.
         let next = (*self.next.get_or_insert(piece.offset)).max(self.accepted);
         if piece.offset > next {
             return Err(InputError::Gap(piece.offset));
         }
         let Some(new) = rest_from(piece, next) else { return Ok(None) };
-        // A new daemon has not heard yet whether the task is wide, nor how much was accepted.
+        // Allow the wide window: a new daemon does not yet know whether the task is wide, or what was accepted.
         if self.bytes + new.data.len() > Window::of(true, new.stream, next).bytes {
             return Err(InputError::Window);
         }
-        // What is kept may wait for long, and must not hold a message that is much longer.
+        // Retained data may live long, and must not pin a much larger message buffer.
         let new = Piece { data: rope::compact(new.data), ..new };
         self.next = Some(behind(&new));
         self.bytes += new.data.len();
@@ -101,7 +101,7 @@ impl Input {
 pub struct Output {
     sent: u64,
     acknowledged: u64,
-    /// Where the last gap began that was noticed, and one more.
+    /// One past the offset of the last gap noticed.
     gap: u64,
 }
 
@@ -141,14 +141,15 @@ impl Output {
     }
 }
 
-/// Output on its way into the lane to its home, as the runner sees it. What finds the lane full is left out: `ssi-init` has it still.
+/// The runner's flow control for output entering the channel to the home. Chunks that find it full are skipped; `ssi-init` still
+/// has them.
 ///
-/// Invariant: nothing passes behind a hole. Later pieces are on their way already when `ssi-init` is asked to go back.
+/// Invariant: nothing passes after a hole. Later chunks are already in flight when `ssi-init` is asked to rewind.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Relay {
-    /// Where the first piece began that was left out.
+    /// The offset of the first skipped chunk.
     hole: Option<u64>,
-    /// `ssi-init` was asked for it.
+    /// `ssi-init` has been asked to rewind to it.
     is_rewound: bool,
     acknowledged: u64,
 }
@@ -163,7 +164,7 @@ impl Relay {
         !lane_is_full
     }
 
-    /// The lane has room: from where `ssi-init` is to send again, once for each hole.
+    /// Once the channel has room: the offset from which `ssi-init` must resend, once per hole.
     pub fn take_rewind(&mut self) -> Option<u64> {
         self.hole.filter(|_| !std::mem::replace(&mut self.is_rewound, true))
     }
@@ -173,7 +174,7 @@ impl Relay {
         self.acknowledged = self.acknowledged.max(offset);
     }
 
-    /// The home has said itself from where it wants the stream.
+    /// Clears the hole, because the home has requested its own offset.
     pub fn resume(&mut self) {
         self.hole = None;
     }
@@ -209,7 +210,7 @@ mod tests {
         assert!(relay.passes(25, false));
     }
 
-    /// The runner says what it has before the client, or `ssi-init`, sends that again to a new daemon.
+    /// The runner reports its offset before the client, or `ssi-init`, resends those bytes to a new daemon.
     #[test]
     fn what_was_accepted_and_comes_again_leaves_no_gap() {
         let mut input = Input::default();

@@ -1,7 +1,7 @@
-//! The shell's conversation with the `ssi-init` of its node: what is asked and answered, told, and heard.
+//! The runtime's connection to its node's `ssi-init`: requests, replies and reports.
 //!
-//! Invariant: an answer finds whoever still waits for it; everything else that `ssi-init` tells is an event of the core, or
-//! of the watches. When the connection ends, so does the shell.
+//! Invariant: a reply goes to its requester, if that still waits; every other report goes to the core or the exit watches. When
+//! the connection ends, so does the runtime.
 
 use super::Event;
 use super::calls::raw;
@@ -20,14 +20,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
-/// A pidfd of whoever listens at the other end.
+/// A pidfd of the socket's peer.
 pub(super) fn process(stream: &Stream) -> std::io::Result<OwnedFd> {
     let pid = socket_peercred(stream)?.pid;
     Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
 impl Shared {
-    /// Has `ssi-init` deliver a signal or make a call. [`UNKNOWN`]: it has not answered in time; it knows a repeated errand by its name.
+    /// Has `ssi-init` deliver a signal or make a call. `UNKNOWN` on timeout; a retry is deduplicated by its `CallId`.
     pub(super) async fn ask_init(&self, request: Request) -> Called {
         let request_id = self.questions.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -52,7 +52,7 @@ impl Shared {
             _ => None,
         };
         if let Some((called, sender)) = called.zip(self.answers.lock().remove(&report.request_id)) {
-            // Whoever asked may have given up.
+            // The requester may have timed out.
             let _ = sender.send(called);
             return;
         }
@@ -69,7 +69,7 @@ impl Shared {
         }
     }
 
-    /// Sends `ssi-init` a request that is about no task and has no answer.
+    /// Sends `ssi-init` a request that concerns no task and has no reply.
     pub(crate) fn tell_init(&self, request: Request) {
         self.order_init(&ToInit { task: None, request_id: 0, request: Some(request) });
     }

@@ -35,7 +35,7 @@ impl Usage {
         }
     }
 
-    /// A task that ran is given up: nobody will see its end.
+    /// Counts a task that ran but whose exit will never be seen.
     pub fn lost(&mut self, node: NodeId, ranks: u32) {
         self.ran(node, ranks);
         self.sum.lost = self.sum.lost.saturating_add(ranks);

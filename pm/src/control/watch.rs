@@ -1,20 +1,20 @@
-//! pidfd_open(2) of a process of another node: a pidfd of its watch shadow here (`init::watch`), which ends when it does.
+//! pidfd_open(2) of a remote process: returns a pidfd of its local proxy (`init::pidfd_proxies`), which exits when it does.
 //!
 //! ```text
-//!  caller's node: NONE --pidfd_open--> asked --Watch--> the process's node: notes who watches, waits for its end
+//!  caller's node: NONE --pidfd_open--> requested --ExitWatch--> the process's node: records the watcher, waits for the exit
 //!                                        |                                      |
-//!                      WATCHING <--------'        ENDED <--Watch(ended)---------'
-//!                         '--nobody holds a pidfd any more--> released
+//!                      WATCHING <--------'        ENDED <--ExitWatch(ended)-----'
+//!                         '--no pidfd is left--> released
 //! ```
 //!
-//! Each watch is asked for again when another daemon begins anew, and every [`REVIEW`]: so it learns of it again, and an
-//! end that it could not tell is found. So is that of the processes of a node that is DOWN, at each new view.
+//! Each watch is renewed when another daemon restarts, at each new membership view, and every `REVIEW_INTERVAL`. That
+//! re-registers it, and detects missed exits and the processes of a DOWN node.
 //!
-//! What a shadow is sent is meant for the process. Signals of one process go one after another, and `ssi-init` keeps each until it has arrived: so it
-//! arrives once and in order, whichever daemon dies (`CallId`).
+//! A proxy's signals are forwarded to the process one at a time, and `ssi-init` retains each until it is delivered. They thus
+//! arrive once and in order, whichever daemon dies (`CallId`).
 //!
-//! Invariant: `routes.kin` holds the number from before its shadow is made until after it is gone, so nobody here takes it
-//! for the process.
+//! Invariant: the routes list the pid as a placeholder's from before the proxy is created until after it is gone, so it is never
+//! mistaken for the process.
 
 use super::Event;
 use super::calls::{raw, told};
@@ -41,22 +41,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// How often a watch is asked for again, and looked at whether anybody holds a pidfd of it.
+/// How often a watch is renewed and checked for remaining pidfds.
 pub(super) const REVIEW: Duration = Duration::from_secs(10);
 
-/// The other node lives and does not answer: its process may live as well.
+/// The other node is alive but does not reply, so its process may be alive too.
 const SILENT: Errno = Errno::TIMEDOUT;
 
 /// The processes elsewhere that are watched here, and those here that are watched elsewhere.
 #[derive(Default)]
 pub(super) struct Watches {
-    /// By pid.
+    /// Local watches of remote processes, by pid.
     here: Mutex<BTreeMap<u32, Watched>>,
-    /// By pid and start time: the nodes.
+    /// The nodes that watch a local process, by pid and start time.
     there: Mutex<BTreeMap<(u32, u64), BTreeSet<NodeId>>>,
-    /// Signals on their way from shadows here, by the pid; the first is not among them.
+    /// Signals queued behind the one being forwarded, by the proxy's pid.
     signals: Mutex<BTreeMap<u32, VecDeque<Signal>>>,
-    /// Held while a shadow is made, given a further pidfd, or released.
+    /// Held while a proxy is created, given another pidfd, or released.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
@@ -68,23 +68,23 @@ struct Watched {
     fresh: bool,
 }
 
-/// What happens to a watch.
+/// An event for a watch's task.
 enum Turn {
-    /// Its shadow is gone.
+    /// The proxy has exited.
     Gone(Gone),
     /// The process has ended.
     Ended,
-    /// The daemon of another node may not know of the watch.
+    /// The other node's daemon may have lost the watch.
     Unknown,
-    /// Nobody holds a pidfd of its shadow.
+    /// No process holds a pidfd of the proxy.
     Unwanted,
 }
 
 impl Shared {
-    /// A fresh pidfd for a process of another node.
+    /// A new pidfd for a remote process.
     ///
     /// # Errors
-    /// As pidfd_open(2): ESRCH, EINVAL for a thread; EMFILE where too many are watched. [`UNKNOWN`]: nobody could say in time.
+    /// As pidfd_open(2): ESRCH, EINVAL for a thread; EMFILE if too many are watched. `UNKNOWN` on timeout.
     pub(crate) async fn open_pidfd(self: &Arc<Self>, pid: u32, flags: u32) -> Result<OwnedFd, Errno> {
         let _turn = self.watches.turn.lock().await;
         let known = self.watches.here.lock().get_mut(&pid).map(|watched| {
@@ -115,7 +115,7 @@ impl Shared {
         }
     }
 
-    /// `ssi-init` already has the shadow: this daemon was restarted.
+    /// Takes over a proxy that predates this daemon.
     async fn resume_watch(self: Arc<Self>, kin: Kin) {
         match self.order_pidfd(Errand::Watch(kin.clone())).await {
             Ok(process) => {
@@ -127,7 +127,7 @@ impl Shared {
         }
     }
 
-    /// One task does, however many have asked `ssi-init` for the same shadow.
+    /// Starts the watch's task, only once however many callers requested the same proxy.
     fn follow_watch(self: &Arc<Self>, kin: Kin, process: OwnedFd) -> Arc<OwnedFd> {
         let mut here = self.watches.here.lock();
         if let Some(watched) = here.get_mut(&kin.pid).filter(|watched| lives(&watched.process)) {
@@ -156,11 +156,11 @@ impl Shared {
                     return self.end_watch(kin.pid, &process);
                 }
                 Some(Turn::Unknown) if !self.has_ended(&kin).await => {}
-                // It keeps a number of this node from being given out again.
+                // The proxy reserves one of this node's pids.
                 Some(Turn::Unwanted) if self.routes().is_home(kin.pid as i32) => {}
                 Some(Turn::Unwanted) => {
                     let turn = self.watches.turn.lock().await;
-                    // Somebody may have been given one since.
+                    // A pidfd may have been given out since the review.
                     if !self.watches.here.lock().get(&kin.pid).is_some_and(|watched| watched.fresh) {
                         break turn;
                     }
@@ -168,18 +168,18 @@ impl Shared {
                 Some(Turn::Ended | Turn::Unknown) | None => break self.watches.turn.lock().await,
             }
         };
-        // Nobody else makes or gets one meanwhile.
+        // The lock keeps others from creating or opening a proxy meanwhile.
         self.tell_init(Request::Kin(KinOrder { errand: Some(Errand::Release(kin.pid)) }));
         while !matches!(turns.recv().await, Some(Turn::Gone(_)) | None) {}
         self.end_watch(kin.pid, &process);
     }
 
-    /// Asks, and so is told later if it has not.
+    /// Checks for the process's exit, renewing the watch if it is alive.
     async fn has_ended(&self, kin: &Kin) -> bool {
         self.ask_watch(kin.pid, kin.start_time).await == Err(Errno::SRCH)
     }
 
-    /// There may be another shadow with this number by now.
+    /// Removes the watch, unless another proxy has this pid by now.
     fn end_watch(self: &Arc<Self>, pid: u32, process: &Arc<OwnedFd>) {
         let mut here = self.watches.here.lock();
         if here.get(&pid).is_some_and(|watched| Arc::ptr_eq(&watched.process, process)) {
@@ -189,7 +189,7 @@ impl Shared {
         }
     }
 
-    /// What a shadow was sent goes to the process, behind what it was sent before.
+    /// Forwards a proxy's signal to the process, after the earlier ones.
     fn pass_on(self: &Arc<Self>, signal: Signal) {
         let pid = signal.target.unsigned_abs();
         match self.watches.signals.lock().entry(pid) {
@@ -218,7 +218,7 @@ impl Shared {
         }
     }
 
-    /// Returns when it has arrived, or can reach nobody.
+    /// Retries until the signal is delivered or has no target.
     async fn deliver(&self, signal: Signal) {
         loop {
             match told(self.kill(signal.clone()).await) {
@@ -230,7 +230,7 @@ impl Shared {
         }
     }
 
-    /// Asks the node of process `pid` who it is and has it tell when it ends.
+    /// Requests the identity of process `pid` from its node, and subscribes to its exit.
     pub(super) async fn ask_watch(&self, pid: u32, start_time: u64) -> Result<Kin, Errno> {
         let watch = Watch { pid, start_time, watcher: self.node.0, ended: false };
         let mut patience = Patience::begin();
@@ -254,7 +254,7 @@ impl Shared {
         }
     }
 
-    /// The answer to a peer's [`Body::Watch`].
+    /// Handles a peer's `Watch` request.
     pub(super) async fn watch_from_peer(self: &Arc<Self>, watch: Watch) -> Answer {
         if watch.ended {
             let here = self.watches.here.lock();
@@ -285,7 +285,7 @@ impl Shared {
             return refusal(Errno::SRCH);
         }
         if owner.process != watch.pid {
-            // A thread: what pidfd_open(2) says to that depends on the kernel.
+            // A thread: the error of pidfd_open(2) depends on the kernel version.
             return refusal(self.order_pidfd(Errand::Hold(watch.pid)).await.err().unwrap_or(Errno::SRCH));
         }
         let mut there = self.watches.there.lock();
@@ -300,7 +300,7 @@ impl Shared {
     }
 
     async fn wait_for_end(self: Arc<Self>, pid: u32, start_time: u64, procfs: Procfs) {
-        // A pidfd that is not of this process says that it has ended.
+        // If the pidfd is not of this process, the process has exited.
         if let Ok(process) = self.order_pidfd(Errand::Hold(pid)).await
             && procfs.stat(pid).is_some_and(|stat| stat.start_time == start_time)
             && let Err(error) = pidfd::end_of(process).await
@@ -326,7 +326,7 @@ impl Shared {
         fetched
     }
 
-    /// What `ssi-init` tells of watch shadows.
+    /// Handles `ssi-init`'s events about placeholders and proxies.
     pub(super) fn take_kin_news(self: &Arc<Self>, news: KinNews) {
         let (pid, turn) = match news.news {
             Some(News::Watched(kin)) => {
@@ -345,7 +345,7 @@ impl Shared {
         }
     }
 
-    /// A daemon has begun anew: it may not know who watches its processes.
+    /// Renews all watches, which a restarted daemon may have lost.
     pub(super) fn ask_watches_again(&self) {
         for watched in self.watches.here.lock().values() {
             let _ = watched.turns.send(Turn::Unknown);
@@ -353,7 +353,7 @@ impl Shared {
     }
 }
 
-/// Looks after all watches, again and again: whether their pidfds are held, and whether the processes live.
+/// Periodically checks that each watch still has a pidfd holder and a live process.
 pub(super) async fn review_watches(shared: Arc<Shared>) {
     let mut reviews = tokio::time::interval(REVIEW);
     loop {
@@ -375,7 +375,7 @@ fn refusal(errno: Errno) -> Answer {
     Answer { errno: raw(errno), ..Answer::default() }
 }
 
-/// Another pidfd of the same process: a description of its own, with `flags` of pidfd_open(2).
+/// Another pidfd of the same process, with its own open file description and the `flags` of pidfd_open(2).
 fn open_again(process: &OwnedFd, flags: u32) -> Result<OwnedFd, Errno> {
     let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", process.as_raw_fd()));
     let info = info.map_err(|_| Errno::SRCH)?;
@@ -383,7 +383,7 @@ fn open_again(process: &OwnedFd, flags: u32) -> Result<OwnedFd, Errno> {
         info.lines().find_map(|line| line.strip_prefix("Pid:")).and_then(|pid| pid.trim().parse().ok());
     let pid = number.and_then(Pid::from_raw).ok_or(Errno::SRCH)?;
     let opened = pidfd_open(pid, PidfdFlags::from_bits_retain(flags))?;
-    // If the process lives now, the number was its own a moment ago.
+    // If the process is still alive, the pid was not reused a moment ago.
     if lives(process) { Ok(opened) } else { Err(Errno::SRCH) }
 }
 

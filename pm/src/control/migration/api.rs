@@ -1,4 +1,4 @@
-//! What commands and other daemons ask of the migration service, and a blocking client for it.
+//! The migration service's protocol for commands and other daemons, and a blocking client.
 
 use crate::migrate::ranges::Range;
 use crate::wire::TaskId;
@@ -33,13 +33,14 @@ pub struct MoveRequest {
     /// Why, for the log.
     #[prost(string, tag = "6")]
     pub cause: String,
-    /// The user who asks, unless that is root. Filled in by `ssid`.
+    /// The requesting user, unless that is root. Filled in by `ssid`.
     #[prost(uint32, optional, tag = "7")]
     pub requester: Option<u32>,
-    /// The descriptor over which the process itself asks.
+    /// The process's own connection descriptor, if it requests its own move.
     #[prost(uint32, optional, tag = "8")]
     pub caller: Option<u32>,
-    /// Mark it for load levelling on the target, where the parent that it inherited that from is not. A warning of the target then refuses the move.
+    /// Opt the process into load levelling on the target, where the parent that it inherited the setting from is absent. A
+    /// warning from the target then refuses the move.
     #[prost(bool, tag = "9")]
     pub levelled: bool,
 }
@@ -70,7 +71,7 @@ pub enum Phase {
     Finish = 9,
 }
 
-/// What has become of a move.
+/// The outcome of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum State {
@@ -107,10 +108,10 @@ pub struct Move {
     /// See [`MoveRequest::cause`].
     #[prost(string, tag = "6")]
     pub cause: String,
-    /// See [`State`].
+    /// A `MoveState` value.
     #[prost(enumeration = "State", tag = "7")]
     pub state: i32,
-    /// See [`Phase`].
+    /// A `Phase` value.
     #[prost(enumeration = "Phase", tag = "8")]
     pub phase: i32,
     /// It waits for [`Client::proceed`].

@@ -1,4 +1,4 @@
-//! The daemon's conversation with the movers of its node, through `ssi-init`.
+//! The daemon's requests to its node's movers, through `ssi-init`.
 
 use crate::control::Shared;
 use crate::migrate::protocol::{Order, Reply};
@@ -21,7 +21,7 @@ pub struct Movers {
 }
 
 impl Movers {
-    /// Takes a report that is about a migration, and gives any other back.
+    /// Consumes a report about a migration, and returns any other.
     pub fn take_reply(&self, message: FromInit) -> Option<FromInit> {
         let waiting =
             (message.request_id != 0).then(|| self.waiting.lock().remove(&message.request_id)).flatten();
@@ -53,7 +53,7 @@ impl Movers {
 }
 
 impl Shared {
-    /// Has this node carry out a step. `ssi-init` always answers, or this daemon ends.
+    /// Executes a step on this node. `ssi-init` always replies, or this daemon exits.
     pub(super) async fn step(&self, order: &Order) -> Reply {
         let request_id = self.questions.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();

@@ -1,4 +1,4 @@
-//! The death of a node and its return, and what becomes of processes with its numbers that run elsewhere.
+//! A node's death and return, and the fate of its pids that run elsewhere.
 
 use super::model::Process;
 use super::world::{Happening, World};
@@ -28,7 +28,7 @@ impl World {
         }
     }
 
-    /// Each node hears of the present view some time after `milliseconds`.
+    /// Delivers the current membership view to each node shortly after `milliseconds`.
     fn agree(&mut self, milliseconds: u64) {
         let view = self.view();
         for node in 1..=NODES {
@@ -37,18 +37,18 @@ impl World {
         }
     }
 
-    /// Its kernel begins with the first number again, and somebody starts processes as soon as he can.
+    /// Restarts a node. Its kernel allocates from its first pid again, and a client spawns as early as possible.
     pub(super) fn return_node(&mut self, node: u32) {
         self.pids.remove(&node);
         self.reserved.remove(&node);
-        // What it knows at first is what it knew when it died.
+        // It starts with the membership view from when it died.
         self.start_daemon(node);
         self.back = true;
         self.agree(1);
         self.add_client(node, true);
     }
 
-    /// The next number that the kernel of `node` gives out: one that nobody there has, and nobody elsewhere may have.
+    /// The next locally free pid of `node`; asserts that no remote process has it.
     pub(super) fn take_pid(&mut self, node: u32) -> u32 {
         let mut pid = self.pids.get(&node).copied().unwrap_or(node * REGION) + 1;
         while self.has(node, pid) {
@@ -75,7 +75,7 @@ impl World {
         self.tell_core(node, Event::Reserved);
     }
 
-    /// The home of the task is gone for good: every other one that bears its client's number has detached itself.
+    /// Orphans a task. Most of those that kept their client's pid count as detached, and survive for a while.
     pub(super) fn orphan(&mut self, node: u32, id: TaskId) {
         let kept = self.clients.iter().find(|client| client.session == id.session).map(|client| client.pid);
         let Some(process) = self.processes.get_mut(&node).unwrap().get_mut(&id) else { return };

@@ -1,4 +1,4 @@
-//! What the two ends do that own the truth: `ssi-init` and the clients.
+//! Models of the two ends that own a task's state: `ssi-init` and the client.
 
 use super::model::Process;
 use super::world::{Happening, World};

@@ -1,4 +1,4 @@
-//! The checker that asks every living node for every living process, all the time: none may seem not to exist.
+//! The checker that looks up every live process from every live node at each step; none may be reported missing.
 
 use super::MILLISECOND;
 use super::world::World;
@@ -6,18 +6,18 @@ use crate::control::limits::KILL_LONGEST;
 use crate::control::routes::Route;
 use std::collections::BTreeSet;
 
-/// What a question about a process comes to.
+/// The result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
     /// It is there.
     Yes,
-    /// Ask again: a daemon on the way is being restarted, or has yet to hear something.
+    /// Retry: a daemon on the path is restarting, or lacks a report.
     Later,
     /// "No such process."
     No,
 }
 
-/// All that the answers hang on: the living processes, the cores with the versions of their routes, who is gone, and what is reserved.
+/// The state that lookups depend on: live processes, the cores' route versions, exited clients, and reserved pids.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Known {
     living: Vec<u32>,
@@ -27,7 +27,7 @@ pub(super) struct Known {
 }
 
 impl World {
-    /// Nobody says of a living process that it does not exist, or cannot say anything for too long.
+    /// Asserts that no lookup of a live process fails, or stays undecided for too long.
     pub(super) fn check_exists(&mut self) {
         let living = self.living();
         let routes = self.cores.iter().map(|(node, (life, core))| (*node, *life, core.routes_version()));
@@ -77,7 +77,7 @@ impl World {
         living.map(|(_, process)| process.pid).collect()
     }
 
-    /// kill(pid, 0) by a process of node `asker`, as if all messages took no time.
+    /// kill(pid, 0) by a process of the given node, as if messages took no time.
     fn find(&self, asker: u32, pid: u32) -> Found {
         let mut at = asker;
         let mut route = match self.has(at, pid) {
@@ -100,7 +100,7 @@ impl World {
         panic!("a question about {pid} goes in circles from node {asker}");
     }
 
-    /// The kernel of `node` knows the number: of a task, of a client, which may be a task's shadow, or of a shadow that reserves it.
+    /// True if the kernel of `node` has the pid: for a task, a client or shadow, or a reserving proxy.
     pub(super) fn has(&self, node: u32, pid: u32) -> bool {
         self.processes[&node].values().any(|process| process.pid == pid && process.change.is_none())
             || self.clients.iter().any(|client| client.node == node && client.pid == pid && !client.gone)

@@ -57,14 +57,14 @@ pub(super) enum Happening {
     KillDaemon(u32),
     StartDaemon(u32),
     KillNode(u32),
-    /// The node has its present view.
+    /// A membership view reaches the node.
     View {
         node: u32,
         view: Arc<View>,
     },
-    /// The node begins another life.
+    /// The node starts a new incarnation.
     ReturnNode(u32),
-    /// The numbers are reserved on the node.
+    /// The pids are reserved on the node.
     Reserved {
         node: u32,
         life: u64,
@@ -92,15 +92,15 @@ pub(super) struct World {
     pub(super) clients: Vec<Client>,
     pub(super) connections: u64,
     pub(super) pids: BTreeMap<u32, u32>,
-    /// By node: numbers that its kernel does not give out because they run elsewhere.
+    /// By node: the pids that it may not allocate because they run elsewhere.
     pub(super) reserved: BTreeMap<u32, BTreeSet<u32>>,
-    /// Since when nobody can say where a process is: by who asks, and pid.
+    /// Since when a lookup has been undecided, by requesting node and pid.
     pub(super) unknown: BTreeMap<(u32, u32), u64>,
     /// What the last check of all living processes was made with.
     pub(super) checked: Option<Known>,
     /// The one node that has died.
     pub(super) dead: Option<u32>,
-    /// It is back, in another life.
+    /// That node has returned in a new incarnation.
     pub(super) back: bool,
     pub(super) faulty_until: u64,
 }
