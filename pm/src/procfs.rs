@@ -1,4 +1,4 @@
-//! /proc of the view: one FUSE filesystem that shows the processes of every node.
+//! /proc of the node view: one FUSE filesystem that shows the processes of every node.
 //!
 //! ```text
 //!   /proc/meminfo, self, ...        symlink -> /run/ssi/localproc/meminfo, ...   (the view's real procfs)
@@ -9,18 +9,18 @@
 //!   /proc/.cluster/                 not listed: stat, meminfo, loadavg, cpuinfo, uptime of all nodes together
 //! ```
 //!
-//! A local process is a directory because tools exist (htop) that take nothing else for a process; opening a file in it
-//! ends in the kernel's own. `self` and `thread-self` end in the real procfs, so they resolve for the process that reads them. A *foreign* process runs
-//! on another node; a pid whose process here is only the shadow of a task elsewhere is foreign as well.
+//! A local process is a directory, because some tools (htop) accept nothing else; its files link to the kernel's. `self` and
+//! `thread-self` link into the real procfs, so they resolve for the reader. A *foreign* process runs on another node; a shadow's
+//! pid counts as foreign too.
 //!
 //! Invariants:
-//! - A request that needs another node ends within [`REQUEST_DEADLINE`]: with what that node said, with what it said last,
-//!   or with an error. Nobody hangs in /proc because a node is gone.
-//! - Node ids say all by themselves what they stand for ([`node::Node`]), so a daemon that takes the mount over needs no
-//!   memory of the one before.
-//! - Nothing here opens a path of the view: everything local goes through the descriptor of the real procfs root.
+//! - A request that needs another node ends within `REQUEST_DEADLINE`, with that node's reply, its cached rows, or an error. A
+//!   lost node never hangs a reader.
+//! - Inode numbers encode what they stand for (`inode::ProcInode`), so a daemon that takes over the mount needs no state from its
+//!   predecessor.
+//! - This module opens no path in the view: all local access goes through the descriptor of the real procfs root.
 //!
-//! [`ProcessTable`] is what the daemon implements; [`read_part`] and [`read_file`] are what it answers its peers with.
+//! The daemon implements `ProcessTable`, and serves its peers with `read_part` and `read_file`.
 
 pub(crate) mod abroad;
 mod brief;
@@ -63,16 +63,16 @@ pub const FILE_BYTES_MAX: usize = 2 << 20;
 /// Where the view has its real procfs.
 pub const LOCAL_PROC: &str = "/run/ssi/localproc";
 
-/// What of it is bound into /proc, and where.
+/// The source and target of the /proc/sys bind mount.
 pub(crate) const BOUND: [&std::ffi::CStr; 2] = [c"/run/ssi/localproc/sys", c"/proc/sys"];
 
-/// How long a thread that has answered waits awake. ps(1) asks some 17 times a process, each time 5 to 20 us after an answer.
+/// How long a FUSE thread spins after a reply. ps(1) sends about 17 requests per process, each 5 to 20 µs after the last reply.
 const LINGER: Duration = Duration::from_micros(50);
 
 /// What cat(1) reads at once: files like `smaps` come in one piece, not page by page.
 const LONGEST_READ: u32 = 128 << 10;
 
-/// What a session that serves [`ProcFs`] asks the kernel for: links are remembered, listings carry attributes.
+/// The FUSE session options for `ProcFs`: cached symlinks, and listings with attributes.
 pub fn session_config() -> fuse::Config {
     use fuse::init_flags::{CACHE_SYMLINKS, DO_READDIRPLUS};
     let flags = fuse::Config::FLAGS | CACHE_SYMLINKS | DO_READDIRPLUS;

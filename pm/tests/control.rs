@@ -1,4 +1,4 @@
-//! Process control over a real fabric: the shells of two nodes, each with a scripted `ssi-init`, on 127.0.0.1.
+//! Process control over a real fabric: the runtimes of two nodes, each with a scripted `ssi-init`, on 127.0.0.1.
 
 use base::{FrameReader, NodeId, Pid, PidRegions, encode_frame};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
@@ -20,7 +20,7 @@ const LONGEST: Duration = Duration::from_secs(20);
 const ESRCH: u32 = libc::ESRCH as u32;
 const EPERM: u32 = libc::EPERM as u32;
 
-/// A task of the scripted `ssi-init`: it prints what it is told, and ends when its input ends.
+/// A task of the scripted `ssi-init`: it echoes its input, and exits at end of file.
 #[derive(Clone, Default)]
 struct Cat {
     pid: u32,

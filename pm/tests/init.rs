@@ -46,7 +46,7 @@ fn how_a_task_ends_comes_back_exactly() {
     assert!(dumping == 3 | 0x80 || dumping == 3, "{dumping:#x}: with the core bit where cores are allowed");
 }
 
-/// Whoever shows the output waits for that much, and not for those who still hold the pipe.
+/// The client waits for that much output, and not for other processes that hold the pipe.
 #[test]
 fn the_end_of_a_task_says_how_much_it_has_written() {
     let node = node_or_skip!(Wish::default());
@@ -361,7 +361,7 @@ fn look_at_mounts(wish: Wish) {
         daemon.signal(Signal { target: 1, number: 15, privileged: true, sender: 9, ..Signal::default() }),
         libc::EPERM as u32
     );
-    // One that waits for the FUSE that nobody serves ends with the view.
+    // A task blocked on the unserved FUSE mount ends with the view.
     daemon.spawn(3, spec(&["ls", "/ssi"])).unwrap();
     daemon.ask(None, Request::Shutdown(()));
     let mut node = node;

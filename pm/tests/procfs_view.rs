@@ -65,14 +65,14 @@ fn unless_silent<T: Send + 'static>(value: T) -> BoxFuture<'static, T> {
     if Path::new(SILENT).exists() { pending().boxed() } else { ready(value).boxed() }
 }
 
-/// As the daemon does when a node has been silent for a while.
+/// Fails at once, as the daemon does for a node that has been unresponsive.
 fn hurried<T: Send + 'static>(value: Result<T, Errno>) -> BoxFuture<'static, Result<T, Errno>> {
     if Path::new(SILENT).exists() { ready(Err(Errno::IO)).boxed() } else { ready(value).boxed() }
 }
 
 impl ProcessTable for OtherNode {
     fn scan(&self, _uid: u32, _gid: u32) -> BoxFuture<'static, Vec<NodeRows>> {
-        // What it said last, as the daemon does for a silent node.
+        // The cached rows, as the daemon returns for an unresponsive node.
         ready(vec![NodeRows { node: NodeId(2), rows: self.rows.clone() }]).boxed()
     }
 

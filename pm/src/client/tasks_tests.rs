@@ -81,7 +81,7 @@ fn a_restart_in_the_middle_of_output_loses_and_doubles_nothing() {
         drop(first);
         drop(listener);
         std::fs::remove_file(&daemon_path).unwrap();
-        // Only now: the client meets ENOENT at least until here.
+        // Bind only now, so that the client sees ENOENT until here.
         let listener = UnixListener::bind(&daemon_path).unwrap();
         let mut second = Daemon::accept(&listener);
         let Request::Hello(again) = second.request() else { panic!() };
@@ -170,7 +170,7 @@ fn input_that_was_not_accepted_and_held_signals_go_to_the_next_daemon() {
 fn without_a_daemon_the_error_says_so_and_where() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("nobody.sock");
-    // The whole grace time would pass: shortened by a link that broke long ago.
+    // Start with an expired grace period, to avoid waiting it out.
     let link =
         Link::Down { grace_end: Instant::now(), next_attempt: Instant::now(), why: "refused".to_owned() };
     let mut tasks = Tasks { path: path.clone(), session: Session::new(1), link, held: Vec::new() };

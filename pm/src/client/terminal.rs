@@ -11,7 +11,8 @@ use rustix::termios::{
 use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// Raw mode: what is typed goes to the task's pty as it is. Dropping it restores the terminal; a shadow that is to stop stops only then.
+/// Raw mode, in which keys go to the task's pty unchanged. Dropping it restores the terminal; a shadow's stop is deferred until
+/// then.
 #[derive(Debug)]
 pub struct RawMode<'fd> {
     fd: BorrowedFd<'fd>,
@@ -20,8 +21,8 @@ pub struct RawMode<'fd> {
 }
 
 impl<'fd> RawMode<'fd> {
-    /// Sets raw mode; `None` if we are not in the foreground of `fd`. `before` is what it has without. `shared`: others here write there as well, whose
-    /// lines shall still begin at the left, and a key that means a signal is for all.
+    /// Enters raw mode; `None` if we are not in the foreground of `fd`. `before` holds the modes to restore. `shared` keeps
+    /// output processing and signal keys, for other local processes that use the terminal.
     pub fn enter(fd: BorrowedFd<'fd>, before: Termios, shared: bool) -> Option<RawMode<'fd>> {
         // From the background, tcsetattr would stop us with SIGTTOU.
         if !in_foreground(fd) {
@@ -39,7 +40,7 @@ impl<'fd> RawMode<'fd> {
         Some(mode)
     }
 
-    /// A neighbour in the pipeline that had the terminal as well may have ended, and has set it as it was before.
+    /// Re-enters raw mode if another member of the pipeline has restored the terminal on exit.
     pub fn renew(&mut self) {
         let modes = tcgetattr(self.fd).ok().filter(|modes| modes.local_modes.contains(LocalModes::ICANON));
         if let Some(modes) = modes.filter(|_| in_foreground(self.fd)) {
@@ -66,7 +67,7 @@ pub(super) fn of_session() -> Option<BorrowedFd<'static>> {
     Some(terminal.as_fd())
 }
 
-/// True if it is the terminal of our session. Of another session's, or of what is none, nobody is told the foreground.
+/// True if `fd` is our controlling terminal; for any other descriptor tcgetpgrp(3) fails with ENOTTY.
 pub(super) fn is_of_session(fd: BorrowedFd<'_>) -> bool {
     !matches!(tcgetpgrp(fd), Err(Errno::NOTTY))
 }

@@ -10,7 +10,7 @@ pub struct Watch<'a> {
     pub fd: BorrowedFd<'a>,
     /// What to wait for.
     pub wanted: PollFlags,
-    /// Filled in: what is the case.
+    /// The events that occurred, filled in by the wait.
     pub ready: PollFlags,
 }
 

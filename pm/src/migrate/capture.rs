@@ -1,4 +1,4 @@
-//! Reads the state of a stopped process that only the process itself can ask the kernel for.
+//! Reads the state of a stopped process that the kernel reveals only to the process itself.
 
 use super::cpu_clocks::Query;
 use super::hooks::{self, Native};

@@ -46,7 +46,7 @@ impl Query {
         Query { key, clock, usage, of_process: None }
     }
 
-    /// What the calls have found; `results` are theirs.
+    /// The times that the injected calls read, given their `results`.
     pub fn answer(&self, tracee: &Tracee, results: &[u64]) -> Result<Vec<CpuTime>, Error> {
         let count = |seconds: u64, units: u64, fraction| seconds.wrapping_mul(units).wrapping_add(fraction);
         let usage = |key, total, address| {

@@ -69,7 +69,7 @@ impl Open {
 pub struct Classifier {
     process: Process,
     streams: Streams,
-    /// The connection over which the process asked to be moved.
+    /// The connection over which the process requested its own move.
     caller: Option<u32>,
     /// Another process that has the same pipe or open file, by descriptor and path. A process without children gains no such sharer.
     sharers: BTreeMap<(u32, Vec<u8>), Option<u32>>,
@@ -273,7 +273,7 @@ impl Classifier {
         }
     }
 
-    /// What a pipe holds, which stays in it.
+    /// Copies a pipe's contents without consuming them.
     fn content(&self, open: &Open) -> Result<Pipe, Error> {
         let peek = || -> std::io::Result<Pipe> {
             let pipe = open_again(self.process, open)?;

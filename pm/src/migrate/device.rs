@@ -17,7 +17,7 @@ pub fn capture(tracee: &Tracee, sites: &[CallSite]) -> Result<Option<Dev>, Error
     table.map(|table| tracee.read_word(table + 8)).transpose()
 }
 
-/// The table of the hooks, for a process that is to see `seen` where this node's kernel says `own`.
+/// The hooks' table, for a process that must see `seen` where this node's kernel reports `own`.
 pub fn table(generation: u64, seen: Option<Dev>, own: Option<Dev>) -> Vec<u8> {
     let (seen, own) = seen.zip(own).unwrap_or_default();
     let as_in_statx = |device| u64::from(major(device)) | u64::from(minor(device)) << 32;

@@ -1,4 +1,4 @@
-//! Tells whether a process would find another working directory under the same path on the target.
+//! Detects whether a process would find a different working directory under the same path on the target.
 
 use super::files::{as_path, as_user};
 use super::image::FileId;

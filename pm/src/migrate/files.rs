@@ -147,7 +147,7 @@ impl Files {
         reopen(&handle, flags).context(what())
     }
 
-    /// The device number of the cluster filesystem on this node. Its daemon is not asked.
+    /// The device number of the cluster filesystem on this node, read without a request to its daemon.
     pub fn device(&self) -> Option<Dev> {
         let found = statx(CWD, self.mount.as_ref()?, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
         Some(makedev(found.stx_dev_major, found.stx_dev_minor))

@@ -17,11 +17,11 @@ const ADDRESSES_START: u64 = 0x1_0000;
 /// The index of the heap's end in [`Image::layout`].
 const HEAP_END: usize = 5;
 
-/// What this node's kernel tells the process.
+/// The uncorrected values that this node's kernel reports to the process.
 #[derive(Debug)]
 pub struct Native {
     pub times: Vec<CpuTime>,
-    /// Of the cluster filesystem.
+    /// The cluster filesystem's device number.
     pub device: Option<Dev>,
 }
 
@@ -71,7 +71,7 @@ pub fn place(image: &mut Image) -> Result<(), Error> {
     Ok(())
 }
 
-/// The free place closest to `near` that touches a mapping, but not the growing end of a stack or of the heap.
+/// The free address closest to `near` that adjoins a mapping, but not the growing end of a stack or of the heap.
 fn free_place(mappings: &[Mapping], heap_end: u64, near: u64) -> Option<u64> {
     let starts = std::iter::once(ADDRESSES_START).chain(mappings.iter().map(|mapping| mapping.end));
     let ends =

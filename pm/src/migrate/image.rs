@@ -246,7 +246,7 @@ pub struct Image {
     pub hooks: Option<Hooks>,
 }
 
-/// A place where the process makes a system call that gets a hook.
+/// A location at which the process makes a system call that gets a hook.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CallSite {
     #[prost(uint64, tag = "1")]

@@ -1,4 +1,4 @@
-//! The main loop of a mover: it answers the orders of `ssi-init` until its side of the move is over.
+//! The main loop of a mover: it executes the steps that `ssi-init` sends until its side of the move is over.
 
 use super::Error;
 use super::files::Files;
@@ -17,7 +17,7 @@ const REPLY_BYTES_MAX: usize = 2_816 << 10;
 /// `first` is `Begin` or `Offer`; `mount` is where the cluster filesystem is.
 pub fn serve(socket: &UnixStream, first: Order, mount: Option<PathBuf>) {
     let _ = rustix::thread::set_name(c"ssi-mover");
-    // A frozen process waits for this one. Only root may ask for that.
+    // Raise the priority, because a frozen process waits for this one. Only root may do so.
     let _ = rustix::process::setpriority_process(None, -10);
     let files = Files::new(mount);
     if first.step() == Step::Begin {

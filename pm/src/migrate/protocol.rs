@@ -57,7 +57,7 @@ pub enum Hop {
     Home = 2,
 }
 
-/// Who moves where.
+/// The process, nodes and kind of a move.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Plan {
     #[prost(uint32, tag = "1")]
@@ -110,7 +110,7 @@ pub struct Offer {
     pub directory: Option<LocalDirectory>,
 }
 
-/// Where one end of a task's streams stands.
+/// The offsets of one endpoint's streams.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct StreamState {
     #[prost(uint32, optional, tag = "1")]
@@ -123,7 +123,7 @@ pub struct StreamState {
     pub closed: bool,
     #[prost(bool, tag = "5")]
     pub broken: bool,
-    /// While the client waits to hear that input was read: how much it was told of.
+    /// If input is acknowledged on read: the offset reported to the client.
     #[prost(uint64, optional, tag = "6")]
     pub drained: Option<u64>,
     #[prost(uint32, optional, tag = "7")]
@@ -169,10 +169,10 @@ pub struct Order {
     pub step: i32,
     #[prost(message, optional, tag = "3")]
     pub plan: Option<Plan>,
-    /// The user who asks; absent for root.
+    /// The requesting user; absent for root.
     #[prost(uint32, optional, tag = "4")]
     pub requester: Option<u32>,
-    /// The process asks for itself, over this descriptor.
+    /// The connection descriptor of a process that requests its own move.
     #[prost(uint32, optional, tag = "5")]
     pub caller: Option<u32>,
     #[prost(message, repeated, tag = "6")]

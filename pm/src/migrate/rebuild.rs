@@ -41,7 +41,7 @@ impl Stub {
         let mover = calls.must("open the mover", libc::SYS_pidfd_open, &[std::process::id().into(), 0]);
         let kept = ranges::union(&own.iter().map(Mapping::range).collect::<Vec<_>>(), &[scratch]);
         unmap(&mut calls, &ranges::subtract(&[Range { start: 0, end: ADDRESSES_END }], &kept));
-        // By way of spare addresses, since one mapping's new place may be another's old one.
+        // Move through spare addresses, since one mapping's new address may be another's old one.
         let (mut spare, mut moves) = (scratch.start + SCRATCH_BYTES, [Vec::new(), Vec::new()]);
         for wanted in special {
             let fits =

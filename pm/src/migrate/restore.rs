@@ -33,7 +33,7 @@ pub struct Opened {
     pub descriptions: Vec<Option<OwnedFd>>,
     pub directory: OwnedFd,
     pub program: Option<OwnedFd>,
-    /// The number of the cluster filesystem that they are on.
+    /// The device number of the cluster filesystem on this node.
     pub device: Option<u64>,
 }
 
@@ -107,7 +107,7 @@ fn continue_clocks(tracee: &mut Tracee, clocks: &Clocks) -> Result<(), Error> {
     tracee.run(tracee.leader(), &calls).map(drop)
 }
 
-/// Lends the stub a file of the mover's.
+/// Gives the stub one of the mover's files for the duration of `work`.
 fn with_file(calls: &mut Calls, file: &impl AsRawFd, work: impl FnOnce(&mut Calls, u64)) {
     calls.must("take a file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
     work(calls, MOVER + 1);
@@ -271,7 +271,8 @@ fn set_credentials(calls: &mut Calls, wanted: &Credentials, current: &Credential
     }
 }
 
-/// What a restored thread has got wrong. This node may confine it further, by a smaller bounding set or by `no_new_privs`.
+/// The first credential in which a restored thread differs. This node may confine it further, by a smaller bounding set or by
+/// `no_new_privs`.
 fn difference(wanted: &Credentials, found: &Credentials) -> Option<&'static str> {
     const BOUNDING: usize = 3;
     let mut allowed = wanted.capabilities.clone();

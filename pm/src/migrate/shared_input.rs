@@ -1,6 +1,6 @@
-//! Finds out who else can read the pipe or socket that a process has as standard input.
+//! Finds the other readers of the pipe or socket that is a process's standard input.
 //!
-//! The shadow relays it, and reads ahead of the process unless it is told that the rest of the input belongs to others.
+//! The shadow relays that input, and reads ahead of the process unless other processes need the rest.
 
 use super::process::{Process, Status};
 use crate::pipe;

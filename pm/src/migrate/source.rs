@@ -39,12 +39,12 @@ pub struct Source {
     classifier: Classifier,
     /// The task's specification, if it is one.
     spec: Option<TaskSpec>,
-    /// The streams and relatives that the target was told of.
+    /// The streams and ancestry that were offered to the target.
     offered: Option<TaskSpec>,
-    /// The user and the writable node-local working directory that the target was told of.
+    /// The user and the writable node-local working directory that were offered to the target.
     user: Credentials,
     directory: Option<LocalDirectory>,
-    /// Of its standard input, while it is at home.
+    /// How its standard input is shared, on a first hop.
     input: Sharing,
     areas: Vec<Area>,
     sites: Vec<CallSite>,
@@ -214,7 +214,7 @@ impl Source {
         })
     }
 
-    /// The task that the process becomes. Its shadow will come to the same conclusions about its streams (`client::Front`).
+    /// The task that the process becomes. Its shadow derives the same streams (`client::IoSetup`).
     fn first(&self, image: &Image) -> Result<TaskSpec, Error> {
         let family = self.family()?;
         let pidfd = native::pidfd_open(self.process.0).context("open the process")?;
@@ -258,7 +258,7 @@ impl Source {
         })
     }
 
-    /// The task's specification, with what has changed about its relatives since it started.
+    /// The task's specification, with its ancestry brought up to date.
     fn onward(&self, mut spec: TaskSpec) -> Result<TaskSpec, Error> {
         let (now, pid) = (self.family()?, self.process.0);
         if let Some(family) = &mut spec.family {

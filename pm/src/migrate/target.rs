@@ -289,7 +289,7 @@ fn fill(writer: OwnedFd, pipe: &Pipe) -> std::io::Result<OwnedFd> {
     Ok(writer.into())
 }
 
-/// Waits until the process has executed the stub and nobody traces it.
+/// Waits until the process has executed the stub and has no tracer.
 fn await_stub(process: Process, pidfd: &OwnedFd, until: Option<Instant>) -> Result<(), Error> {
     let identity = |path: &std::path::Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
     let (stub, begun) = (identity(STUB.as_ref()), Instant::now());

@@ -1,9 +1,9 @@
-//! What a process's files say on its own node, as readers on another one have to find it there.
+//! Rewrites a local process's /proc files for a reader on another node.
 //!
-//! - A path of this node must not lead to a file of theirs, nor may a device number: fuser(1) would kill for it. Only of `exe`, by which pidof(1) and
-//!   start-stop-daemon(8) know what runs, the same is the same: all nodes have the same programs.
-//! - A start time counts from the boot of the reader's node.
-//! - Two nodes may have a terminal with the same number: `pkill -t` would kill for that.
+//! - A local path or device number must not match one of the reader's files, or fuser(1) would kill the wrong process. `exe` is
+//!   the exception: pidof(1) and start-stop-daemon(8) identify programs by it, and all nodes have the same programs.
+//! - Start times count from the boot of the reader's node.
+//! - Terminal numbers are made unique per node, or `pkill -t` would kill the wrong process.
 
 use super::shared_filesystem;
 use super::stat::{FOREGROUND, Fields, START_TIME, TERMINAL};
@@ -15,20 +15,20 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Terminals that one node has by default, at most: /proc/sys/kernel/pty/max.
+/// log2 of the default number of ptys per node, /proc/sys/kernel/pty/max.
 const TERMINALS_LOG2: u64 = 12;
-/// Nodes that fit beside that into the minor number of a device. Those further apart may seem to share a terminal.
+/// Node ids that fit in the rest of a minor number. Nodes whose ids differ by a multiple may seem to share a terminal.
 const NODES: u64 = 256;
 
 /// When this node booted, milliseconds since the epoch: the same until the clock is set.
 pub(crate) fn booted_ms() -> u64 {
     let ns = |time: Timespec| time.tv_sec * 1_000_000_000 + time.tv_nsec;
-    // Rounded only then, so that all who ask are told the same.
+    // Round only after subtracting, so that every call gives the same result.
     let booted = ns(clock_gettime(ClockId::Realtime)) - ns(clock_gettime(ClockId::Boottime));
     (booted / 1_000_000).unsigned_abs()
 }
 
-/// What the file `name` below /proc/PID of a process here holds, for a reader whose node booted at `reader_booted_ms`; 0: that is not known.
+/// Rewrites the file `name` below /proc/PID for a reader whose node booted at `reader_booted_ms`; 0: unknown.
 pub(crate) fn file(
     procfs: BorrowedFd<'_>,
     name: &str,
@@ -58,7 +58,7 @@ fn link(procfs: BorrowedFd<'_>, mut target: Vec<u8>, node: NodeId) -> Vec<u8> {
     target
 }
 
-/// Files are told by their devices there, whose major numbers have 12 bits at home.
+/// Prefixes each mapped file's major number, so that it exceeds the 12 bits of any real device.
 fn maps(maps: &[u8]) -> Vec<u8> {
     const ELSEWHERE: &[u8] = b"1";
     let mut marked = Vec::with_capacity(maps.len() + maps.len() / 32);
@@ -88,7 +88,7 @@ fn stat(stat: Vec<u8>, node: NodeId, reader_booted_ms: u64) -> Vec<u8> {
     changed(stat, node, ticks)
 }
 
-/// A row of this node's table, as `part` asks for it.
+/// Rewrites a row of this node's table for the sender of `part`.
 pub(crate) fn row(procfs: BorrowedFd<'_>, row: ProcessRow, node: NodeId, part: &TableFrom) -> ProcessRow {
     let mut row = ProcessRow { stat: stat(row.stat.into(), node, part.booted_ms).into(), ..row };
     row.content = file(procfs, &part.file, row.content.into(), node, part.booted_ms).into();
@@ -109,7 +109,7 @@ fn changed(text: Vec<u8>, node: NodeId, later: i64) -> Vec<u8> {
     stat.join()
 }
 
-/// `stat` of a task whose shadow is here, as `shadow` reads it: what terminal both have is seen where that is. `None`: the task has none.
+/// A remote task's `stat` with the terminal fields of its local shadow, which `shadow` reads. `None` if the task has no terminal.
 pub(crate) fn on_terminal(stat: &[u8], shadow: impl FnOnce() -> Option<Vec<u8>>) -> Option<Vec<u8>> {
     let mut stat =
         Fields::parse(stat).filter(|stat| stat.number(TERMINAL).is_some_and(|terminal| terminal != 0))?;

@@ -1,4 +1,4 @@
-//! One process in brief, from its `stat` and its command line: what `ssi ps` and `ssi top` show.
+//! The summary of one process that `ssi ps` and `ssi top` show, from its `stat` and command line.
 
 use super::snapshot::{comm, entry_names, open_dir, parse_pid, read_at};
 use admin::wire::{COMMAND_BYTES_MAX, Process};
@@ -30,7 +30,7 @@ pub fn brief(procfs: BorrowedFd<'_>, pid: u32, job: bool) -> Option<Process> {
     Some(process)
 }
 
-/// The fields of `stat` behind the name, which may hold spaces and parentheses.
+/// Parses the fields of `stat` after the name, which may hold spaces and parentheses.
 fn parse(stat: &[u8]) -> Option<Process> {
     let behind = stat.iter().rposition(|&byte| byte == b')')? + 1;
     let fields: Vec<&str> = str::from_utf8(&stat[behind..]).ok()?.split_ascii_whitespace().collect();
@@ -62,13 +62,13 @@ fn since_boot_ms() -> u64 {
     now.tv_sec.unsigned_abs() * 1_000 + now.tv_nsec.unsigned_abs() / 1_000_000
 }
 
-/// The arguments with spaces between them, or the name in brackets: a kernel's way to say that there are none.
+/// The space-separated arguments, or the name in brackets if there are none.
 fn command(cmdline: &[u8], name: &[u8]) -> String {
     let told = &cmdline[..cmdline.len().min(COMMAND_BYTES_MAX)];
     let text = String::from_utf8_lossy(told);
     let shown = |c: char| match c {
         '\0' | '\n' | '\t' => ' ',
-        // Somebody else's command line must not steer the reader's terminal.
+        // Another user's command line must not send control sequences to the reader's terminal.
         c if c.is_control() => '?',
         c => c,
     };

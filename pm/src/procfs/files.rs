@@ -7,15 +7,15 @@ pub(crate) struct File {
     pub(crate) name: &'static str,
     /// Its permission bits.
     pub(crate) mode: u32,
-    /// Readable only for whom ptrace(2) would let look: its owner and root.
+    /// Subject to the ptrace access check: readable only by its owner and root.
     pub(crate) guarded: bool,
     /// A symbolic link.
     pub(crate) link: bool,
-    /// Whose directory has it.
+    /// The directories that contain it.
     pub(crate) of: Of,
 }
 
-/// Whose directory has a file.
+/// Whether a file appears in a process's directory, a thread's, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Of {
     Process,
@@ -29,7 +29,7 @@ impl File {
         self.of != if task { Of::Process } else { Of::Thread }
     }
 
-    /// True if its permission bits let everybody read it, whoever owns it.
+    /// True if it is world-readable.
     pub(crate) fn is_open(&self) -> bool {
         self.mode & 0o004 != 0
     }
@@ -47,10 +47,10 @@ const fn link(name: &'static str) -> File {
     File { name, mode: 0o777, guarded: true, link: true, of: Of::Process }
 }
 
-/// What a table of processes brings of each without being asked: what every program that looks at processes reads.
+/// The files that every process table includes, because every process-listing tool reads them.
 pub(crate) const BASIC: [&str; 4] = ["stat", "statm", "status", "cmdline"];
 
-/// Every file that a foreign process shows; a file's index is part of node ids: add at the end only.
+/// Every file that a foreign process shows. Indexes are part of inode numbers, so append only.
 pub(crate) const FILES: &[File] = &[
     open("stat", Of::Both),
     open("statm", Of::Both),

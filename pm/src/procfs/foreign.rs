@@ -1,4 +1,4 @@
-//! What other nodes say about their processes, each answer in time, and what is remembered of it for whom.
+//! Queries about other nodes' processes, with deadlines and a cache per reader.
 
 use super::REQUEST_DEADLINE;
 use super::files::FILES;
@@ -18,9 +18,9 @@ use tokio::time::timeout;
 
 /// How long a reader's scan is kept after its last step.
 const SCAN_KEPT: Duration = Duration::from_secs(2);
-/// How long what a name was looked up with serves the first reading behind it: the rest of an open(2).
+/// How long a lookup's row serves the following read, which is the rest of the same open(2).
 const GLIMPSE_KEPT: Duration = Duration::from_millis(20);
-/// Scans kept at the same time; the reader of one more asks for each file alone.
+/// Most cached scans; a further reader fetches each file singly.
 const SCANS_MAX: usize = 256;
 
 struct Kept {
@@ -36,7 +36,6 @@ pub(crate) struct Foreign {
 }
 
 impl Foreign {
-    /// What `table` knows.
     pub(crate) fn new(table: Arc<dyn ProcessTable>) -> Foreign {
         Foreign { table, scans: Mutex::default() }
     }
@@ -44,7 +43,7 @@ impl Foreign {
     /// Waits until it is known which processes are foreign.
     pub(crate) async fn until_known(&self) {
         if let Some(pending) = self.table.pending() {
-            // After that, what is known has to do.
+            // After the deadline, continue with what is known.
             let _ = self.in_time(pending).await;
         }
     }
@@ -92,12 +91,12 @@ impl Foreign {
         }
     }
 
-    /// What `asked` says, if it does so in time.
+    /// Awaits a request, or fails with EIO at `REQUEST_DEADLINE`.
     async fn in_time<T>(&self, asked: impl Future<Output = T>) -> Result<T, Errno> {
         timeout(REQUEST_DEADLINE, asked).await.map_err(|_| Errno::IO)
     }
 
-    /// All foreign processes as they are now. Their files are remembered for this reader.
+    /// Lists all foreign processes, and caches their files for this reader.
     pub(crate) async fn scan(self: &Arc<Self>, header: &Header) -> Arc<Scan> {
         let told = self.in_time(self.table.scan(header.uid, header.gid)).await;
         let scan = Arc::new(Scan::new(reader(header), told.unwrap_or_default(), true));
@@ -116,7 +115,7 @@ impl Foreign {
         tokio::spawn(drop_in_time(self.clone(), thread, Arc::downgrade(&scan)));
     }
 
-    /// The scan that this reader is in the middle of; it is kept for another while.
+    /// This reader's current scan, whose lifetime is extended.
     fn scan_of(&self, header: &Header) -> Option<Arc<Scan>> {
         let mut scans = self.scans.lock();
         let kept = scans.get_mut(&header.pid)?;
@@ -130,12 +129,12 @@ impl Foreign {
         Some(kept.scan.clone())
     }
 
-    /// True if this reader is in the middle of reading them all.
+    /// True if this reader is going through the whole process list.
     pub(crate) fn is_scanning(&self, header: &Header) -> bool {
         self.scan_of(header).is_some_and(|scan| scan.is_wide())
     }
 
-    /// Whether the reader may see what ptrace(2) guards; `ask` finds it out, for one in the middle of reading them all only once.
+    /// Whether the reader passes the ptrace access check. The callback runs only once per full scan.
     pub(crate) fn may_trace(&self, header: &Header, ask: impl FnOnce() -> bool) -> bool {
         match self.scan_of(header).filter(|scan| scan.is_wide()) {
             Some(scan) => scan.may_trace(ask),
@@ -155,7 +154,7 @@ impl Foreign {
         let row = self.in_time(self.table.row(pid, header.uid, header.gid)).await??;
         let owner = (row.uid, row.gid);
         if scan.is_none_or(|scan| !scan.is_wide()) {
-            // Its node is not asked for: only a wide scan fetches more.
+            // The node id is unused: only a full scan fetches more rows.
             let told = vec![NodeRows { node: NodeId(0), rows: Arc::new(vec![row]) }];
             self.keep(header.pid, Arc::new(Scan::new(reader(header), told, false)), GLIMPSE_KEPT);
         }
@@ -166,7 +165,7 @@ impl Foreign {
         self.in_time(self.table.file(pid, name, header.uid, header.gid)).await?
     }
 
-    /// The threads of a foreign process; at least the first if its node does not say.
+    /// The threads of a foreign process; only the leader if its node does not reply.
     pub(crate) async fn tids(&self, pid: u32, header: &Header) -> BTreeSet<u32> {
         let text = self.file(pid, "task".to_owned(), header).await.unwrap_or_default();
         let mut tids: BTreeSet<u32> = text.split(|&byte| byte == b'\n').filter_map(parse_pid).collect();
@@ -216,7 +215,7 @@ fn reader(header: &Header) -> Reader {
     Reader { uid: header.uid, gid: header.gid }
 }
 
-/// Forgets the scan when its time is over, unless another has taken its place.
+/// Drops the scan when it expires, unless another has replaced it.
 async fn drop_in_time(foreign: Arc<Foreign>, thread: u32, scan: std::sync::Weak<Scan>) {
     loop {
         let until = match foreign.scans.lock().get(&thread) {
@@ -242,7 +241,7 @@ mod tests {
     const NODES: u32 = 3;
     const EACH: u32 = 400;
 
-    /// Three nodes with processes, and how often one of them was asked.
+    /// Three nodes with processes, and a count of the requests to them.
     #[derive(Default)]
     struct Counting {
         questions: Arc<AtomicUsize>,

@@ -1,15 +1,15 @@
-//! Which processes somebody in the view holds a pidfd of.
+//! Finds the processes to which any pidfd in the node view refers.
 
 use super::snapshot::{entry_names, open_dir, parse_pid, read_at};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 
-/// The supervisor, which holds one of each watch shadow.
+/// `ssi-init`, which holds a pidfd of every proxy.
 const SUPERVISOR: u32 = 1;
 
-/// The pids of all pidfds that processes of `procfs` have among their descriptors; `None` if somebody cannot be looked
-/// into. Descriptors on their way through a socket are not seen. Blocks for some microseconds a descriptor.
+/// The pids of all pidfds that the processes of `procfs` hold; `None` if one cannot be inspected. Descriptors in transit on a
+/// socket are missed. Blocks for some microseconds per descriptor.
 pub fn held_pidfds(procfs: BorrowedFd<'_>) -> Option<BTreeSet<u32>> {
     let names = entry_names(procfs, ".").ok()?;
     let others = names.iter().filter_map(|name| parse_pid(name)).filter(|other| *other != SUPERVISOR);

@@ -1,7 +1,7 @@
-//! The entries of one directory, and the cookies by which a reader goes on in the middle.
+//! Directory listings, and the cookies from which a reader resumes.
 //!
-//! Cookies do not depend on what else is in the directory: a name of the real procfs is its place there, a pid is itself.
-//! So a reader goes on at the right place although processes came and went, or the daemon with them.
+//! A cookie does not depend on the other entries: it is a name's position in the real procfs, or the pid itself. A reader thus
+//! resumes correctly although processes, or the daemon, came and went.
 
 use super::files::{FILES, file_index};
 use super::node::{Fd, Node};
@@ -15,13 +15,12 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-/// Pids follow behind every other name.
+/// Pids are listed after all other names.
 const PID_COOKIES: u64 = 1 << 32;
 
-/// How long the kernel may believe of what was listed that a pid means what it meant: a process can end, or become a shadow. Of what was asked for by
-/// name it believes nothing.
+/// The kernel's cache time for a listed pid, which may exit or become a shadow. Lookups by name are not cached.
 pub(crate) const PID_VALID: Duration = Duration::from_millis(100);
-/// How long it may believe in what does not change as long as the directory above does not.
+/// The cache time for entries that last as long as their parent directory.
 pub(crate) const NAME_VALID: Duration = Duration::from_secs(86_400);
 
 /// One entry.
@@ -39,8 +38,8 @@ pub(crate) struct Entry {
 pub(crate) struct Listing(Vec<Entry>);
 
 impl Listing {
-    /// /proc: the names of the real procfs root, and the foreign processes.
-    /// `entry` tells of a process here what it is shown as, and its uid and gid; `None` if it has ended or is nobody's stand-in.
+    /// The listing of /proc: the names in the real procfs root, and the foreign processes. `entry` gives a local pid's inode, uid
+    /// and gid, or `None` to omit it.
     pub(crate) fn root<'a>(
         local_names: &[Vec<u8>],
         entry: impl Fn(u32) -> Option<(Node, (u32, u32))>,
@@ -62,7 +61,7 @@ impl Listing {
             }
         }
         for Known { pid, uid, gid, .. } in foreign {
-            // What is here is here, whatever another node's older knowledge says.
+            // A local process overrides another node's stale row.
             pids.entry(*pid).or_insert((Node::Process { pid: *pid }, *uid, *gid));
         }
         let named = |(pid, (node, uid, gid)): (u32, (Node, u32, u32))| Entry {
@@ -127,7 +126,7 @@ impl Listing {
         Listing::named(names.iter().map(|name| (&name[prefix..], Node::of_entry(name))), 0, 0)
     }
 
-    /// What the whole cluster has.
+    /// The listing of `/proc/.cluster`.
     pub(crate) fn cluster() -> Listing {
         let entry = |(name, file): (&&'static str, u8)| (name.as_bytes(), Node::ClusterFile { file });
         Listing::named(NAMES.iter().zip(0..).map(entry), 0, 0)
@@ -159,8 +158,8 @@ impl Listing {
         Listing(offered.filter_map(|file| entry(file.name)).collect())
     }
 
-    /// What the kernel is sent: the entries behind `offset` that fit into `size` bytes. With `valid`: also
-    /// attributes, and names that the kernel may believe for so long at most.
+    /// The reply to the kernel: the entries after `offset` that fit in `size` bytes. With `valid`, it includes attributes, and
+    /// names are cached for at most that long.
     pub(crate) fn fill(&self, offset: u64, size: u32, valid: Option<Duration>) -> DirBuffer {
         let mut buffer = DirBuffer::new(size);
         let start = self.0.partition_point(|entry| entry.cookie <= offset);
@@ -181,7 +180,7 @@ impl Listing {
     }
 }
 
-/// Type and permission bits of a node.
+/// The type and permission bits of an inode.
 pub(crate) fn mode(node: Node) -> u32 {
     match node {
         Node::Root
@@ -212,7 +211,7 @@ pub(crate) fn mode(node: Node) -> u32 {
     }
 }
 
-/// The attributes of a node. As in the real procfs its times are those when it was looked at.
+/// The attributes of an inode. As in the real procfs, its times are the current time.
 pub(crate) fn attr(node: Node, uid: u32, gid: u32) -> Attr {
     let now = clock_gettime(ClockId::RealtimeCoarse);
     let now = Timestamp { seconds: now.tv_sec, nanos: now.tv_nsec as u32 };
@@ -232,10 +231,10 @@ pub(crate) fn attr(node: Node, uid: u32, gid: u32) -> Attr {
     }
 }
 
-/// How long it may believe whose a file is that everybody may read.
+/// The cache time for a world-readable file's attributes.
 const OPEN_VALID: Duration = Duration::from_secs(10);
 
-/// How long the kernel may believe a node's attributes.
+/// The kernel's cache time for an inode's attributes.
 pub(crate) fn attr_valid(node: Node) -> Duration {
     match node {
         Node::Root
@@ -255,7 +254,7 @@ pub(crate) fn attr_valid(node: Node) -> Duration {
     }
 }
 
-/// The answer to a LOOKUP that found the node.
+/// The reply to a successful LOOKUP.
 pub(crate) fn entry(node: Node, uid: u32, gid: u32) -> EntryOut {
     let entry_valid = match node {
         Node::Local { .. } | Node::LocalTask { .. } | Node::Process { .. } | Node::Task { .. } => PID_VALID,
@@ -318,7 +317,7 @@ mod tests {
             }
             let mut whole = whole.as_bytes().to_vec();
             if plus.is_some() {
-                // The times of a `fuse_direntplus` with a short name: the clock goes on between two readings.
+                // Zero the times in each `fuse_direntplus`, which differ between the two listings.
                 pieces.chunks_mut(160).chain(whole.chunks_mut(160)).for_each(|entry| entry[64..100].fill(0));
             }
             assert_eq!(pieces, whole);

@@ -1,4 +1,4 @@
-//! What this node shows in the view's /proc by itself: links into the real procfs.
+//! The local part of /proc: symlinks into the real procfs.
 
 use super::LOCAL_PROC;
 use super::files::FILES;
@@ -14,19 +14,19 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The real procfs of the view, and the names in it that the kernel may ask for by their hashes. These are learnt on
-/// demand, also those that the kernel has from the daemon before; there are no more of them than the real procfs has.
+/// The view's real procfs, and a map from name hashes back to names. It is filled on demand, also for inodes from a previous
+/// daemon, and bounded by the names in the real procfs.
 pub(crate) struct Local {
     procfs: OwnedFd,
-    /// Of its root, without pids.
+    /// The names in the root, without pids.
     names: Mutex<HashMap<u64, Vec<u8>>>,
-    /// Of the directories of processes.
+    /// The names in process directories.
     file_names: Mutex<HashMap<u32, Vec<u8>>>,
-    /// Of the directories of threads, in the kernel's order.
+    /// The names in a thread's directory, in the kernel's order.
     task_names: OnceLock<Vec<Vec<u8>>>,
-    /// Of the directories of processes: the same for all of them.
+    /// The names in a process's directory, which are the same for all.
     process_names: OnceLock<Vec<Vec<u8>>>,
-    /// See [`Node::ProcessLink`].
+    /// See `ProcInode::ProcessLink`.
     salts: AtomicU32,
 }
 
@@ -98,7 +98,7 @@ impl Local {
         capabilities >> CAP_SYS_PTRACE & 1 == 1 && is_at_home()
     }
 
-    /// What is in `sys`, each with the name of that before it.
+    /// The names in `sys`, each with that prefix.
     pub(crate) fn names_in_sys(&self) -> Result<Vec<Vec<u8>>, Errno> {
         let below = |name: Vec<u8>| [SYS, &name].concat();
         Ok(self.names("sys")?.into_iter().map(below).collect())
@@ -140,7 +140,7 @@ impl Local {
         Ok(listing::entry(Node::LocalTaskFile { pid, tid, place }, 0, 0))
     }
 
-    /// Another one each time, but for a lap of 2^24.
+    /// A counter that wraps at 2^24.
     pub(crate) fn salt(&self) -> u32 {
         self.salts.fetch_add(1, Ordering::Relaxed) & 0xff_ffff
     }
@@ -193,7 +193,7 @@ impl Local {
     }
 }
 
-/// A process that is gone has no name any more.
+/// Maps ESRCH to ENOENT: an exited process has no directory entry.
 pub(crate) fn absent(errno: Errno) -> Errno {
     if errno == Errno::SRCH { Errno::NOENT } else { errno }
 }

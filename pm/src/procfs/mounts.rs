@@ -1,10 +1,10 @@
-//! What the mounts of the view tell: where the shared filesystem is, and whom procfs hides processes from.
+//! Parses the view's mounts: the shared filesystem's mount point, and procfs's `hidepid` option.
 
 use super::LOCAL_PROC;
 use super::snapshot::{Reader, read_at};
 use rustix::fd::BorrowedFd;
 
-/// One line of `mountinfo`, as far as we ask it.
+/// The fields that we use of a `mountinfo` line.
 struct Mount<'a> {
     point: &'a str,
     kind: &'a str,
@@ -38,17 +38,17 @@ fn shared_in(mounts: &str) -> Option<String> {
     mounts.find(|mount| mount.kind == "fuse" && mount.source == "ssi").map(|mount| mount.point.to_owned())
 }
 
-/// Whom the processes of others are hidden from, as the mount options `hidepid` and `gid` of procfs say.
+/// The procfs mount options `hidepid` and `gid`, which hide other users' processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hiding {
-    /// 0: from nobody; 1: their directories cannot be entered; 2 and more: they are not even listed.
+    /// 0: nothing is hidden; 1: their directories cannot be entered; 2 and more: they are not listed.
     pub level: u8,
-    /// Who is in this group sees everything.
+    /// Members of this group see everything.
     pub group: Option<u32>,
 }
 
 impl Hiding {
-    /// Of the procfs that is mounted at `point`, as these `mountinfo` lines have it.
+    /// The options of the procfs mounted at `point`, from `mountinfo` text.
     pub fn at(mounts: &str, point: &str) -> Hiding {
         let mut mounts = mounts.lines().filter_map(Mount::of_line);
         let last = mounts.rfind(|mount| mount.kind == "proc" && mount.point == point);
@@ -66,13 +66,13 @@ impl Hiding {
         hiding
     }
 
-    /// Of the view of `procfs`.
+    /// The options of the node view's own procfs.
     pub(crate) fn of_view(procfs: BorrowedFd<'_>) -> Hiding {
         let mounts = read_at(procfs, "1/mountinfo").unwrap_or_default();
         Hiding::at(&String::from_utf8_lossy(&mounts), LOCAL_PROC)
     }
 
-    /// True if a process with this owner is hidden, where so much is, from a reader who is in these groups besides his own.
+    /// True if `hidepid` is at least `level` and hides this owner's processes from a reader with these supplementary groups.
     pub(crate) fn hides(
         self,
         level: u8,

@@ -1,4 +1,4 @@
-//! What a FUSE node id stands for: plain bits, so that any daemon, also the next one, can read it.
+//! The encoding of FUSE inode numbers. They are self-describing, so a restarted daemon can decode them.
 //!
 //! ```text
 //!   63      56 55       32 31        8 7       0
@@ -11,7 +11,7 @@
 
 use super::files::{FILES, File, file_index};
 
-/// Something in the view's /proc.
+/// A file, link or directory in the view's /proc.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Node {
     /// /proc itself.
@@ -20,25 +20,25 @@ pub(crate) enum Node {
     Local { pid: u32 },
     /// A file in it, known by the hash of its name: a symlink to the real one.
     LocalFile { pid: u32, hash: u32 },
-    /// `exe`, `cwd` or `root` in it (an index of [`FILES`]); see [`Node::ProcessLink`].
+    /// `exe`, `cwd` or `root` in it (an index into `FILES`); see `ProcessLink`.
     LocalLink { pid: u32, salt: u32, file: u8 },
     /// Its directory of threads.
     LocalTasks { pid: u32 },
     /// The directory of one of its threads.
     LocalTask { pid: u32, tid: u32 },
-    /// An entry of that, known by its place in the real directory, which is the same for every thread as long as the
-    /// kernel runs: a symlink.
+    /// A symlink in that directory, identified by its position in the real one, which is the same for every thread until reboot.
     LocalTaskFile { pid: u32, tid: u32, place: u8 },
     /// Another entry of the real procfs root, known by the hash of its name: a symlink.
     LocalEntry { hash: u64 },
-    /// `sys`, a directory of links like /proc itself. The view binds the real one over it; one that was made before that was so does not.
+    /// `sys`, a directory of links like /proc itself. The view binds the real one over it, unless an older release created the
+    /// view.
     Bound,
     /// The directory of a foreign process.
     Process { pid: u32 },
     /// A file in it; an index of [`FILES`].
     ProcessFile { pid: u32, file: u8 },
-    /// A symlink in it. The kernel remembers a link's text as long as its node lives, but a process changes its
-    /// directory: each LOOKUP gives out another `salt`, and so another node.
+    /// A symlink in it. The kernel caches a link's target for the inode's lifetime, but a process can change directory, so each
+    /// LOOKUP returns a new `salt` and thus a new inode.
     ProcessLink { pid: u32, salt: u32, file: u8 },
     /// Its directory of threads.
     Tasks { pid: u32 },
@@ -50,7 +50,7 @@ pub(crate) enum Node {
     Fds { pid: u32 },
     /// `fdinfo`, likewise.
     FdInfos { pid: u32 },
-    /// A link in `fd`; for `salt` see [`Node::ProcessLink`], for `access` [`Fd`].
+    /// A link in `fd`; for `salt`, see `ProcessLink`.
     Fd { pid: u32, salt: u32, fd: Fd },
     /// A file in `fdinfo`.
     FdInfo { pid: u32, fd: u32 },
@@ -109,7 +109,7 @@ impl Node {
         }
     }
 
-    /// True if it shows what ptrace(2) guards of a foreign process.
+    /// True for a foreign process's files that are subject to the ptrace access check.
     pub(crate) fn is_guarded(self) -> bool {
         match self {
             Node::ProcessFile { file, .. } | Node::ProcessLink { file, .. } | Node::TaskFile { file, .. } => {
@@ -125,7 +125,7 @@ impl Node {
         Node::Fd { pid, salt: salt & FD_SALT_MASK, fd }
     }
 
-    /// The node id; pids and tids are at most 2^22, as a kernel's.
+    /// The inode number. Pids and tids are at most 2^22, as in the kernel.
     pub(crate) fn id(self) -> u64 {
         let pack = |class: u64, pid: u32, tid: u32, file: u8| {
             class << 56 | u64::from(pid & 0xff_ffff) << 32 | u64::from(tid & 0xff_ffff) << 8 | u64::from(file)
@@ -156,7 +156,7 @@ impl Node {
         }
     }
 
-    /// What the id stands for; `None` if it was never given out.
+    /// Decodes an inode number; `None` if it is invalid.
     pub(crate) fn of_id(id: u64) -> Option<Node> {
         let (pid, tid, file) = ((id >> 32 & 0xff_ffff) as u32, (id >> 8 & 0xff_ffff) as u32, id as u8);
         let (holder, salt) = ((id >> 34 & 0x3f_ffff) as u32, (id >> 22) as u32 & FD_SALT_MASK);

@@ -16,23 +16,23 @@ const OPEN_MAX: usize = 65_536;
 /// What an open handle holds.
 #[derive(Clone, Debug)]
 pub(crate) enum Opened {
-    /// A directory that nobody has read yet.
+    /// A directory that has not been read yet.
     Unread,
     /// A directory's entries.
     Listing(Arc<Listing>),
-    /// A file's bytes, and whether its start was read: who reads that again wants to know it anew, as top(1) does.
+    /// A file's bytes, and whether its start was read. Rereading the start, as top(1) does, refreshes them.
     Content(Bytes, bool),
 }
 
-/// The handles of this life of the daemon, and those of earlier lives that were used again.
+/// This daemon's open handles, and earlier daemons' handles that were used again.
 pub(crate) struct Handles {
     next: AtomicU64,
     open: Mutex<HashMap<u64, (Node, Opened)>>,
 }
 
 impl Handles {
-    /// None open. The first number is the time in nanoseconds, so no number of an earlier life comes again while a
-    /// program may still have it open.
+    /// Numbering starts at the time in nanoseconds, so that an earlier daemon's handle, which may still be open, is never
+    /// reissued.
     pub(crate) fn new() -> Handles {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Handles { next: AtomicU64::new(now.as_nanos() as u64), open: Mutex::default() }
@@ -55,7 +55,7 @@ impl Handles {
         Ok(())
     }
 
-    /// What the handle holds, if it is known and of this node.
+    /// The handle's contents, if it is known and belongs to this inode.
     pub(crate) fn find(&self, node: Node, fh: u64) -> Option<Opened> {
         let open = self.open.lock();
         let (of, opened) = open.get(&fh)?;

@@ -1,4 +1,4 @@
-//! What the machines of the cluster have together: `stat`, `meminfo`, `loadavg`, `cpuinfo`, `uptime` of all nodes as one.
+//! Cluster-wide `stat`, `meminfo`, `loadavg`, `cpuinfo` and `uptime`, merged from all nodes.
 //!
 //! The files are `/proc/.cluster/*`. A view with `--resources cluster` has them mounted over the node's own.
 
@@ -8,10 +8,10 @@ use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The files in `/proc/.cluster`, by the index that is part of node ids. `online` is what sysfs says in `cpu/online`.
+/// The files in `/proc/.cluster`; indexes are part of inode numbers. `online` stands for sysfs's `cpu/online`.
 pub(crate) const NAMES: [&str; 6] = ["stat", "meminfo", "loadavg", "cpuinfo", "uptime", "online"];
 
-/// A file of /proc that tells of this machine.
+/// Reads a machine-wide file of /proc.
 ///
 /// # Errors
 /// ENOENT for a name that is not offered.
@@ -51,7 +51,7 @@ fn is_cpu(line: &str) -> bool {
     line.strip_prefix("cpu").is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// Processors are numbered through; everything else is a sum, but the time of the first boot.
+/// Renumbers processors consecutively, takes the earliest boot time, and sums everything else.
 fn stat(texts: &[&str]) -> String {
     let mut sums: Vec<(&str, Vec<u64>)> = Vec::new();
     let mut processors = String::new();
@@ -88,7 +88,7 @@ fn stat(texts: &[&str]) -> String {
     text
 }
 
-/// Sums, in the order of the first node; a size of pages is none.
+/// Sums the fields, in the first node's order, except the huge page size.
 fn meminfo(texts: &[&str]) -> String {
     let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
     let number = |rest: &str| rest.split_ascii_whitespace().next().and_then(|n| n.parse::<u64>().ok());
@@ -123,7 +123,7 @@ fn loadavg(texts: &[&str]) -> String {
     format!("{one:.2} {five:.2} {fifteen:.2} {running}/{all} {last}\n")
 }
 
-/// Processors and sockets are numbered through.
+/// Renumbers processors and sockets consecutively.
 fn cpuinfo(texts: &[&str]) -> String {
     let (mut processors, mut sockets) = (0, 0);
     let mut all = String::new();

@@ -11,17 +11,17 @@ use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Encoded bytes of one answer's contents.
+/// The most encoded bytes of contents in one reply.
 pub const PART_BYTES_MAX: usize = 1 << 20;
-/// How long contents are collected for one answer.
+/// The time limit for collecting one reply's contents.
 const PART_LONGEST: Duration = Duration::from_millis(200);
 
-/// The part of the table of `procfs` that is asked for, ascending by id; processes that `shown` refuses are left out, and
-/// those that end meanwhile. Blocks for some 20 us a process, for some 200 ms at most; a process in the middle of an exec or a page
-/// fault may hold it up, so call it where that harms nobody.
+/// The requested part of the process table, in ascending id order, without processes that `shown` rejects or that exit meanwhile.
+/// Blocks for about 20 µs per process, up to about 200 ms; a process in an exec or page fault may delay it further, so call it on
+/// a blocking thread.
 ///
 /// # Errors
-/// ESRCH if the process whose threads are wanted is not there.
+/// ESRCH if the process whose threads are requested does not exist.
 pub fn read_part(
     procfs: BorrowedFd<'_>,
     part: &TableFrom,
@@ -33,7 +33,7 @@ pub fn read_part(
     };
     let (dir, of) = threads.as_ref().map_or((procfs, Of::Process), |dir| (dir.as_fd(), Of::Thread));
     let asked = |id: &u32| *id >= part.from && (part.until == 0 || *id < part.until);
-    // Who is asked about is not looked for among all.
+    // A single id needs no directory scan.
     let ids = if part.is_one() { vec![part.from] } else { numbers(dir, ".")? };
     let ids = ids.into_iter().filter(|id| asked(id) && (part.process > 0 || shown(*id)));
     let bytes_max = PART_BYTES_MAX.min(part.bytes as usize);
@@ -58,7 +58,7 @@ pub fn read_part(
     Ok(rows)
 }
 
-/// Every process of `procfs` with a pid of at least `first_cluster_pid`, ascending, with what every program reads of it.
+/// The basic rows of all processes in `procfs` with a pid of at least `first_cluster_pid`, in ascending order.
 pub fn read_rows(procfs: BorrowedFd<'_>, first_cluster_pid: u32) -> Vec<ProcessRow> {
     let pids = numbers(procfs, ".").unwrap_or_default();
     pids.into_iter().filter(|pid| *pid >= first_cluster_pid).filter_map(|pid| read_row(procfs, pid)).collect()
@@ -100,7 +100,7 @@ fn basic(dir: BorrowedFd<'_>, id: u32, reader: Reader) -> Option<ProcessRow> {
     })
 }
 
-/// The row as any reader with this uid may see it: whether the process hides from its own user it does not say.
+/// Masks the row for `uid`. Only root sees all, because a row does not record whether its process is dumpable.
 pub(crate) fn shown_to(row: ProcessRow, uid: u32) -> ProcessRow {
     let hidden = !row.stat.is_empty() && uid != 0;
     if hidden { ProcessRow { stat: veil(&row.stat).into(), ..row } } else { row }

@@ -1,8 +1,7 @@
-//! What one reader of /proc sees of the other nodes while it goes through the list of processes.
+//! One reader's snapshot of the other nodes' processes while it walks /proc.
 //!
-//! A program that lists /proc reads the same files of every process in it, in order. So a file comes with those of the next
-//! processes: some megabytes of contents cost a message, not each file. Each file is given out once: who reads it again
-//! wants to know it anew.
+//! A tool that lists /proc reads the same files of every process, in order. So each file is fetched with those of the following
+//! processes, a megabyte per message. Each cached file is served once, since a second read wants fresh data.
 
 use super::files::{BASIC, FILES};
 use super::rows::PART_BYTES_MAX;
@@ -20,7 +19,7 @@ use std::time::{Duration, Instant};
 /// Contents that are older are fetched anew.
 const FRESH: Duration = Duration::from_secs(2);
 
-/// A process of another node.
+/// A remote process in the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
     pub(crate) pid: u32,
@@ -31,22 +30,22 @@ pub(crate) struct Known {
     node: NodeId,
 }
 
-/// Whose file of which name: `None` is a process, or else one of its threads.
+/// A pid, and the thread id for a thread's file.
 pub(crate) type Whose = (u32, Option<u32>);
 
-/// Contents of one file, or of the basic ones, of neighbours.
+/// One fetched range of rows, with one file or the basic ones.
 struct Part {
-    /// Whose threads; 0: processes.
+    /// The process whose threads these are; 0: processes.
     process: u32,
     from: u32,
     rows: Arc<Vec<ProcessRow>>,
     at: Instant,
 }
 
-/// What a [`Part`] says about an id.
+/// The result of looking up an id in a `ScanPart`.
 enum Found {
     Row(ProcessRow),
-    /// It was so some time ago.
+    /// A row older than `FRESH`.
     Old(ProcessRow),
     Gone,
     NotHere,
@@ -67,10 +66,10 @@ impl Part {
     }
 }
 
-/// A part's place: its node, threads or processes, and the file (`""`: the basic ones).
+/// A part's key: its node, whether it holds threads, and the file (`""`: the basic ones).
 type Place = (NodeId, bool, &'static str);
 
-/// See the module's top.
+/// A reader's snapshot, with read-ahead.
 pub(crate) struct Scan {
     reader: Reader,
     known: Vec<Known>,
@@ -82,7 +81,7 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// What the nodes said to this reader just now.
+    /// A snapshot of the rows just fetched for this reader.
     pub(crate) fn new(reader: Reader, told: Vec<NodeRows>, wide: bool) -> Scan {
         let known = |rows: &NodeRows| {
             let node = rows.node;
@@ -105,7 +104,7 @@ impl Scan {
         Scan { reader, known: all, parts, given: Mutex::default(), wide, may_trace: OnceLock::new() }
     }
 
-    /// Whom the contents may be shown to.
+    /// The reader for whom the contents were fetched.
     pub(crate) fn reader(&self) -> Reader {
         self.reader
     }
@@ -115,7 +114,7 @@ impl Scan {
         self.wide
     }
 
-    /// Whether the reader may see what ptrace(2) guards, which `ask` finds out once.
+    /// Whether the reader passes the ptrace access check, computed once.
     pub(crate) fn may_trace(&self, ask: impl FnOnce() -> bool) -> bool {
         *self.may_trace.get_or_init(ask)
     }
@@ -130,7 +129,7 @@ impl Scan {
         self.known.binary_search_by_key(&pid, |known| known.pid).ok().map(|at| self.known[at])
     }
 
-    /// What the file holds, with those of its neighbours fetched if need be. `None`: ask for this one alone.
+    /// The file's contents, fetched with its neighbours' if needed. `None`: the caller must fetch it singly.
     pub(crate) async fn content(
         &self,
         table: &dyn ProcessTable,
@@ -141,7 +140,7 @@ impl Scan {
         let node = self.find(pid)?.node;
         let name = FILES[usize::from(file)].name;
         let basic = BASIC.contains(&name);
-        // Maps are long, and seldom wanted of everybody.
+        // Maps are long, and seldom read for every process.
         if name.contains("maps") || !(basic || self.wide) || !self.given.lock().insert((whose, file)) {
             return None;
         }
@@ -151,7 +150,7 @@ impl Scan {
         Some(row.and_then(|row| content_of(row, name)))
     }
 
-    /// When the process began, in its node's clock ticks since boot; `None`: ask for this one alone.
+    /// The process's start time in its node's clock ticks since boot; `None`: the caller must fetch it singly.
     pub(crate) async fn start_time(&self, table: &dyn ProcessTable, pid: u32) -> Option<u64> {
         let known = self.find(pid)?;
         if known.start_time > 0 {
@@ -161,7 +160,7 @@ impl Scan {
         row.ok().map(|row| row.start_time)
     }
 
-    /// The row at this place, with those behind it if it has to be fetched. `None`: they are not wanted.
+    /// The row of `id`, fetching it and its successors if needed. `None`: this scan does not read ahead.
     async fn row(
         &self,
         table: &dyn ProcessTable,
@@ -170,7 +169,7 @@ impl Scan {
         id: u32,
     ) -> Option<Result<ProcessRow, Errno>> {
         let here = self.parts.lock().get(&place).map_or(Found::NotHere, |part| part.find(process, id));
-        // Of the basic files there may be none: the process was listed when the answer was full.
+        // A row may lack the basic files, if it was listed after the reply was full.
         let known = |row: &ProcessRow| !(place.2.is_empty() && row.stat.is_empty());
         let old = match here {
             Found::Row(row) if known(&row) => return Some(Ok(row)),
@@ -181,7 +180,7 @@ impl Scan {
         };
         Some(match (self.fetch(table, place, process, id).await, old) {
             (Ok(row), _) => row.ok_or(Errno::SRCH),
-            // A silent node is shown as it was.
+            // An unresponsive node's old row is shown.
             (Err(_), Some(old)) => Ok(old),
             (Err(errno), None) => Err(errno),
         })

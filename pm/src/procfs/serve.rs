@@ -1,7 +1,7 @@
-//! Answers the kernel's requests about the view's /proc.
+//! Serves the kernel's FUSE requests for the view's /proc.
 //!
-//! Each request is answered by one future. It is begun on the FUSE thread: what this node can say by itself, and what this reader was
-//! told before, is answered there and then. What has to wait for another node goes on as a task of the runtime.
+//! Each request is one future, first polled on the FUSE thread. Local and cached results are returned at once; a request that
+//! needs another node continues as a runtime task.
 
 use super::foreign::Foreign;
 use super::local::Local;
@@ -15,15 +15,15 @@ use fuse::{Errno, Filesystem, Operation, Request};
 use rustix::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
-/// The view's /proc; see the module's top.
+/// The FUSE filesystem at the node view's /proc.
 pub struct ProcFs {
     tree: Arc<Tree>,
     runtime: tokio::runtime::Handle,
 }
 
 impl ProcFs {
-    /// A /proc over the real one behind `procfs` (its root directory; an O_PATH descriptor will do) and the other nodes'
-    /// processes in `table`, which is asked on `runtime`.
+    /// A /proc over the real procfs root `procfs` (O_PATH suffices) and the remote processes in `table`, which is queried on
+    /// `runtime`.
     pub fn new(
         procfs: OwnedFd,
         table: Arc<dyn ProcessTable>,
@@ -48,7 +48,7 @@ impl Filesystem for ProcFs {
     }
 }
 
-/// Also a request that expects no answer may name a node that never was.
+/// Rejects a request for an invalid inode, without replying to those that expect no reply.
 fn refuse(request: Request, errno: Errno) {
     match request.operation {
         Operation::Forget { .. } | Operation::Interrupt { .. } => request.reply.none(),

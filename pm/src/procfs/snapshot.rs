@@ -7,13 +7,13 @@ use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
-/// What the process `pid` shows to a reader with this uid and gid under `name`: the content of a file (`stat`,
-/// `task/<tid>/stat`, `fdinfo/<fd>`), the text of a link (`exe`, `cwd`, `root`, `fd/<fd>`), or a list, one entry a line:
-/// `task` its threads, `fd` its descriptors, each with what it is open for (1 reading, 2 writing, 3 both).
+/// What process `pid` shows under `name` to a reader with this uid and gid: a file's contents (`stat`, `task/<tid>/stat`,
+/// `fdinfo/<fd>`), a link's target (`exe`, `cwd`, `root`, `fd/<fd>`), or a list with one entry per line. `task` lists threads,
+/// and `fd` descriptors with their access mode (1 read, 2 write, 3 both).
 ///
 /// # Errors
-/// ENOENT for a name that is not offered, ESRCH if there is no such process, EACCES if the reader may not see it (as on the
-/// node itself: what ptrace(2) guards is for the owner and root), EFBIG above [`FILE_BYTES_MAX`], and what the kernel says.
+/// ENOENT for a name that is not offered, ESRCH if there is no such process, EACCES if the reader fails the ptrace access check,
+/// EFBIG above `FILE_BYTES_MAX`, or the kernel's error.
 pub fn read_file(procfs: BorrowedFd<'_>, pid: u32, name: &str, uid: u32, gid: u32) -> Result<Vec<u8>, Errno> {
     let dir = open_dir(procfs, &pid.to_string()).map_err(gone)?;
     let reader = Reader { uid, gid };
@@ -41,7 +41,7 @@ pub fn read_file(procfs: BorrowedFd<'_>, pid: u32, name: &str, uid: u32, gid: u3
     }
 }
 
-/// Who reads.
+/// The ids of a reader of /proc.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reader {
     pub(crate) uid: u32,
@@ -54,8 +54,8 @@ impl Reader {
         self.uid == 0 || (self.uid, self.gid) == owner
     }
 
-    /// Whether ptrace(2) would let this reader look into the process, or thread, with this directory. That itself has the effective ids for its
-    /// owner always; what is below it is root's if the process is not dumpable: it hides from its user.
+    /// The ptrace access check for the process or thread with this directory. It uses the owner of `fd`: the directory itself
+    /// always has the effective ids, but its entries belong to root if the process is not dumpable.
     pub(super) fn must_see(self, dir: BorrowedFd<'_>) -> Result<(), Errno> {
         if self.uid == 0 {
             return Ok(());
@@ -81,7 +81,7 @@ pub(crate) fn read_of(dir: BorrowedFd<'_>, name: &str, of: Of, reader: Reader) -
     if file.guarded {
         reader.must_see(dir)?;
     }
-    // The kernel's addresses are not for its owner either.
+    // Kernel addresses are hidden even from the owner.
     if file.name == "stack" && reader.uid != 0 {
         return Err(Errno::ACCESS);
     }
@@ -97,7 +97,7 @@ pub(crate) fn read_of(dir: BorrowedFd<'_>, name: &str, of: Of, reader: Reader) -
     }
 }
 
-/// `stat` as the kernel shows it to whom ptrace(2) would not let look: without addresses and exit code.
+/// Masks the addresses and exit code in `stat`, as the kernel does for a reader that fails the ptrace access check.
 pub(crate) fn veil(stat: &[u8]) -> Vec<u8> {
     const CODE: [usize; 2] = [26, 27];
     const HIDDEN: [usize; 12] = [28, 29, 30, 35, 45, 46, 47, 48, 49, 50, 51, 52];
@@ -197,12 +197,12 @@ pub(super) fn open_dir(dir: BorrowedFd<'_>, path: &str) -> Result<OwnedFd, Errno
     rustix::fs::openat(dir, path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// A process that is gone has no directory: ESRCH, as its open files say.
+/// Maps ENOENT to ESRCH, which is what an exited process's open files return.
 pub(super) fn gone(errno: Errno) -> Errno {
     if errno == Errno::NOENT { Errno::SRCH } else { errno }
 }
 
-/// The whole file. Most are shorter than a page, and what every process has is written at one go: there a short read is the
+/// Reads a whole file. Most are shorter than a page, and the basic files are generated in one go, so for them a short read is the
 /// end.
 pub(super) fn read_at(dir: BorrowedFd<'_>, name: &str) -> Result<Vec<u8>, Errno> {
     let file = rustix::fs::openat(dir, name, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
@@ -276,7 +276,7 @@ mod tests {
         }
         let mut sleep = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let pid = sleep.id();
-        // Asleep in its last call: what changes from now on changes in no field.
+        // Wait until it sleeps, after which no field changes.
         while !std::fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap().contains("sleep") {
             std::thread::yield_now();
         }

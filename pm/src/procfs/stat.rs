@@ -15,7 +15,7 @@ pub(crate) const FOREGROUND: usize = 8;
 /// When it began, clock ticks since boot.
 pub(crate) const START_TIME: usize = 22;
 
-/// The text up to the end of the name, which may hold spaces and parentheses; and the fields behind it.
+/// A parsed `stat` line: the text up to the end of the name, which may hold spaces and parentheses, and the fields after it.
 #[derive(Clone, Debug)]
 pub(crate) struct Fields<'a> {
     head: &'a [u8],
@@ -24,14 +24,14 @@ pub(crate) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// `None`: this is no such text.
+    /// `None` if the text is malformed.
     pub(crate) fn parse(text: &'a [u8]) -> Option<Fields<'a>> {
         let name_end = text.iter().rposition(|&byte| byte == b')')?;
         let (head, rest) = text.split_at(name_end);
         Some(Fields { head, fields: rest.split(|&byte| byte == b' ').collect() })
     }
 
-    /// The text of a field behind the name.
+    /// The text of a field after the name.
     pub(crate) fn text(&self, field: usize) -> Option<&'a [u8]> {
         self.fields.get(field - 2).copied()
     }

@@ -1,4 +1,4 @@
-//! What the view's /proc must be told about other nodes.
+//! The interface through which /proc learns about other nodes.
 
 use crate::wire::peer::{ProcessRow, TableFrom};
 use base::NodeId;
@@ -7,7 +7,7 @@ use fuse::Errno;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
-/// What one node says of its processes, ascending by pid. Those behind the first part have no content yet.
+/// One node's processes in ascending pid order. Rows beyond the first part have no contents yet.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeRows {
     /// The node.
@@ -16,10 +16,10 @@ pub struct NodeRows {
     pub rows: Arc<Vec<ProcessRow>>,
 }
 
-/// The processes of the other nodes, as the daemon of this node can find them out. Each question costs one message to each
-/// node that it is about. Futures that take longer than [`super::REQUEST_DEADLINE`] are dropped.
+/// The daemon's access to other nodes' processes. Each query costs one message per node concerned. Futures that exceed
+/// `REQUEST_DEADLINE` are dropped.
 pub trait ProcessTable: Send + Sync {
-    /// What to wait for before anything is asked, if a daemon that has just begun cannot tell shadows from processes yet.
+    /// A future to await before any query, while a new daemon cannot yet tell shadows from processes.
     fn pending(&self) -> Option<BoxFuture<'_, ()>> {
         None
     }
@@ -31,20 +31,20 @@ pub trait ProcessTable: Send + Sync {
     /// A part of what [`ProcessTable::scan`] left out.
     fn part(&self, node: NodeId, part: TableFrom) -> BoxFuture<'static, Result<Vec<ProcessRow>, Errno>>;
 
-    /// One foreign process, wherever it runs; ESRCH if there is none with that pid, EIO if its node does not say.
+    /// One foreign process, wherever it runs; ESRCH if there is none with that pid, EIO if its node does not reply.
     fn row(&self, pid: u32, uid: u32, gid: u32) -> BoxFuture<'static, Result<ProcessRow, Errno>>;
 
-    /// A file, link or list of a foreign process: what [`super::read_file`] says on the node where it runs, for a reader with
-    /// this uid and gid.
+    /// A file, link or list of a foreign process: the result of `read_file` on its node, for a reader with this uid and gid.
     fn file(&self, pid: u32, name: String, uid: u32, gid: u32) -> BoxFuture<'static, Result<Bytes, Errno>>;
 
     /// The file `name` of /proc on every node that answers, this one's first.
     fn everywhere(&self, name: &'static str) -> BoxFuture<'static, Vec<Bytes>>;
 
-    /// True for the pid of a process that ran elsewhere, had its shadow here, and has ended: whoever waited for it must not see it again.
+    /// True for a remote process with a local shadow that has exited; it must not reappear after its parent has reaped it.
     fn has_ended(&self, pid: u32) -> bool;
 
-    /// The thread `opener` opens the directory of a process, which may be what it will signal it by; `start_time` is 0 for one that runs here.
+    /// Records that thread `opener` opened a process's directory, through which it may send a signal. `start_time` is 0 for a
+    /// local process.
     fn opened(&self, opener: u32, pid: u32, start_time: u64);
 
     /// True for a local pid that is only the shadow of a process elsewhere: it is shown as foreign.
@@ -60,7 +60,7 @@ pub trait ProcessTable: Send + Sync {
         None
     }
 
-    /// True if this node hands out the number, and its process is known to run elsewhere.
+    /// True if this node allocated the pid, and its process is known to run elsewhere.
     fn is_away(&self, _pid: u32) -> bool {
         false
     }

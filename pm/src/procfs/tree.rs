@@ -1,4 +1,4 @@
-//! The tree of the view's /proc: what is where, whose it is and what it holds.
+//! The FUSE operations of the view's /proc: lookup, ownership, contents and listings.
 
 use super::files::{FILES, file_index};
 use super::foreign::Foreign;
@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the file system knows.
+/// The filesystem's state.
 pub(crate) struct Tree {
     pub(super) local: Local,
     pub(super) foreign: Arc<Foreign>,
@@ -93,7 +93,7 @@ impl Tree {
         }
     }
 
-    /// Operations whose answer is the same for every node, or only concerns open files.
+    /// Handles operations that are the same for every inode, or concern only open handles.
     fn answer_anywhere(&self, node: Node, operation: &Operation, reply: Reply) {
         match *operation {
             Operation::OpenDir { .. } => match self.handles.open(node, Opened::Unread) {
@@ -167,7 +167,8 @@ impl Tree {
             return Err(Errno::NOENT);
         }
         let entry = listing::entry(found, uid, gid);
-        // Who has waited for a process finds it gone. Who reads them all asks for each some ten times, and nobody waits for him.
+        // Do not cache a lookup, so that a reaped process disappears at once. A full scan is the exception: it looks up each pid
+        // about ten times, and needs no such freshness.
         let is_agent_file = matches!(parent, Node::Local { .. });
         let is_fresh = is_agent_file
             || self.hiding.level > 0
@@ -215,7 +216,7 @@ impl Tree {
         if self.foreign.is_shadow(pid) { None } else { self.local.owner(pid) }
     }
 
-    /// Who owns a node.
+    /// The uid and gid of an inode.
     async fn owner(&self, node: Node, header: &Header) -> Result<(u32, u32), Errno> {
         match node {
             Node::Local { pid } | Node::LocalTasks { pid } | Node::LocalTask { pid, .. } => {
@@ -278,13 +279,13 @@ impl Tree {
         content.or_else(|errno| self.shadow(pid, errno, same))
     }
 
-    /// While the node of a process is silent, the command that started it from here stands for it. A mere placeholder does not.
+    /// While a process's node is unresponsive, its local shadow stands in for it. A placeholder does not.
     fn shadow<T>(&self, pid: u32, errno: Errno, find: impl FnOnce() -> Option<T>) -> Result<T, Errno> {
         let is_silent = !matches!(errno, Errno::ACCESS | Errno::PERM);
         if is_silent && self.foreign.is_away(pid) { find().ok_or(errno) } else { Err(errno) }
     }
 
-    /// Other nodes know a reader by his ids. Root without the capability may be less than he seems there, so what ptrace(2) guards is not for him.
+    /// Denies guarded files to a root reader without CAP_SYS_PTRACE. Other nodes see only its ids, and would allow them.
     fn must_trace(&self, node: Node, header: &Header) -> Result<(), Errno> {
         let may_trace = || self.foreign.may_trace(header, || self.local.may_trace(header.pid));
         let guarded = header.uid == 0 && node.is_guarded();
@@ -310,7 +311,7 @@ impl Tree {
             return Err(Errno::ACCESS);
         }
         let content = self.content(node, header).await.map_err(absent)?;
-        // An open file must not hold the table that its content came in.
+        // Copy it, so that an open file does not pin the whole table's buffer.
         let content = Bytes::copy_from_slice(&content);
         self.handles.open(node, Opened::Content(content, false))
     }
@@ -336,7 +337,7 @@ impl Tree {
         let listing = if node == Node::Root {
             let scan = self.foreign.scan(header).await;
             let shown = |owner: &(u32, u32)| !self.hides(2, *owner, header);
-            // A node that has said nothing has not said either that they have ended.
+            // An unresponsive node's processes are listed through their shadows, since they may not have exited.
             let stands = |pid| if self.foreign.is_away(pid) { self.local.owner(pid) } else { None };
             let here = |pid| match self.owner_here(pid) {
                 Some(owner) => Some((Node::Local { pid }, owner)),
@@ -384,7 +385,7 @@ impl Tree {
     }
 }
 
-/// False for the way to /proc/sys, which is bound before the view has its first task.
+/// False for the lookup of /proc/sys, which is bound before the view has its first task.
 fn concerns_processes(node: Node, operation: &Operation) -> bool {
     match (node, operation) {
         (Node::Root, Operation::Lookup { name }) => parse_pid(name.as_bytes()).is_some(),
@@ -393,7 +394,7 @@ fn concerns_processes(node: Node, operation: &Operation) -> bool {
     }
 }
 
-/// What stands for a descriptor in `fd` or `fdinfo`.
+/// The inode of a descriptor's entry in `fd` or `fdinfo`.
 fn of_descriptor(parent: Node, pid: u32, fd: Fd, salt: u32) -> Node {
     match parent {
         Node::FdInfos { .. } => Node::FdInfo { pid, fd: fd.number },
@@ -405,7 +406,7 @@ fn is_foreign_file(name: &OsStr) -> bool {
     name.to_str().is_some_and(|name| ["task", "fd", "fdinfo"].contains(&name) || file_index(name).is_some())
 }
 
-/// "There is no such name", for the kernel to remember.
+/// A negative entry, which the kernel caches.
 fn nothing() -> EntryOut {
     EntryOut { entry_valid: listing::NAME_VALID, ..EntryOut::default() }
 }

@@ -1,5 +1,5 @@
-//! For tests/init.rs: a parent to watch a shadow, a keeper that starts one `ssi-init` and ends it when its own standard
-//! input closes, and that `ssi-init` itself.
+//! The helper program of tests/init.rs. It acts as a shadow's parent, as a supervisor that starts one `ssi-init` and kills it
+//! when stdin closes, or as that `ssi-init`.
 
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions};

@@ -83,7 +83,7 @@ fn a_call_is_made_in_a_user_namespace_of_one_id() {
 fn a_call_waits_for_no_daemon() {
     let node = node_or_skip!(Wish::default());
     let mut daemon = node.daemon();
-    // Its number is another node's: whoever names it is trapped, and here nobody answers that.
+    // The pid is another node's, so an unmarked call on it would be trapped, and no daemon serves traps here.
     let kept = TaskSpec { keep_pid: 50_123, ..spec(&["sleep", "1000"]) };
     assert_eq!(daemon.spawn(1, kept).unwrap().pid, 50_123);
     let root = caller(0, ALL);
@@ -113,8 +113,8 @@ fn a_user_is_refused_what_is_not_his() {
     assert_eq!(call(&mut daemon, &able, CallKind::Setpriority, &[0, roots, 5]), value(0));
 }
 
-/// While the user sends `signal` to all that is his, as fast as he can, his calls are answered, root's are not delayed,
-/// and no deputy is left.
+/// While a user signals all their processes in a tight loop, their calls get replies, root's are not delayed, and no helper is
+/// left.
 fn a_user_meddles(signal: &str) {
     if !is_root() {
         return eprintln!("skipped: only root may become somebody else");

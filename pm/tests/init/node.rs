@@ -1,4 +1,4 @@
-//! A node of one: a keeper, its `ssi-init`, and the test in the role of `ssid`.
+//! A single-node fixture: a supervisor, its `ssi-init`, and the test in the role of `ssid`.
 
 use base::{FrameReader, Incarnation, NodeId, PidRegions, encode_frame};
 use pm::init::InitConfig;
@@ -23,7 +23,7 @@ pub struct Node {
     _directory: tempfile::TempDir,
 }
 
-/// How a node is to be made; the default is a small one without FUSE.
+/// The options of a test node; the default is a small one without FUSE.
 pub struct Wish {
     pub region: u32,
     pub fuse: bool,
@@ -41,7 +41,7 @@ pub fn is_root() -> bool {
 }
 
 impl Node {
-    /// `None` (said on stderr): this machine does not let us make one.
+    /// `None`, with a message on stderr, if this machine lacks a prerequisite.
     pub fn start(wish: Wish) -> Option<Node> {
         if let Some(missing) = missing_prerequisite(&wish) {
             eprintln!("skipped: {missing}");
@@ -92,9 +92,9 @@ impl Node {
         Daemon::connect(&self.config.init_socket, false)
     }
 
-    /// Waits for the keeper's end: the exit code of ssi-init.
+    /// Waits for the supervisor to exit, and returns the exit code of `ssi-init`.
     pub fn ended(&mut self) -> Option<i32> {
-        // wait() would close it, and the keeper takes that as an order.
+        // wait() would close stdin, which makes the supervisor kill `ssi-init`.
         let held = self.keeper.stdin.take();
         let code = self.keeper.wait().unwrap().code();
         drop(held);
@@ -109,7 +109,7 @@ impl Drop for Node {
     }
 }
 
-/// Between two looks at a condition that nobody announces.
+/// The delay between two polls of a condition that raises no event.
 pub fn pause() {
     let _ = rustix::event::poll(&mut [], Some(&rustix::event::Timespec { tv_sec: 0, tv_nsec: 2_000_000 }));
 }
@@ -160,7 +160,7 @@ impl Daemon {
         self.say(task, Some(request));
     }
 
-    /// As [`Daemon::ask`]; without a request it is one that only a later version knows.
+    /// Sends a message. One without a request stands for a request of a newer version.
     pub fn say(&mut self, task: Option<TaskId>, request: Option<Request>) {
         self.stream.write_all(&encode_frame(&ToInit { task, request_id: 7, request })).unwrap();
     }
@@ -201,7 +201,7 @@ impl Daemon {
         }
     }
 
-    /// What has been heard so far and not been waited for, of this task.
+    /// Spawns a task, and waits for its start or failure.
     pub fn spawn(&mut self, index: u32, spec: TaskSpec) -> Result<Started, Failed> {
         let id = task(index);
         self.ask(Some(id), Request::Spawn(Box::new(spec)));
@@ -271,7 +271,7 @@ impl Daemon {
 }
 
 pub fn task(index: u32) -> TaskId {
-    // Whoever we are, in the node's namespace we are root.
+    // The test is always root in the node's namespace.
     TaskId { home: 1, session: 42, index, uid: 0 }
 }
 

@@ -85,7 +85,7 @@ fn a_shadow_stops_goes_on_and_ends_with_its_task() {
     assert_eq!(seen_by_parent(&mut daemon), 0x147f, "it stops by the very signal of its task");
     mirror(&mut daemon, 15, true);
     assert_eq!(seen_by_parent(&mut daemon), 0xffff, "woken, to end itself");
-    // Its task is past that.
+    // The task has exited, so this signal is dropped.
     send(&mut daemon, pid, libc::SIGTERM);
     send(&mut daemon, pid, libc::SIGKILL);
     assert_eq!(seen_by_parent(&mut daemon), 9);
@@ -133,7 +133,7 @@ fn what_a_shadow_was_sent_for_a_task_that_there_is_not_is_its_own() {
     let release = Shadow { release: true, ..Shadow::default() };
     daemon.ask(Some(task(REMOTE)), Request::Shadow(release));
     assert_eq!(seen_by_parent(&mut daemon), 0x137f);
-    // Nobody takes it for himself any more.
+    // Its signals are no longer intercepted.
     send(&mut daemon, pid, libc::SIGCONT);
     assert_eq!(seen_by_parent(&mut daemon), 0xffff);
     send(&mut daemon, pid, libc::SIGTERM);

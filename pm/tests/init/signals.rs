@@ -22,7 +22,7 @@ fn a_signal_is_judged_like_a_local_one() {
     assert_eq!(daemon.signal(Signal { number: 65, ..by_root.clone() }), libc::EINVAL as u32);
     assert_eq!(daemon.signal(Signal { target: -target, ..order.clone() }), libc::EPERM as u32);
     assert_eq!(daemon.signal(Signal { target: -30_000, ..by_root.clone() }), libc::ESRCH as u32);
-    // Whoever is of the session may always send SIGCONT. Without a terminal it is that of ssi-init.
+    // A member of the session may always send SIGCONT. A task without a terminal is in the session of ssi-init.
     let to_its_session = |number: i32| Signal { number: number as u32, session: 1, ..order.clone() };
     assert_eq!(daemon.signal(to_its_session(libc::SIGCONT)), 0);
     assert_eq!(daemon.signal(to_its_session(libc::SIGTERM)), libc::EPERM as u32);
@@ -37,7 +37,7 @@ fn a_signal_is_judged_like_a_local_one() {
     assert_eq!(daemon.signal(once.clone()), 0);
     let change = daemon.change(1);
     assert_eq!((change.wait_status, change.ended), (15, true));
-    // Asked again after a restart of a daemon it is not sent again: the answer is that of the first time.
+    // A retry through a new daemon gets the cached result, and sends no second signal.
     let mut successor = node.daemon();
     assert_eq!(successor.signal(once), 0);
     assert_eq!(successor.signal(Signal { target: -target, ..by_root }), libc::ESRCH as u32);

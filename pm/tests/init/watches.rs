@@ -1,4 +1,4 @@
-//! Watch shadows: they bear a number of another node, for pidfds.
+//! Pidfd proxies, which hold a remote pid so that pidfds can refer to it.
 
 use super::node::{Daemon, Wish, shell, spec};
 use super::{Node, node_or_skip};
@@ -24,7 +24,7 @@ fn news(daemon: &mut Daemon) -> News {
     })
 }
 
-/// The watch shadow of `PID`, made and seized.
+/// Creates the proxy of `PID`.
 fn watched(daemon: &mut Daemon) {
     order(daemon, Errand::Watch(kin(77)));
     assert!(matches!(news(daemon), News::Held(number) if number > 2));

@@ -103,7 +103,7 @@ impl Registers {
         self.0[RAX]
     }
 
-    /// The address behind the last list entry that [`RUN_LIST`] ran.
+    /// The address after the last list entry that `RUN_LIST` ran.
     pub fn list_position(&self) -> u64 {
         self.0[R12]
     }
@@ -142,10 +142,11 @@ impl Registers {
         }
     }
 
-    /// Prepares an interrupted call to continue without the kernel's restart block, which cannot be read. Only a [`Sleep`] still needs one.
+    /// Prepares an interrupted call to continue without the kernel's restart block, which cannot be read. Only a `Sleep` still
+    /// needs one.
     ///
-    /// A call that was restarted before has lost its number; `wait_channel`, the kernel function it slept in, tells it. False if that
-    /// does not.
+    /// A call that was restarted before has lost its number, which is inferred from `wait_channel`, the kernel function it slept
+    /// in. False if that fails.
     pub fn detach_from_restart_block(&mut self, wait_channel: &str) -> bool {
         let [first, second, third, ..] = ARGUMENTS.map(|place| self.0[place]);
         self.repeat_signal_wait();
