@@ -25,7 +25,7 @@ const SHADOW: &str = "PROCFS_TEST_SHADOW";
 const FOREIGN: u32 = 32_773;
 /// Where the FUSE filesystem is mounted, for the tools to bind over their /proc.
 const MOUNT: &str = "/run/ssi/cluster";
-/// While this exists no other node answers.
+/// While this exists no other node replies.
 const SILENT: &str = "/run/silent";
 /// Where the process on the other node has its working directory.
 const CWD: &str = "/run/cwd";

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// In the state directory: the supervisor's `/proc/self/cgroup`.
+/// The state directory's copy of the supervisor's `/proc/self/cgroup`.
 const FILE: &str = "cgroup";
 /// Version 2 enables controllers only for the children of a group without processes, so ours move into this child.
 const LEAF: &str = "ssi-node";

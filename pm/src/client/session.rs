@@ -329,7 +329,7 @@ impl Task {
         }
         let known = (output.received - piece.offset).min(piece.data.len() as u64) as usize;
         let data = piece.data.slice(known..);
-        // An end below what was received belongs to a piece that was cut short when it was sent again.
+        // An end below what was received belongs to a chunk that was cut short when it was sent again.
         let ends = piece.end && piece.offset + piece.data.len() as u64 == output.received + data.len() as u64;
         output.received += data.len() as u64;
         let mut news = Vec::new();
@@ -367,7 +367,7 @@ impl Task {
 }
 
 impl Input {
-    /// The pieces that carry what is kept from offset `from` on, and the end.
+    /// The chunks that carry what is kept from offset `from` on, and the end.
     fn pieces(&self, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
         let window = Window::of(wide, stream, self.accepted);
         let mut pieces: Vec<Piece> = Vec::new();

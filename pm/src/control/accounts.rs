@@ -126,7 +126,7 @@ fn store(file: &Path, batch: &[Finished], anew: bool) -> std::io::Result<usize> 
 }
 
 impl Shared {
-    /// The newest records of all nodes that answer, oldest first.
+    /// The newest records of all responsive nodes, oldest first.
     pub(super) async fn usage(self: &Arc<Self>, wanted: UsageWanted) -> Vec<Finished> {
         let routes = self.routes();
         let others = routes.nodes().alive().filter(|node| *node != self.node);

@@ -14,7 +14,7 @@ pub fn behind(piece: &Piece) -> u64 {
     piece.offset.saturating_add(piece.data.len() as u64).saturating_add(u64::from(piece.end))
 }
 
-/// The part of `piece` from `offset` on; `None` if there is nothing of it, or a gap before it.
+/// The part of the chunk from `offset` on; `None` if there is nothing of it, or a gap before it.
 fn rest_from(mut piece: Piece, offset: u64) -> Option<Piece> {
     if piece.offset > offset || behind(&piece) <= offset {
         return None;
@@ -106,12 +106,12 @@ pub struct Output {
 }
 
 impl Output {
-    /// True, once for each gap, if there is one before `piece`.
+    /// True, once for each gap, if there is one before the chunk.
     pub fn misses(&mut self, piece: &Piece) -> bool {
         piece.offset > self.sent && std::mem::replace(&mut self.gap, self.sent + 1) != self.sent + 1
     }
 
-    /// The part of `piece` that the client was not sent yet; the caller sends it.
+    /// The part of the chunk that the client was not sent yet; the caller sends it.
     pub fn forward(&mut self, piece: Piece) -> Option<Piece> {
         let new = rest_from(piece, self.sent)?;
         self.sent = behind(&new);
@@ -124,7 +124,7 @@ impl Output {
         self.sent = self.sent.max(offset);
     }
 
-    /// The client is connected again and has this much: the next piece it is sent starts there.
+    /// The client is connected again and has this much: the next chunk it is sent starts there.
     pub fn resume(&mut self, offset: u64) {
         self.sent = offset;
         self.acknowledged = self.acknowledged.max(offset);
@@ -155,7 +155,7 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// True if the piece at `offset` is to be sent.
+    /// True if the chunk at `offset` is to be sent.
     pub fn passes(&mut self, offset: u64, lane_is_full: bool) -> bool {
         if self.hole.is_some_and(|hole| offset > hole.max(self.acknowledged)) {
             return false;

@@ -48,7 +48,7 @@ pub struct Endpoint {
     rest: Option<OwnedFd>,
     /// The first chunks are acknowledged when the task has read them, not when they are written.
     sips: bool,
-    /// The same for all pieces: see [`TaskSpec::shares_input`](crate::wire::TaskSpec::shares_input).
+    /// The same for all chunks: see [`TaskSpec::shares_input`](crate::wire::TaskSpec::shares_input).
     is_shared_input: bool,
     /// The offset up to which the task is known to have read.
     drained: u64,

@@ -60,7 +60,7 @@ struct End {
 }
 
 impl Launch {
-    /// Prepares everything that can precede the fork. `limits` are defaults for those that `spec` lacks, and `doors` the
+    /// Prepares everything that can precede the fork. `limits` are defaults for those that `spec` lacks, and `cgroup_files` the
     /// `cgroup.procs` files. `terminal` is the pty master of the session that the task joins, if it has one.
     ///
     /// # Errors

@@ -205,7 +205,7 @@ impl Foreign {
         self.file(whose.0, name, header).await
     }
 
-    /// The file of /proc on every node that answers.
+    /// The file of /proc on every responsive node.
     pub(crate) async fn everywhere(&self, name: &'static str) -> Result<Vec<Bytes>, Errno> {
         self.in_time(self.table.everywhere(name)).await
     }

@@ -24,7 +24,7 @@ pub trait ProcessTable: Send + Sync {
         None
     }
 
-    /// All foreign processes as they are now, for a reader with this uid and gid. A node that does not answer is shown as it
+    /// All foreign processes as they are now, for a reader with this uid and gid. A node that does not reply is shown as it
     /// was last.
     fn scan(&self, uid: u32, gid: u32) -> BoxFuture<'static, Vec<NodeRows>>;
 
@@ -37,7 +37,7 @@ pub trait ProcessTable: Send + Sync {
     /// A file, link or list of a foreign process: the result of `read_file` on its node, for a reader with this uid and gid.
     fn file(&self, pid: u32, name: String, uid: u32, gid: u32) -> BoxFuture<'static, Result<Bytes, Errno>>;
 
-    /// The file `name` of /proc on every node that answers, this one's first.
+    /// The file `name` of /proc on every responsive node, this one's first.
     fn everywhere(&self, name: &'static str) -> BoxFuture<'static, Vec<Bytes>>;
 
     /// True for a remote process with a local shadow that has exited; it must not reappear after its parent has reaped it.

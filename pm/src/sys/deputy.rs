@@ -47,7 +47,7 @@ struct Memory {
     output: [u8; ROOM],
 }
 
-/// Starts the helper and returns its pid. It writes its report to `answer`; end of file without a report means that it was
+/// Starts the helper and returns its pid. It writes its report to the given pipe; end of file without a report means that it was
 /// killed.
 ///
 /// Must be called from a single-threaded process.

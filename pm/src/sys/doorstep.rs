@@ -25,7 +25,7 @@ impl Doorstep {
     pub fn open(memory: &OwnedFd) -> io::Result<Doorstep> {
         let (start, length) = (TABLE_BYTES as u64, size_of::<Received>());
         rustix::fs::fallocate(memory, rustix::fs::FallocateFlags::empty(), start, length as u64)?;
-        // SAFETY: nobody else touches these bytes: a node has one control daemon at a time, and `ssi-init` only holds the descriptor.
+        // SAFETY: no other process touches these bytes: a node has one control daemon at a time, and `ssi-init` only holds the descriptor.
         Ok(Doorstep(unsafe { MmapOptions::new().offset(start).len(length).map_mut(memory) }?))
     }
 

@@ -107,7 +107,7 @@ impl Listener {
 
     /// Gives the caller of `id` a copy of `fd`, whose number its call returns.
     ///
-    /// In two steps. With SECCOMP_ADDFD_FLAG_SEND the call counts as answered before the caller has the descriptor, and if we are killed or stopped in
+    /// In two steps. With SECCOMP_ADDFD_FLAG_SEND the call counts as completed before the caller has the descriptor, and if we are killed or stopped in
     /// between it returns 0, its standard input. This way the worst is a descriptor too many.
     fn add(&self, id: u64, fd: &OwnedFd) -> io::Result<bool> {
         let (srcfd, newfd_flags) = (fd.as_raw_fd() as u32, libc::O_CLOEXEC as u32);

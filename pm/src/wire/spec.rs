@@ -184,7 +184,7 @@ pub struct TaskSpec {
     /// The command that usage records show instead of `argv`.
     #[prost(bytes = "bytes", repeated, tag = "111")]
     pub accounted_as: Vec<Bytes>,
-    /// Its shadow understands [`Change::returned`](super::Change::returned).
+    /// Its shadow understands `StatusChange::returned`.
     #[prost(bool, tag = "120")]
     pub may_return: bool,
     /// Clocks that continue in the task.

@@ -10,7 +10,7 @@ pub const STDOUT: u32 = 1;
 pub const STDERR: u32 = 2;
 /// An offset that acknowledges the whole stream, because its reader is gone.
 pub const REFUSED: u64 = u64::MAX;
-/// In [`super::Change::written`]: all of the stream.
+/// In `StatusChange::written`: all of the stream.
 pub const TO_THE_END: u64 = u64::MAX;
 /// Stream 3: a wire-up channel, both ways; see [`super::TaskSpec::channel_env`].
 pub const CHANNEL: u32 = 3;
@@ -36,7 +36,7 @@ pub struct Piece {
     /// The stream offset of the first byte of `data`.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// The bytes, at most [`Window::piece`](super::Window::piece).
+    /// The bytes, at most `Window::piece`.
     #[prost(bytes = "bytes", tag = "3")]
     pub data: Bytes,
     /// The stream ends after `data`.

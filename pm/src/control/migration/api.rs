@@ -246,7 +246,7 @@ impl Client {
     /// Begins a move, on whichever node the process runs.
     ///
     /// # Errors
-    /// No such process or node, or no answer. An obstacle is no error: it ends the move as [`State::Refused`].
+    /// No such process or node, or no reply. An obstacle is no error: it ends the move as [`State::Refused`].
     pub fn start(&mut self, request: MoveRequest) -> Result<Move, ClientError> {
         self.one(&Call { request: Some(request), ..Call::of(Kind::Start, 0) })
     }

@@ -1,7 +1,7 @@
 //! Drives one move from the source node.
 //!
 //! Before the commit point nothing is sent twice: any failure aborts the move, so no stale page can overtake a newer one. After it the
-//! driver repeats `Activate` until the target says whether the copy runs, and the next daemon continues if this one dies.
+//! driver repeats `Activate` until the target reports whether the copy runs, and the next daemon continues if this one dies.
 
 use super::api::{Call, Kind, Move, MoveRequest, Phase, State};
 use super::pages::Memory;
@@ -335,7 +335,7 @@ impl Driver {
         }
     }
 
-    /// Repeats `Activate` until the target answers. `None` if its processes have ended since the commit point.
+    /// Repeats `Activate` until the target replies. `None` if its processes have ended since the commit point.
     async fn activate(&self) -> Option<Reply> {
         let order = Order { plan: Some(self.plan), ..self.order(Step::Activate) };
         loop {
