@@ -25,7 +25,7 @@ const SHADOW: &str = "PROCFS_TEST_SHADOW";
 const FOREIGN: u32 = 32_773;
 /// Where the FUSE filesystem is mounted, for the tools to bind over their /proc.
 const MOUNT: &str = "/run/ssi/cluster";
-/// While this exists no other node answers.
+/// While this exists no other node replies.
 const SILENT: &str = "/run/silent";
 /// Where the process on the other node has its working directory.
 const CWD: &str = "/run/cwd";
@@ -65,14 +65,14 @@ fn unless_silent<T: Send + 'static>(value: T) -> BoxFuture<'static, T> {
     if Path::new(SILENT).exists() { pending().boxed() } else { ready(value).boxed() }
 }
 
-/// As the daemon does when a node has been silent for a while.
+/// Fails at once, as the daemon does for a node that has been unresponsive.
 fn hurried<T: Send + 'static>(value: Result<T, Errno>) -> BoxFuture<'static, Result<T, Errno>> {
     if Path::new(SILENT).exists() { ready(Err(Errno::IO)).boxed() } else { ready(value).boxed() }
 }
 
 impl ProcessTable for OtherNode {
     fn scan(&self, _uid: u32, _gid: u32) -> BoxFuture<'static, Vec<NodeRows>> {
-        // What it said last, as the daemon does for a silent node.
+        // The cached rows, as the daemon returns for an unresponsive node.
         ready(vec![NodeRows { node: NodeId(2), rows: self.rows.clone() }]).boxed()
     }
 

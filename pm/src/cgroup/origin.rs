@@ -1,13 +1,13 @@
 //! The cgroups in which a node was started. Its own groups go below them, so that the site's limits and accounting hold.
 //!
-//! The supervisor records them in the state directory, for the daemons and for whoever cleans up after a crash.
+//! The supervisor records them in the state directory, for the daemons and for cleanup after a crash.
 
 use super::ROOT;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// In the state directory: the supervisor's `/proc/self/cgroup`.
+/// The state directory's copy of the supervisor's `/proc/self/cgroup`.
 const FILE: &str = "cgroup";
 /// Version 2 enables controllers only for the children of a group without processes, so ours move into this child.
 const LEAF: &str = "ssi-node";
@@ -23,7 +23,7 @@ fn own_text() -> String {
 /// If the caller is alone in its version 2 group, as in a systemd unit, moves it into a child of that group. Call this
 /// before starting any other process.
 pub fn claim_origin() {
-    // Without permission, the node does as in a shared group.
+    // Without permission, the node behaves as in a shared group.
     let _ = Origin(own_text()).enter_leaf(ROOT.as_ref(), std::process::id());
 }
 
