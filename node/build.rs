@@ -1,7 +1,8 @@
-//! Links `ssi-quick` statically: its start is what it is there for, and a third of that was the dynamic linker's.
+//! Links `ssi-quick` statically: it exists to start fast, and dynamic linking took a third of its start-up time.
 //!
-//! rustc can do so for a whole build only (`+crt-static`), and names the C library's shared objects to the linker. For this one program these
-//! names lead to the archives. Where there are none the program is linked as any other.
+//! rustc supports static linking only for a whole build (`+crt-static`), and passes the C library's shared objects to the linker.
+//! For this one program, linker scripts redirect those names to the static archives. Without the archives it is linked
+//! dynamically.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,12 +23,12 @@ fn main() -> std::io::Result<()> {
         std::fs::write(directory.join(shared), format!("GROUP ( {} )\n", group.join(" ")))?;
     }
     println!("{PROGRAM}-L{}", directory.display());
-    // Its code is at another place in each life, as that of any program.
+    // Position-independent, so that address randomisation still applies.
     println!("{PROGRAM}-static-pie");
     Ok(())
 }
 
-/// True if the C compiler, which links, has it.
+/// True if the C compiler, which does the linking, finds `archive`.
 fn is_installed(archive: &str) -> bool {
     let asked = Command::new("cc").arg(format!("-print-file-name={archive}")).output();
     asked.is_ok_and(|found| Path::new(String::from_utf8_lossy(&found.stdout).trim()).is_absolute())

@@ -1,4 +1,4 @@
-//! The daemons' end of the admin protocol (crate `admin` has the protocol and the asking end).
+//! The server side of the admin protocol. The `admin` crate has the messages and the client.
 
 pub(crate) mod files;
 pub mod server;

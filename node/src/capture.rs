@@ -1,10 +1,10 @@
-//! Captures of network traffic, as tcpdump writes them: from a file to the bytes of each direction of each TCP connection.
+//! Decodes tcpdump captures: from a file to the byte stream of each direction of each TCP connection.
 //!
 //! ```text
-//!  file -> packets (pcap, pcapng) -> segments (Ethernet .. TCP) -> streams (in order) -> conversations -> lines
+//!  file -> packets (pcap, pcapng) -> segments (Ethernet .. TCP) -> reassembled streams -> connections -> lines
 //! ```
 //!
-//! Invariant: whatever a file holds, memory stays bounded, and bytes that the capture lacks are said to be missing, never made up.
+//! Invariant: memory use is bounded for any input, and bytes that the capture lacks are reported as missing, never invented.
 
 pub mod conversation;
 pub mod file;

@@ -1,4 +1,4 @@
-//! The command line: one definition of every verb and flag, from which parsing, help, man pages and completion come.
+//! The command line: one definition of every subcommand and flag, used for parsing, help, man pages and completion.
 
 mod examples;
 mod man;
@@ -28,7 +28,7 @@ pub struct Cli {
     pub verb: Verb,
 }
 
-/// The verbs.
+/// The subcommands of `ssi`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List the nodes of the cluster: number, name, state, address, resources, pid range.
@@ -152,19 +152,19 @@ pub enum Verb {
     /// (internal) Run a daemon of a node.
     #[command(hide = true)]
     Daemon(verb::daemon::Daemon),
-    /// (internal) Be a node of a local cluster.
+    /// (internal) Run one node of a local cluster.
     #[command(hide = true)]
     LocalNode(verb::daemon::LocalNode),
 }
 
-/// Man pages.
+/// Arguments of `ssi man`.
 #[derive(Debug, Args)]
 pub struct Man {
     /// The output directory.
     directory: PathBuf,
 }
 
-/// Completion.
+/// Arguments of `ssi completion`.
 #[derive(Debug, Args)]
 pub struct Completion {
     /// The shell.
@@ -174,7 +174,7 @@ pub struct Completion {
 /// The environment variable that stands in for `--dir`.
 const DIR_VARIABLE: &str = "SSI_DIR";
 
-/// The command line's definition, given what `SSI_DIR` holds: an empty one is none, as in a shell.
+/// The clap definition, given the value of `SSI_DIR`. An empty value counts as unset.
 fn definition(variable: Option<&OsStr>) -> clap::Command {
     let unset = variable.is_some_and(OsStr::is_empty);
     let command = examples::add(Cli::command());
@@ -182,7 +182,7 @@ fn definition(variable: Option<&OsStr>) -> clap::Command {
 }
 
 impl Cli {
-    /// Reads the argument list; ends the process where help was asked for or it makes no sense.
+    /// Parses the arguments. Exits the process on `--help` or a usage error.
     pub fn read(arguments: Vec<OsString>) -> Cli {
         let variable = std::env::var_os(DIR_VARIABLE);
         let definition = definition(variable.as_deref());
@@ -192,7 +192,7 @@ impl Cli {
             let verb = definition.ignore_errors(true).try_get_matches_from(arguments);
             let is_lock = verb.is_ok_and(|matches| matches.subcommand_name() == Some("lock"));
             if error.use_stderr() && is_lock {
-                // As flock(1): 2 may be the command's own code.
+                // Exit as flock(1) does, because 2 could be the wrapped command's exit code.
                 let _ = error.print();
                 std::process::exit(verb::lock::USAGE.into());
             }
@@ -200,7 +200,7 @@ impl Cli {
         })
     }
 
-    /// Does what was asked.
+    /// Runs the subcommand.
     pub fn run(self) -> Outcome {
         if self.verb.only_prints() {
             crate::sys::end_on_closed_pipe();
@@ -264,7 +264,7 @@ impl Cli {
 }
 
 impl Verb {
-    /// True for verbs that ask and print, and hold nothing that must be put in order at the end.
+    /// True for subcommands that only query and print, and so need no cleanup on SIGPIPE.
     fn only_prints(&self) -> bool {
         use Verb::{
             ClusterDetailedtransition, ClusterMembership, ClusterName, ClusterTransition, ClusternodeAvail,
@@ -315,7 +315,7 @@ impl Man {
 
 impl Completion {
     fn run(self) -> Outcome {
-        // The library panics where the output takes no more.
+        // Buffered, because clap_complete panics on a write error.
         let mut out = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "ssi", &mut out);
         for mut command in own_names() {

@@ -21,7 +21,7 @@ pub const PORT: u16 = 7100;
 /// Ids in each home region unless the cluster was made with another size.
 pub const PID_REGION: u32 = 16_384;
 
-/// What `node.toml` says.
+/// The contents of `node.toml`.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
@@ -66,15 +66,16 @@ pub struct NodeConfig {
     /// The bound on the filesystem's cache of metadata and small files, MiB, from 1 to 4096. Default 192.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_mib: Option<usize>,
-    /// Further addresses of this node, one for each further network that leads to it: its rails. The daemons listen there with the
-    /// same ports, bulk goes over all of them, and one that fails loses nothing. At most 7. Default: none.
+    /// Extra addresses of this node, one for each further network (rail). The daemons listen on the same ports there, bulk data
+    /// uses all rails, and a failed rail loses no data. At most 7. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rails: Vec<IpAddr>,
-    /// How links between the nodes are protected: `"encrypted"` (TCP only, no RDMA), or `"authenticated"` (both ends prove the cluster key, and
-    /// what they say is in clear) for networks that nobody else can touch. The stricter of two nodes holds. Default `"encrypted"`.
+    /// Link protection: `"encrypted"` (TCP only, no RDMA), or `"authenticated"` (both ends prove the cluster key, then send
+    /// plaintext) for trusted networks. The stricter setting of two nodes applies. Default `"encrypted"`.
     #[serde(default)]
     pub security: Security,
-    /// What may carry the links: the best of them that both ends have does. `"tcp"` must be among them. Default: `["shm", "verbs", "tcp"]`.
+    /// The allowed transports; a link uses the best one that both ends have. Must include `"tcp"`. Default: `["shm", "verbs",
+    /// "tcp"]`.
     #[serde(default = "all_providers")]
     pub providers: Vec<Provider>,
     /// Directory of the sockets over which nodes of the same host share memory; its path must be the same for all of them. Default `shm` in
@@ -84,17 +85,16 @@ pub struct NodeConfig {
     /// RDMA ports, partition and quality of service. Default: ports are found from the addresses.
     #[serde(default, skip_serializing_if = "RdmaConfig::is_default")]
     pub rdma: RdmaConfig,
-    /// A device that resets this machine when its node has lost its lease for longer than a gap and does not end what it served. The keeper
-    /// feeds it. Default: none.
+    /// A watchdog device that resets this machine if the node has had no lease for longer than the gap and has not killed its
+    /// processes. The supervisor feeds it. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watchdog: Option<WatchdogConfig>,
-    /// Devices that cut other nodes off when they are DOWN: one table for each device of each node. The CLMS master goes by its own
-    /// file, so write them into that of each voter. Passwords may stand here: then the file must be readable by its owner alone.
-    /// Default: none.
+    /// Fence devices for nodes that are DOWN: one table per device and node. The CLMS master uses its own file, so list them on
+    /// every voter. If they contain passwords, the file must be readable only by its owner. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fence: Vec<Fence>,
-    /// Seconds that the slowest machine of the cluster takes to start, from power on to a running node. After a power cut of all, those that are
-    /// not there yet are not fenced for so long. Default 300.
+    /// Seconds that the slowest machine needs from power-on to a running node. After a cluster-wide power cut, missing nodes are
+    /// not fenced for this long. Default 300.
     #[serde(default = "default_startup")]
     pub startup_s: u64,
     /// Whether the migration stub is set-user-id root. Without that, only root's processes can migrate back to this node after they
@@ -112,7 +112,7 @@ fn default_region() -> u32 {
 fn default_speed() -> u32 {
     100
 }
-/// What [`NodeConfig::startup_s`] is if nobody says it.
+/// The default of [`NodeConfig::startup_s`].
 pub fn default_startup() -> u64 {
     membership::Timings::default().startup.as_secs()
 }
@@ -152,7 +152,7 @@ impl NodeConfig {
         SocketAddr::new(self.address, self.port + 1)
     }
 
-    /// Says what is wrong with the values, if anything is.
+    /// Validates the values.
     ///
     /// # Errors
     /// [`Error::Config`] that names the key.
@@ -200,7 +200,7 @@ impl NodeConfig {
     }
 }
 
-/// A node's state directory and what stands where in it.
+/// A node's state directory, and the paths in it.
 #[derive(Clone, Debug)]
 pub struct StateDir(pub PathBuf);
 
@@ -219,7 +219,7 @@ impl StateDir {
     pub fn config_file(&self) -> PathBuf {
         self.0.join("node.toml")
     }
-    /// What finished commands of this node's clients have used.
+    /// The accounting file: resource usage of finished commands that were started from this node.
     pub fn usage_file(&self) -> PathBuf {
         self.0.join("usage")
     }
@@ -243,7 +243,7 @@ impl StateDir {
     pub fn lock_socket(&self) -> PathBuf {
         self.run_dir().join(admin::LOCK_SOCKET)
     }
-    /// What the lock manager must know after a restart of its daemon.
+    /// The lock manager's recovery state, for restarts of its daemon.
     pub fn lock_book(&self) -> PathBuf {
         self.0.join("locks")
     }
@@ -251,7 +251,7 @@ impl StateDir {
     pub fn init_socket(&self) -> PathBuf {
         self.0.join("init.sock")
     }
-    /// The socket of the keeper, for what `ssid` says of the lease, mode 0600; only where there is a watchdog device.
+    /// The supervisor's socket, on which `ssid` sends heartbeats and the lease; mode 0600.
     pub fn keeper_socket(&self) -> PathBuf {
         self.0.join("keeper.sock")
     }
@@ -295,7 +295,7 @@ impl StateDir {
         crate::durable::write(&self.config_file(), text.as_bytes(), 0o644)
     }
 
-    /// Reads the cluster key that this node proves.
+    /// Reads this node's current cluster key.
     ///
     /// # Errors
     /// [`Error::File`] or [`Error::Config`].
@@ -303,7 +303,7 @@ impl StateDir {
         read_key(&self.key_file())
     }
 
-    /// Reads all that the key file says.
+    /// Reads all keys in the key file.
     ///
     /// # Errors
     /// [`Error::File`] or [`Error::Config`].

@@ -40,10 +40,11 @@ use tokio::net::UnixStream;
 /// How long a daemon waits for ssi-init to open its socket.
 const INIT_WITHIN: Duration = Duration::from_secs(10);
 
-/// Runs a daemon until it is killed: its name, its log, its configuration, a runtime with so many `workers`.
+/// Runs a daemon until it is killed: sets its name, starts its log, loads its configuration and builds a runtime with `workers`
+/// threads.
 ///
 /// # Errors
-/// What could not be started.
+/// Start-up failed.
 fn run<F>(
     state: StateDir,
     name: &CStr,
@@ -84,16 +85,16 @@ fn log_to<W: std::io::Write>(writer: impl Fn() -> W + Send + Sync + 'static) {
         .with_env_filter(filter)
         .with_writer(writer)
         .with_ansi(false)
-        // The log may be on a disk that is full: to complain of that would fail too, and end the thread that had something to say.
+        // The log's disk may be full. Reporting that would fail too, and panic the logging thread.
         .log_internal_errors(false)
         .try_init();
 }
 
-/// Takes the state directory for the daemon called `name`, for as long as the file is held: a second one would take the
-/// sockets and the mounts away from the first before it met an error.
+/// Locks the state directory for the daemon called `name` while the returned file is open. Otherwise a second instance would take
+/// over the first one's sockets and mounts before it failed.
 ///
 /// # Errors
-/// Another one runs.
+/// Another instance runs.
 pub fn claim(state: &StateDir, name: &str) -> Result<File, Error> {
     let path = state.0.join(format!("{name}.lock"));
     let lock = File::create(&path).map_err(|source| Error::File { path: path.clone(), source })?;
@@ -106,7 +107,7 @@ pub fn claim(state: &StateDir, name: &str) -> Result<File, Error> {
     }
 }
 
-/// What ssi-init is told when the view is made.
+/// The configuration with which ssi-init creates the node view.
 pub fn init_config(
     state: &StateDir,
     config: &NodeConfig,
@@ -137,7 +138,7 @@ pub fn init_config(
     }
 }
 
-/// A mount as ssi-init hands it over.
+/// The descriptors of a FUSE mount, as passed by ssi-init.
 struct Mount {
     device: OwnedFd,
     /// An older ssi-init has none.
@@ -145,7 +146,8 @@ struct Mount {
 }
 
 impl Mount {
-    /// Takes it over from the kernel or from the last daemon. What is agreed with the kernel goes to `store`, for the next.
+    /// Takes over the mount, new or from the previous daemon. The parameters negotiated with the kernel are passed to `store`,
+    /// for the next daemon.
     fn adopt(
         self,
         agreed: &[u8],
@@ -193,7 +195,7 @@ fn exit_with_mount(served: Result<(), impl std::fmt::Display>) {
     log::exit(1)
 }
 
-/// The keeper of this node, if it lives. An orphan has another parent.
+/// The pid of this node's supervisor; `None` if it has died and this daemon was reparented.
 fn keeper_pid() -> Option<rustix::process::Pid> {
     let parent = rustix::process::getppid()?;
     let name = std::fs::read_to_string(format!("/proc/{}/comm", parent.as_raw_nonzero())).ok()?;
@@ -206,7 +208,7 @@ pub(crate) fn init_pid(state: &StateDir) -> std::io::Result<rustix::process::Pid
     Ok(rustix::net::sockopt::socket_peercred(socket)?.pid)
 }
 
-/// A connection to ssi-init, what it said, and the descriptors that it holds for this daemon.
+/// A connection to ssi-init, its welcome message, and the descriptors that it holds for this daemon.
 type Connected = (pm::link::Link, pm::wire::init::Welcome, Vec<OwnedFd>);
 
 /// Connects to ssi-init, which may be starting just now.
@@ -227,10 +229,10 @@ async fn connect_init(state: &StateDir, data: bool) -> Result<Connected, Error> 
     }
 }
 
-/// A connection to a service of the admin socket of `ssid`.
+/// Connects to a service on the admin socket of `ssid`.
 ///
 /// # Errors
-/// Nobody listens there.
+/// No daemon is listening.
 async fn connect_service(socket: &Path, service: &str) -> std::io::Result<UnixStream> {
     let mut stream = UnixStream::connect(socket).await?;
     let hello = ServiceHello { service: service.into(), version: admin::wire::VERSION };

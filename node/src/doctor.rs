@@ -6,7 +6,7 @@ pub mod network;
 use crate::note;
 use serde::Serialize;
 
-/// How a check ended.
+/// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
@@ -23,7 +23,6 @@ pub enum Status {
 pub struct Finding {
     /// What was checked.
     pub check: &'static str,
-    /// How it ended.
     pub status: Status,
     /// What was found.
     pub detail: String,

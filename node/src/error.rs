@@ -1,33 +1,33 @@
-//! What a command or a daemon can fail with: what, where, why, and what to do.
+//! The error type of commands and daemons.
 
 use std::path::PathBuf;
 
-/// Everything the composition root can report.
+/// An error of a command or daemon.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A configuration value.
+    /// An invalid configuration value.
     #[error("configuration: {0}")]
     Config(String),
-    /// A file or socket of the state directory.
+    /// An I/O error on a file or socket of the state directory.
     #[error("{}: {source}", path.display())]
     File {
-        /// Which.
+        /// The file or socket.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
-    /// Asking a daemon.
+    /// A request to a daemon failed.
     #[error(transparent)]
     Admin(#[from] admin::Error),
-    /// A step of starting or stopping.
+    /// A step of starting or stopping failed.
     #[error("{what}: {source}")]
     Step {
-        /// What was tried.
+        /// The step that was attempted.
         what: String,
-        /// Why it failed.
+        /// The cause.
         source: std::io::Error,
     },
-    /// Said by the daemon or by one of the crates below.
+    /// A ready-made message, often from a daemon or a lower crate.
     #[error("{0}")]
     Said(String),
 }
@@ -39,7 +39,7 @@ impl Error {
         move |source| Error::Step { what, source: source.into() }
     }
 
-    /// Wraps what a lower crate says.
+    /// Wraps a lower crate's error as its message.
     pub fn said(error: impl std::fmt::Display) -> Error {
         Error::Said(error.to_string())
     }

@@ -1,21 +1,22 @@
-//! The keeper (`ssi node start`): starts ssi-init and the two daemons, and starts a daemon again when it dies.
+//! The supervisor (`ssi node start`, process name `ssi-keeper`): starts ssi-init and the two daemons, and restarts a daemon that
+//! dies.
 //!
-//! pid 1 of a pid namespace cannot start a process outside of it, and the daemons must live outside the view; so
-//! somebody out there has to. The keeper holds nothing: it may be killed and the node runs on, without restarts.
+//! It exists because pid 1 of a pid namespace cannot start a process outside it, and the daemons must run outside the node view.
+//! The supervisor holds no state: if it is killed the node keeps running, without restarts.
 //!
-//! Where there is a watchdog device the keeper feeds it, because it outlives the daemons and whole lives, and is the one who can end a life by
-//! itself. So there it may *not* be killed: nobody could end the life then when the lease is over, and the machine is reset
-//! unless another keeper is started in time.
+//! It also feeds the watchdog device, if there is one, because it outlives daemons and incarnations and can end an incarnation on
+//! its own. In that case it must *not* be killed: nothing could end the incarnation when the lease expires, so the machine is
+//! reset unless another supervisor starts in time.
 //!
 //! ```text
-//!   a life --(a daemon ends)--------------> start it again, at once the first times, then after a pause
-//!      |-----(ssid ends with EVICTED)-----> the cluster gave this life up: end it, begin another
-//!      |-----(ssid ends with REMOVED)-----> the machine is no node any more: end the life, leave
-//!      |-----(ssi-init ends)--------------> the view is gone: end the daemons, begin another life
-//!      |-----(ssid says nothing for 10 s)---> it hangs: end it, and start it again
-//!      |-----(no lease for too long)------> others may take over what it guards: end it, begin another (with a watchdog device)
-//!      |-----(ssi-init never began)-------> no view can be made here: leave, unless one stood before
-//!      '-----(SIGTERM, SIGINT, SIGHUP)----> end the life, leave
+//!   a daemon exits             restart it, at once the first few times, then after a pause
+//!   ssid exits with EVICTED    the cluster declared this incarnation DOWN: end it, start another
+//!   ssid exits with REMOVED    the node was removed: end the incarnation and exit
+//!   ssi-init exits             the node view is gone: kill the daemons, start another incarnation
+//!   ssid is silent for 10 s    it hangs: kill and restart it
+//!   no lease for too long      (with a watchdog) other nodes may take over its resources: end it, start another
+//!   ssi-init fails to start    no node view can be created: exit, unless one was created before
+//!   SIGTERM, SIGINT, SIGHUP    end the incarnation and exit
 //! ```
 
 pub(crate) mod connection;
@@ -51,30 +52,30 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// It is looked at least so often whether a daemon must be started.
+/// The longest sleep while a daemon is waiting to be started.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// How a life of the node ends.
+/// Why an incarnation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// Somebody told the keeper to stop.
+    /// The supervisor got a stop signal.
     Told,
-    /// The cluster declared this life DOWN.
+    /// The cluster declared this incarnation DOWN.
     Evicted,
-    /// The cluster has this node no more.
+    /// The node was removed from the cluster.
     Removed,
     /// ssi-init is gone, and every process of the view with it.
     ViewGone,
-    /// ssi-init could not make the view; it has said why.
+    /// ssi-init could not create the node view, and has logged the reason.
     NoView,
-    /// It has no lease, for longer than the watchdog device forgives.
+    /// The node had no lease for longer than the watchdog's grace period.
     Unleased,
 }
 
-/// Waits until no keeper has the state directory any more.
+/// Waits until no supervisor holds the state directory's lock.
 ///
 /// # Errors
-/// One still has it after `limit`.
+/// It is still held after `limit`.
 pub fn wait_until_free(state: &StateDir, limit: Duration) -> Result<(), Error> {
     let until = Instant::now() + limit;
     let path = state.0.join("lock");
@@ -88,17 +89,17 @@ pub fn wait_until_free(state: &StateDir, limit: Duration) -> Result<(), Error> {
     Ok(())
 }
 
-/// Tells the keeper that has the state directory to end its node; false if there is none.
+/// Sends SIGTERM to the state directory's supervisor; false if there is none.
 pub fn tell_to_stop(state: &StateDir) -> bool {
     running(state).is_some_and(|keeper| kill_process(keeper, Signal::TERM).is_ok())
 }
 
-/// Our pid for one that the node in `state` has recorded. The nodes of a local cluster are in a pid namespace of their own.
+/// Translates a pid recorded by the node in `state` to our pid namespace. A local cluster's nodes have their own.
 fn our_pid(state: &StateDir, recorded: i32) -> Option<i32> {
     crate::local::Running::of_node(state).map_or(Some(recorded), |cluster| cluster.host_pid(recorded))
 }
 
-/// The supervisor that has the state directory.
+/// The pid of the state directory's supervisor.
 fn running(state: &StateDir) -> Option<Pid> {
     let written = std::fs::read_to_string(state.0.join("lock")).unwrap_or_default();
     let keeper = written.trim().parse().ok().and_then(|pid| Pid::from_raw(our_pid(state, pid)?));
@@ -112,7 +113,7 @@ fn running(state: &StateDir) -> Option<Pid> {
 /// Locks the state directory for this process.
 fn claim(state: &StateDir) -> Result<File, Error> {
     let path = state.0.join("lock");
-    // Not emptied: it may be another keeper's.
+    // Do not truncate yet: the file may belong to another supervisor.
     let lock = File::options().create(true).truncate(false).write(true).open(&path);
     let lock = lock.map_err(|source| Error::File { path: path.clone(), source })?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|_| {
@@ -123,21 +124,20 @@ fn claim(state: &StateDir) -> Result<File, Error> {
         ))
     })?;
     crate::daemon::reserve::adjust(state);
-    // For whoever is to end it when no ssid answers.
+    // Record our pid, so that `ssi node stop` can signal us when ssid does not respond.
     std::fs::write(&path, std::process::id().to_string()).map_err(|source| Error::File { path, source })?;
     Ok(lock)
 }
 
-/// The keeper of one node.
+/// The supervisor of one node.
 pub struct Keeper {
     state: StateDir,
     config: NodeConfig,
     binary: PathBuf,
     daemons: [Daemon; 2],
     init: Option<Pid>,
-    /// The present life.
     incarnation: u64,
-    /// What `ssid` says.
+    /// Heartbeats and lease updates from `ssid`.
     words: Leases,
     silence: Silence,
     watchdog: Option<Watchdog>,
@@ -145,7 +145,7 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// Takes the state directory for this node; only one keeper may have it.
+    /// Locks the state directory, which only one supervisor may hold.
     ///
     /// # Errors
     /// No or bad configuration; the directory is in use; the binary cannot be found.
@@ -168,10 +168,10 @@ impl Keeper {
         })
     }
 
-    /// Runs the node, one life after the other, until it is told to stop.
+    /// Runs the node, one incarnation after another, until a stop signal arrives.
     ///
     /// # Errors
-    /// The view could not be made.
+    /// The node view could not be created.
     pub fn run(mut self) -> Result<(), Error> {
         sys::set_name(c"ssi-keeper");
         crate::daemon::start_logging();
@@ -189,7 +189,7 @@ impl Keeper {
         end
     }
 
-    /// One life after the other. All that was served has ended when it returns.
+    /// The incarnation loop. All of the node's processes are dead when it returns.
     fn run_lives(&mut self, signals: &Signals) -> Result<(), Error> {
         let mut stood = false;
         loop {
@@ -208,14 +208,14 @@ impl Keeper {
             match end {
                 End::Told => return Ok(()),
                 End::Removed => return Err(self.removed()),
-                // What was never possible here will not become so; what was possible once may be again.
+                // Retry only if a node view was created before; otherwise the failure is permanent.
                 End::NoView if !stood => {
                     return Err(Error::Said("cannot create a node view on this machine".into()));
                 }
                 End::NoView => {}
                 End::Evicted | End::ViewGone | End::Unleased => stood = true,
             }
-            // A view that ends at once, again and again, must not keep the machine busy.
+            // Back off, so that a node view that keeps failing at once does not keep the machine busy.
             let pause = Timespec { tv_sec: i64::from(born.elapsed() < QUICK), tv_nsec: 0 };
             let _ = poll(&mut [PollFd::new(signals, PollFlags::IN)], Some(&pause));
         }
@@ -263,7 +263,7 @@ impl Keeper {
         Watchdog::open(&config.device, timeout, gap)
     }
 
-    /// Hears `ssid`, which says until when the node has its lease, and replaces it if it hangs.
+    /// Reads the lease updates from `ssid`, and kills it if it hangs.
     fn listen(&mut self) {
         let now = membership::now();
         let said = self.words.told(self.incarnation);
@@ -276,7 +276,7 @@ impl Keeper {
         }
     }
 
-    /// Tells the watchdog device what happened. True if all that is served must end.
+    /// Passes an event to the watchdog. True if the node's processes must be killed.
     fn feed(&mut self, event: Event) -> bool {
         self.listen();
         let Some(watchdog) = &mut self.watchdog else { return false };
@@ -284,7 +284,7 @@ impl Keeper {
         watchdog.is_starving()
     }
 
-    /// Waits for a signal, for news of the lease, or until something must be done.
+    /// Waits for a signal, a lease update or the next timer.
     fn rest(&self, signals: &Signals) {
         let now = membership::now();
         let food = self.watchdog.as_ref().and_then(|watchdog| watchdog.due(now)).map(|due| due.since(now));
@@ -296,7 +296,7 @@ impl Keeper {
         let _ = poll(&mut fds, rest.as_ref());
     }
 
-    /// One life of the node.
+    /// Runs one incarnation until it ends.
     fn live(&mut self, signals: &Signals) -> End {
         loop {
             self.start_due_daemons();
@@ -331,7 +331,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Ends what a keeper that was killed has left running: its view, and daemons that hold our ports.
+    /// Kills what a killed supervisor left running: its node view, and daemons that hold our ports.
     fn end_former_life(&self) {
         let ended = Life::load(&self.state).end();
         pm::cgroup::sweep(&self.state.0);
@@ -340,7 +340,7 @@ impl Keeper {
         }
     }
 
-    /// A daemon that cannot listen would be started again and again, and nobody would see why.
+    /// Fails early: a daemon that cannot listen would be restarted forever with no visible reason.
     fn check_ports(&self) -> Result<(), Error> {
         let listens = [Role::Control, Role::Data].map(|role| self.config.listens(role));
         for address in listens.into_iter().flatten() {
@@ -390,7 +390,7 @@ impl Keeper {
         }
     }
 
-    /// Takes in every child that ended. `Some` if that is the end of this life.
+    /// Reaps all exited children. Returns `Some` if that ends the incarnation.
     fn reap(&mut self) -> Option<End> {
         let mut end = None;
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
@@ -411,7 +411,7 @@ impl Keeper {
         end
     }
 
-    /// Ends everything, the daemons first: their FUSE descriptors close, then the view's last copy goes with ssi-init.
+    /// Kills everything, the daemons first: their FUSE descriptors close, and the last copies go with ssi-init.
     fn end_life(&mut self) {
         let init = self.init.map(|init| PathBuf::from(format!("/proc/{init}")));
         let connection =

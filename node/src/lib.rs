@@ -1,7 +1,7 @@
-//! The composition root: the daemons, the keeper, the local cluster, and `ssi`, the command line.
+//! The composition root: the daemons, the supervisor, the local cluster and the `ssi` command line.
 //!
-//! Only this crate knows every other one. It decides nothing that a core below could decide: it reads configuration,
-//! opens sockets, wires the parts together and talks to people.
+//! Only this crate depends on all others. It holds no protocol logic: it reads configuration, opens sockets, wires the parts
+//! together and provides the user interface.
 
 pub mod admin;
 pub mod capture;

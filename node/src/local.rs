@@ -8,9 +8,9 @@
 //!         |- ssi-keeper of node2  ...
 //! ```
 //!
-//! Nothing is made outside these namespaces but the state directory. When ssi-local ends, the kernel ends every
-//! process in its pid namespace, and mounts and networks go with the last of them; ssi-local removes the directory,
-//! unless the cluster has ever been stopped: from then on only `ssi cluster down` removes it.
+//! Only the state directory is created outside these namespaces. When ssi-local exits, the kernel kills every process in its pid
+//! namespace, and the mounts and networks go with them. ssi-local removes the directory, unless the cluster has ever been
+//! stopped: from then on only `ssi cluster down` removes it.
 
 mod ids;
 pub mod lab;
@@ -28,12 +28,12 @@ use std::path::{Path, PathBuf};
 /// Nodes that a local cluster may have.
 pub const NODES_MAX: u32 = 64;
 
-/// What a local cluster shall be like.
+/// The settings of a local cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// State directory of the whole cluster; node k's is `node<k>` in it.
     pub dir: PathBuf,
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: u32,
     /// Ids in each home region.
     pub pid_region: u32,
@@ -50,14 +50,14 @@ pub struct Plan {
     pub timeouts: TimeoutFlags,
 }
 
-/// A local cluster that runs, as its directory tells.
+/// A running local cluster, as recorded in its `cluster.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Running {
     /// Process id of ssi-local, as the host sees it.
     pub pid: i32,
-    /// Its start time (clock ticks since boot): tells it from a later process with the same id.
+    /// Its start time in clock ticks since boot, which guards against pid reuse.
     pub start_time: u64,
-    /// The plan it was made by.
+    /// The cluster's settings.
     pub plan: Plan,
 }
 
@@ -69,7 +69,7 @@ pub fn node_name(k: u32) -> String {
 }
 
 impl Plan {
-    /// Says what is wrong with it.
+    /// Validates the settings.
     ///
     /// # Errors
     /// [`Error::Config`].
@@ -87,7 +87,7 @@ impl Plan {
                 self.pid_region
             )));
         }
-        // Paths of Unix sockets end at 107 bytes; the longest of ours adds this much.
+        // A Unix socket's path has at most 107 bytes; our longest adds this much to `dir`.
         if self.dir.as_os_str().len() + "/node32/run/admin.sock".len() > 107 {
             return Err(Error::Config(format!(
                 "--dir {}: the path is too long for sockets in it",
@@ -184,7 +184,7 @@ pub(crate) fn stored_bytes(dir: &Path) -> u64 {
     entries(&dir).filter(|entry| is_ours(&entry.file_name())).map(size).sum()
 }
 
-/// Sockets and the cluster key are in `dir`, and in /tmp somebody else may have been there first.
+/// Refuses a directory of another user, who may have created it in /tmp first: it will hold sockets and the cluster key.
 fn check_owner(dir: &Path) -> Result<(), Error> {
     let owner =
         std::fs::symlink_metadata(dir).map_err(|source| Error::File { path: dir.into(), source })?.uid();
@@ -194,10 +194,10 @@ fn check_owner(dir: &Path) -> Result<(), Error> {
     Err(Error::Said(format!("{} belongs to user {owner}: name a directory of your own", dir.display())))
 }
 
-/// Makes the directory, or takes one that is empty or was left by a local cluster that is gone.
+/// Creates the directory, or reuses one that is empty or was left by a dead local cluster.
 ///
 /// # Errors
-/// It holds what is not ours, or cannot be made or written.
+/// It holds other files, or cannot be created or written.
 fn claim(dir: &Path) -> Result<(), Error> {
     let failed = |source| Error::File { path: dir.into(), source };
     std::fs::create_dir_all(dir).map_err(failed)?;
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn a_directory_of_another_user_is_not_taken() {
         let dir = tempfile::tempdir().unwrap();
-        // An ordinary user cannot give a directory away, but / is not his.
+        // An ordinary user cannot chown a directory, but does not own / either.
         let given = std::os::unix::fs::chown(dir.path(), Some(1_234), None);
         let theirs = if given.is_ok() { dir.path() } else { Path::new("/") };
         let refused = claim(theirs).unwrap_err().to_string();

@@ -1,6 +1,6 @@
-//! One binary: `ssi`, `ssid`, `ssi-init` and the user commands, by the name it is called with.
+//! One binary that acts as `ssi`, `ssid`, `ssi-init` or a user command, depending on `argv[0]`.
 //!
-//! It starts without Rust's runtime, which would ignore SIGPIPE: see [`node::sys::begin`].
+//! It starts without Rust's runtime, which would ignore SIGPIPE: see `node::sys::init_process`.
 #![no_main]
 #![allow(unsafe_code)]
 

@@ -1,9 +1,10 @@
-//! What is run in loops must begin quickly: commands in their plain form, and what libssi executes.
+//! The fast-start path, for programs that run in loops: simple `onnode` and `fast` commands, and the helpers that libssi
+//! executes.
 //!
-//! `ssi` is large: its start alone takes longer than that of `sh -c true`. So a view has `ssi-quick` for these names, a program that consists of this file and what it calls.
-//! What it does not understand it leaves to `ssi`, which goes through here as well.
+//! `ssi` is large, and takes longer to start than `sh -c true`. So a node view links these names to `ssi-quick`, a program that
+//! consists of this file and its callees. It passes anything else on to `ssi`, which also tries this path first.
 //!
-//! `ssi-init` is one of them, because every task begins as a copy of it: a small one takes a tenth less of the time of a command.
+//! `ssi-init` is included because every task is forked from it, and a small binary cuts a command's latency by a tenth.
 
 use crate::note;
 use crate::shadow;
@@ -14,10 +15,10 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Asks it for its release.
+/// The argument that makes `ssi-quick` print its version.
 const RELEASE: &str = "release";
 
-/// The program that was built or installed beside `binary`, if both are of one release: an older one would not know all that it is asked for.
+/// The `ssi-quick` next to `binary`, if both are of the same release. An older one might lack features.
 pub fn beside(binary: &Path) -> Option<PathBuf> {
     let quick = binary.with_file_name(QUICK);
     let asked = Command::new(&quick).arg(RELEASE).stderr(Stdio::null()).output().ok()?;
@@ -28,7 +29,7 @@ fn release() -> String {
     format!("{} {}\n", env!("CARGO_PKG_VERSION"), pm::wire::init::VERSION)
 }
 
-/// Does what the arguments ask for; `None`: the whole command line is needed for that.
+/// Runs the command and returns its exit code; `None` if it needs the full parser.
 pub fn main(arguments: &[OsString]) -> Option<u8> {
     let name = Path::new(arguments.first()?).file_name()?.to_str()?;
     match name {
@@ -46,10 +47,11 @@ pub fn main(arguments: &[OsString]) -> Option<u8> {
     }
 }
 
-/// Commands that end as the command does that they run. What they could not do themselves is 255, as with ssh: few programs use that.
+/// Commands that exit with the status of the command that they run. Their own failures exit with 255, as in ssh, which few
+/// programs use.
 const RUNNERS: [&str; 5] = ["onnode", "fast", "localview", "onall", "onclass"];
 
-/// What a command ends with, its error told.
+/// Prints a command's error, if any, and returns its exit code.
 pub fn ended(name: &str, outcome: crate::verb::Outcome) -> u8 {
     outcome.unwrap_or_else(|error| {
         note!("{name}: {error}");

@@ -1,13 +1,14 @@
-//! `ssi-shadow`: what a process becomes when its program, or its image, runs on another node. libssi executes it.
+//! `ssi-shadow`: the local stand-in that a process becomes when its program or image runs on another node. libssi executes it.
 //!
 //! ```text
-//!  ssi-begun NODE CONNECTION SESSION ARGUMENT...                  rexec(3): see `pm::client::Begun`
-//!  ssi-shadow NODE PROGRAM ARGUMENT...                            rexec(3) of a program that could not be a shadow before
-//!  ssi-shadow --image NODE PID ADDRESS ENTRY THREAD READY TELL    rfork(3): see `pm::client::Parcel`
+//!  ssi-begun NODE CONNECTION SESSION ARGUMENT...                  rexec(3), with the remote task already started
+//!  ssi-shadow NODE PROGRAM ARGUMENT...                            rexec(3), where the task could not be started before the exec
+//!  ssi-shadow --image NODE PID ADDRESS ENTRY THREAD READY TELL    rfork(3): sends the image of process PID
 //!  ssi-shadow --migrated NODE SESSION NAME                        a process that has migrated: see `pm::migrate`
 //! ```
 //!
-//! Its command line is no user's, and every millisecond here is one of rexec(3): no clap, no question before the task.
+//! Users never type this command line, and its start-up time adds to rexec(3)'s latency. So it uses no clap, and makes no request
+//! before starting the task.
 
 use crate::Error;
 use admin::Place;
@@ -20,16 +21,16 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::ffi::OsStringExt;
 
-/// The name that the binary is called by.
+/// The `argv[0]` that selects the shadow.
 pub const NAME: &str = "ssi-shadow";
-/// The same for a task that has begun. An older binary does not have it.
+/// The `argv[0]` of a shadow whose remote task has already started. An older binary lacks it.
 pub const BEGUN: &str = "ssi-begun";
-/// What marks an image.
+/// The flag for rfork(3).
 const IMAGE: &str = "--image";
-/// The vessel's C library shall register nothing in memory that it gives up.
+/// Stops the restorer's glibc from registering an rseq area in memory that it will unmap.
 const VESSEL_ENVIRONMENT: &[u8] = b"GLIBC_TUNABLES=glibc.pthread.rseq=0";
 
-/// Runs the task and ends as it ends; comes back with an exit code if it never ran.
+/// Runs the remote task and exits the same way. Returns an exit code if the task never ran.
 pub fn main(arguments: Vec<OsString>) -> u8 {
     let mut words = arguments.into_iter().skip(1);
     let first = words.next().unwrap_or_default();
@@ -44,11 +45,11 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
             words.get(1).or(words.first()).map_or(NAME.into(), |name| name.to_string_lossy().into_owned());
         (name, run_program(&first.to_string_lossy(), words))
     };
-    // Whoever forked has an errno in place of a message.
+    // The caller of rfork(3) gets an errno instead of a message.
     end(&name, ran, first != IMAGE)
 }
 
-/// The same for a task that has begun.
+/// Like `main`, for a remote task that has already started.
 pub fn go_on(arguments: Vec<OsString>) -> u8 {
     let mut words = arguments.into_iter().skip(1);
     let numbers = words.by_ref().take(3).filter_map(|word| word.to_str()?.parse().ok()).collect();
@@ -88,7 +89,7 @@ fn follow(numbers: Vec<u64>) -> Result<Ending, Error> {
     let connection = i32::try_from(connection).ok().and_then(place_descriptor).ok_or_else(usage)?;
     let node = u32::try_from(node).map_err(|_| usage())?;
     let tasks = Tasks::taken_over(&Place::find(None)?.admin_socket(), connection, session, NodeId(node));
-    // All else of it the node knows already.
+    // The node already has the rest of the task's specification.
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
 
@@ -107,7 +108,7 @@ fn run_image(numbers: Vec<u64>) -> Result<Ending, Error> {
         |number: u64| place_descriptor(i32::try_from(number).ok()?).map(File::from).ok_or_else(usage).ok();
     let (Some(ready), Some(outcome)) = (file(ready), file(outcome)) else { return Err(usage()) };
     let still = Still { pid, entry, argument, thread, ready, outcome };
-    // Whoever forked is told why not, and nobody else.
+    // A failure is reported only to the caller of rfork(3).
     let Ok(parcel) = Parcel::pack(still) else { std::process::exit(255) };
     let mut spec = TaskSpec::from_here(vec![vessel::NAME.into()]).map_err(Error::said)?;
     spec.program = vessel::PATH.into();

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// What a program needs that begins without Rust's runtime: its first three descriptors are open, so that no file comes to stand for them, and a reader that
-/// has gone is an error of write(2), not the end.
+/// Start-up for a program without Rust's runtime. Ensures that descriptors 0 to 2 are open, so that no file takes their place,
+/// and makes a write to a closed pipe fail instead of killing the process.
 pub fn begin() {
     use rustix::fs::{Mode, OFlags, open};
     while let Ok(null) = open("/dev/null", OFlags::RDWR, Mode::empty()) {
@@ -40,13 +40,13 @@ extern "C" fn on_sigpipe(signal: i32, info: *mut libc::siginfo_t, _: *mut libc::
     }
 }
 
-/// exec(3): this process becomes the command, which ignores broken pipes if we were started to. Gives back why it could not.
+/// Executes `command`, restoring SIGPIPE to ignored if this process was started that way. Returns only on failure.
 pub fn become_command(command: &mut Command) -> io::Error {
     let take_back = || {
         pm::sys::signal::bequeath();
         Ok(())
     };
-    // SAFETY: it only sets a disposition. (Rust has just set the default one.)
+    // SAFETY: the closure only sets a signal disposition, after std has reset it to the default.
     unsafe { command.pre_exec(take_back) };
     command.exec()
 }
@@ -55,7 +55,7 @@ pub fn become_command(command: &mut Command) -> io::Error {
 pub enum Fork {
     /// The new process.
     Child,
-    /// The old one, with the child's pid.
+    /// The parent, with the child's pid.
     Parent(i32),
 }
 
@@ -114,7 +114,7 @@ pub fn in_new_session(command: &mut Command) -> &mut Command {
     unsafe {
         command.pre_exec(|| {
             libc::setsid();
-            // The keeper blocks signals that it reads from a descriptor; a child must not inherit that.
+            // The supervisor blocks the signals that it reads from a signalfd; a child must not inherit that mask.
             let mut none = std::mem::zeroed();
             libc::sigemptyset(&mut none);
             libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
@@ -123,7 +123,7 @@ pub fn in_new_session(command: &mut Command) -> &mut Command {
     }
 }
 
-/// Kills every other process of a pid namespace; for its pid 1 only, from anybody else it does nothing.
+/// Kills every other process of the pid namespace. Does nothing unless the caller is pid 1.
 pub fn kill_namespace() {
     if std::process::id() == 1 {
         // SAFETY: no pointers are passed; pid 1 of a namespace reaches that namespace only.
@@ -131,13 +131,13 @@ pub fn kill_namespace() {
     }
 }
 
-/// Leaves the session and group of whoever started us.
+/// Starts a new session, leaving the parent's session and process group.
 pub fn new_session() {
     // SAFETY: no pointers are passed; failure (already a leader) changes nothing.
     unsafe { libc::setsid() };
 }
 
-/// Has a closed pipe end us quietly, as it ends every tool that prints tables.
+/// Restores the default SIGPIPE action, so that a closed pipe ends the process quietly.
 pub fn end_on_closed_pipe() {
     // SAFETY: SIG_DFL is a valid disposition and the process has one thread yet.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
@@ -149,7 +149,7 @@ pub fn die_with_parent(signal: i32) {
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, signal as libc::c_ulong) };
 }
 
-/// The name that ps shows for this process in its comm field.
+/// Sets the process name (comm) that ps shows.
 pub fn set_name(name: &std::ffi::CStr) {
     // SAFETY: PR_SET_NAME reads a terminated string, which `CStr` is.
     unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr()) };
@@ -166,8 +166,8 @@ impl Signals {
     /// # Errors
     /// As sigprocmask(2) and signalfd(2).
     pub fn block(signals: &[i32]) -> io::Result<Signals> {
-        // SAFETY: the set is initialised by sigemptyset before use; signalfd gets a valid pointer to it and its
-        // descriptor is owned by nobody else.
+        // SAFETY: the set is initialised by sigemptyset before use; signalfd gets a valid pointer to it, and the new descriptor
+        // has no other owner.
         unsafe {
             let mut set = std::mem::zeroed();
             libc::sigemptyset(&mut set);
@@ -204,11 +204,10 @@ impl AsRawFd for Signals {
     }
 }
 
-/// Asks a watchdog device (Linux's watchdog interface, WDIOC_SETTIMEOUT) to reset the machine after `seconds` without food; what it
-/// grants.
+/// Sets a watchdog device's timeout (WDIOC_SETTIMEOUT), and returns the seconds that the driver granted.
 ///
 /// # Errors
-/// As ioctl(2): the device has a fixed timeout, or is none.
+/// As ioctl(2): the timeout is fixed, or the file is not a watchdog.
 pub fn set_watchdog_timeout(device: impl AsFd, seconds: i32) -> io::Result<i32> {
     const SET_TIMEOUT: rustix::ioctl::Opcode = rustix::ioctl::opcode::read_write::<i32>(b'W', 6);
     let mut granted = seconds;
@@ -228,10 +227,10 @@ pub fn watchdog_has_magic_close(device: impl AsFd) -> bool {
     info.is_ok_and(|[options, ..]| options & MAGIC_CLOSE != 0)
 }
 
-/// How long a watchdog device waits for food (WDIOC_GETTIMEOUT), seconds.
+/// A watchdog device's timeout (WDIOC_GETTIMEOUT), seconds.
 ///
 /// # Errors
-/// As ioctl(2): the device does not say, or is none.
+/// As ioctl(2): the driver does not report it, or the file is not a watchdog.
 pub fn watchdog_timeout(device: impl AsFd) -> io::Result<i32> {
     const TIMEOUT: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<i32>(b'W', 7);
     // SAFETY: the request writes one int, which the getter's memory is.
@@ -267,7 +266,7 @@ pub fn group_name(gid: u32) -> Option<String> {
     }
 }
 
-/// The number of a user who is named by a name or a number.
+/// The uid for a user name or number.
 pub fn user_id(name: &str) -> Option<u32> {
     if let Ok(uid) = name.parse() {
         return Some(uid);
@@ -284,7 +283,7 @@ pub fn user_id(name: &str) -> Option<u32> {
     }
 }
 
-/// The same for a group.
+/// The gid for a group name or number.
 pub fn group_id(name: &str) -> Option<u32> {
     if let Ok(gid) = name.parse() {
         return Some(gid);

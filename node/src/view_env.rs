@@ -1,6 +1,6 @@
-//! What lets ordinary programs use the cluster from a node view: variables, /etc/hosts and /etc/profile.
+//! The environment that lets ordinary programs use the cluster from a node view: variables, /etc/hosts and /etc/profile.
 //!
-//! The files are written beside the admin socket, from where the view mounts them (`pm::view::ETC_FILES`).
+//! The files are written next to the admin socket, and the node view mounts them from there (`pm::view::ETC_FILES`).
 
 use admin::Place;
 use membership::View;
@@ -38,7 +38,7 @@ pub fn inherited(place: &Place) -> Vec<(OsString, OsString)> {
     env
 }
 
-/// The host's file, with the nodes added that it does not list under an address that others can reach.
+/// The host's /etc/hosts, plus every node that it does not list with a reachable address.
 fn hosts(original: &str, nodes: &[(&str, IpAddr)]) -> String {
     let mut missing = nodes.to_vec();
     let mut text = String::new();
@@ -73,7 +73,7 @@ fn profile(original: &str) -> String {
     text
 }
 
-/// Rewrites a file in place, because it may be mounted. Padding keeps it valid for readers until it is cut.
+/// Rewrites a file in place, because it may be mounted. Padding keeps it valid for readers until it is truncated.
 fn update(path: &Path, text: &str) -> std::io::Result<()> {
     let old = fs::read(path).ok();
     if old.as_deref() == Some(text.as_bytes()) {

@@ -1,10 +1,10 @@
-//! The watchdog device of this machine: opened, fed, disarmed.
+//! The machine's watchdog device: opening, feeding and disarming it.
 //!
-//! [`membership::fencing::Feeder`] decides; this file has the descriptor, in the keeper. The device runs from the moment when it is opened. Only
-//! the letter `V` right before it is closed stands it down, so a keeper that dies leaves it running: the next one must be there
-//! in time, or the machine is reset.
+//! Membership's `Feeder` makes the decisions; this module holds the descriptor, in the supervisor. Opening the device arms it,
+//! and only writing `V` just before closing disarms it. So if the supervisor dies, another must start in time, or the machine is
+//! reset.
 //!
-//! Invariant: nothing but the feeder's effects is written.
+//! Invariant: the device is written only to carry out the feeder's effects.
 
 use crate::Error;
 use crate::sys;
@@ -16,9 +16,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Any byte but the magic letter feeds it.
+/// Any byte except the magic character is a keepalive.
 const FOOD: &[u8] = b".";
-/// Stands it down when it is closed next.
+/// The magic character, which makes the next close disarm the device.
 const MAGIC: &[u8] = b"V";
 
 /// An open device.
@@ -30,7 +30,7 @@ pub struct Watchdog {
     gap: Duration,
     feeder: Feeder,
     reliable: bool,
-    /// The last write has failed, and that was said.
+    /// The last write failed, and the error has been logged.
     failing: bool,
 }
 
@@ -44,11 +44,11 @@ fn has_nowayout(device: &Path) -> bool {
 }
 
 impl Watchdog {
-    /// Opens the device, which arms it, and asks it to wait for `wanted`; a node may be without its lease for as long as `gap`. `None`, with a
-    /// line in the log, if there is none here.
+    /// Opens and thereby arms the device, and requests a timeout. `gap` is the grace period without a lease. Returns `None`, with
+    /// a log line, if the device does not exist.
     ///
     /// # Errors
-    /// [`Error::File`]: it is there and cannot be opened (somebody else feeds it, or permission).
+    /// [`Error::File`]: it exists but cannot be opened (in use, or no permission).
     pub fn open(path: &Path, wanted: Duration, gap: Duration) -> Result<Option<Watchdog>, Error> {
         let device = match OpenOptions::new().write(true).open(path) {
             Ok(device) => device,
@@ -96,27 +96,27 @@ impl Watchdog {
         self.reliable
     }
 
-    /// The machine is reset when it was not fed for so long.
+    /// The time without a keepalive after which the machine is reset.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// How long after the end of its lease the node can touch anything shared at most.
+    /// The longest time after lease expiry during which the node can still access shared resources.
     pub fn harmless_after(&self) -> Duration {
         Feeder::harmless_after(self.timeout, self.gap)
     }
 
-    /// True while the device is not fed: all that the node serves must end now.
+    /// True while keepalives are withheld: the node's processes must be killed now.
     pub fn is_starving(&self) -> bool {
         self.feeder.is_starving()
     }
 
-    /// When it must be told [`Event::Tick`] at the latest.
+    /// The deadline for the next [`Event::Tick`].
     pub fn due(&self, now: Time) -> Option<Time> {
         self.feeder.due(now)
     }
 
-    /// Something has happened: feeds the device, or does not, or stands it down.
+    /// Passes an event to the feeder, and sends a keepalive or disarms the device as it decides.
     pub fn handle(&mut self, now: Time, event: Event) {
         let mut effects = Vec::new();
         self.feeder.handle(now, event, &mut effects);
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_device_that_cannot_be_fed_does_not_stop_the_daemon() {
-        // Every write to it fails: there is no room, ever.
+        // Every write to this device fails with ENOSPC.
         let full = Path::new("/dev/full");
         let mut watchdog = Watchdog::open(full, S * 4, S).unwrap().unwrap();
         watchdog.handle(at(0), Event::Tick);

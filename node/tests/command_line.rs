@@ -1,4 +1,4 @@
-//! The command line as a process: what its environment means to it.
+//! How the `ssi` process interprets its environment.
 
 use std::process::{Command, Output};
 

@@ -1,4 +1,4 @@
-//! `ssi lock` and `ssi locks` beside a lock manager without a cluster: exit codes as flock(1) has them.
+//! `ssi lock` and `ssi locks` against a standalone lock manager. Exit codes must match flock(1).
 
 use dlm::client::wire::{Completion, Convert, Lock, Open, Told, What};
 use dlm::client::{Connection, status};
@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Stdio};
 
-/// What looks like a node's state directory, with a lock manager in a thread that ends with the test process.
+/// A fake state directory, with a lock manager on a thread that ends with the test process.
 struct Node(tempfile::TempDir);
 
 impl Node {
@@ -45,7 +45,7 @@ impl Node {
         self.ssi(line).stderr(Stdio::null()).stdout(Stdio::null()).status().unwrap().code().unwrap()
     }
 
-    /// What it says when it fails.
+    /// The exit code and standard error of a failing command.
     fn failure(&self, line: &[&str]) -> (i32, String) {
         let output = self.ssi(line).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
@@ -151,7 +151,7 @@ fn a_lock_that_is_busy_is_no_failure_and_no_failure_looks_like_one() {
     assert_eq!(node.failure(&["lock", "-n", "-E", "7", "a", "true"]).0, 69);
 }
 
-/// A connection of a program in a lockspace that is there.
+/// Connects as a program and opens an existing lockspace.
 fn enter(node: &Node, space: &str) -> Connection {
     let mut connection = Connection::connect(&node.socket()).unwrap();
     let open = Open { name: space.into(), ..Open::default() };
@@ -197,11 +197,11 @@ fn a_list_names_the_process_that_has_the_lock() {
     let mut pid = String::new();
     BufReader::new(child.stdout.take().unwrap()).read_line(&mut pid).unwrap();
     let pid: u64 = pid.trim().parse().unwrap();
-    // The command may run before the lock manager has been told so.
+    // The command may start before its pid is registered with the lock manager.
     while node.rows()[0]["pid"] != pid {
         assert!(child.try_wait().unwrap().is_none());
     }
-    // Its own end is killed: the command still has it.
+    // Kill `ssi lock` itself: the command still holds the lock.
     child.kill().unwrap();
     let input = child.stdin.take();
     child.wait().unwrap();

@@ -1,4 +1,4 @@
-//! The daemons' end of the admin socket: accept, read the hello, hand over to the service it names.
+//! The admin socket's server: accepts a connection, reads the hello and dispatches to the service that it names.
 
 use admin::wire::{Answer, Ask, Request, SERVICE, VERSION_OLDEST, Why};
 use base::codec::ServiceHello;
@@ -17,54 +17,55 @@ use tokio::sync::Semaphore;
 /// Connections served at once; more wait in the listener's backlog.
 const CONNECTIONS_MAX: usize = 4_096;
 
-/// How long a client may take to say what it wants; who says nothing must not keep a place.
+/// Timeout for the hello, so that a silent client does not hold a connection slot.
 const HELLO_WITHIN: Duration = Duration::from_secs(5);
 
-/// A connection whose hello has been read: the stream, what was read beyond the hello, and who is at the other end.
+/// A connection whose hello has been read.
 pub struct Connection {
-    /// The stream.
+    /// The client's socket.
     pub stream: UnixStream,
-    /// Bytes that came after the hello.
+    /// Bytes that were read after the hello.
     pub reader: FrameReader,
     /// The peer's credentials.
     pub peer: UCred,
-    /// What it said.
+    /// The service and version that the client requested.
     pub hello: ServiceHello,
 }
 
-/// The future of one answer.
+/// The future of one reply.
 pub type Answering<'a> = Pin<Box<dyn Future<Output = Answer> + Send + 'a>>;
 
-/// What stands behind an admin socket.
+/// The request handler of an admin socket.
 pub trait Desk: Send + Sync + 'static {
-    /// Answers one question.
+    /// Handles one request of the `admin` service.
     fn answer(&self, ask: Ask, peer: UCred) -> Answering<'_>;
-    /// Takes over a connection to a service other than `admin`; gives it back if there is no such service.
+    /// Takes over a connection to a service other than `admin`. Returns it if there is no such service.
     fn serve(&self, connection: Connection) -> Option<Connection>;
 }
 
-/// An answer that says why not.
+/// An error reply of the generic kind `Failed`.
 pub fn refuse(why: impl std::fmt::Display) -> Answer {
     refuse_because(Why::Failed, why)
 }
 
-/// An answer that says why not, also to programs.
+/// An error reply with a kind that programs can match on.
 pub fn refuse_because(kind: Why, why: impl std::fmt::Display) -> Answer {
     Answer { error: why.to_string(), why: kind as i32, ..Answer::default() }
 }
 
-/// The answer to who may not.
+/// The error reply for a caller who lacks permission to do `what`.
 pub fn not_permitted(what: &str) -> Answer {
     refuse_because(Why::NotPermitted, format!("only root, or the user who started the node, may {what}"))
 }
 
-/// True if the peer may change the node: root, or whoever runs the daemon.
+/// True if the peer may change the node: it is root or the daemon's own user.
 pub fn is_owner(peer: UCred) -> bool {
     peer.uid() == 0 || peer.uid() == rustix::process::geteuid().as_raw()
 }
 
-/// Binds the socket at `path`, open to every user (who serves it asks who its peers are). What a killed daemon left there is replaced, not removed: a
-/// program that found nothing would take the node for stopped. That no second daemon runs is the keeper's lock.
+/// Binds the socket at `path`, open to every user; the server checks peer credentials. A killed daemon's socket is replaced
+/// atomically, because a client that found no socket would conclude that the node is stopped. The supervisor's lock file ensures
+/// that no second daemon runs.
 ///
 /// # Errors
 /// As bind(2).
@@ -81,7 +82,7 @@ pub fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Serves `desk` until the listener fails.
+/// Accepts connections forever, and serves each on its own task.
 pub async fn run(listener: UnixListener, desk: Arc<dyn Desk>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -123,7 +124,7 @@ async fn converse(stream: UnixStream, desk: Arc<dyn Desk>) -> io::Result<()> {
     }
     while let Some(request) = next_frame::<Request>(&mut stream, &mut reader).await? {
         let answer = match request.ask {
-            // Who waits for something to happen may go before it does.
+            // A long-polling client may disconnect before the reply is ready.
             Some(ask @ Ask::Transitions(_)) => tokio::select! {
                 answer = desk.answer(ask, peer) => answer,
                 () = hung_up(&stream) => return Ok(()),
@@ -136,17 +137,17 @@ async fn converse(stream: UnixStream, desk: Arc<dyn Desk>) -> io::Result<()> {
     Ok(())
 }
 
-/// Ends when the peer has closed its end. One that has sent more meanwhile is there.
+/// Completes when the peer has closed its end. Never completes if the peer sends more data instead.
 async fn hung_up(stream: &UnixStream) {
     if stream.ready(Interest::READABLE).await.is_ok_and(|ready| !ready.is_read_closed()) {
         std::future::pending().await
     }
 }
 
-/// The next frame from a stream; `None` at its end.
+/// Reads the next frame; `None` at the end of the stream.
 ///
 /// # Errors
-/// The stream broke, or holds something else.
+/// An I/O error, or a malformed frame.
 pub async fn next_frame<M: prost::Message + Default>(
     stream: &mut UnixStream,
     reader: &mut FrameReader,
@@ -163,11 +164,10 @@ pub async fn next_frame<M: prost::Message + Default>(
     }
 }
 
-/// The service `data`: `ssid --data` holds this connection for as long as it lives; `present` hears of its coming and
-/// going.
+/// The `data` service: `ssid --data` keeps this connection open while it runs. `present` is called on connect and disconnect.
 pub async fn watch_presence(mut stream: UnixStream, present: impl Fn(bool)) {
     present(true);
-    // Nothing is ever sent this way: whatever arrives is the end.
+    // The client sends nothing, so any read result means that it is gone.
     let _ = stream.read(&mut [0]).await;
     present(false);
 }
@@ -180,7 +180,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
     use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-    /// Answers everything but questions for transitions, for which it waits for ever; says when it begins and when it is let off.
+    /// Replies to every request except `Transitions`, which blocks forever. Reports when that wait starts and when it is
+    /// cancelled.
     struct Patient {
         said: UnboundedSender<&'static str>,
     }
@@ -229,7 +230,7 @@ mod tests {
     #[tokio::test]
     async fn questions_of_another_time_are_refused_and_the_next_one_is_answered() {
         let (_dir, socket, _heard) = start();
-        // A request with a question of tag 200, then one that is known.
+        // A request with the unknown tag 200, then a valid one.
         let unknown = [4u8, 0, 0, 0, 0xc2, 0x0c, 1, 0];
         let known = encode_frame(&Request { ask: Some(Ask::Nodes(())) });
         let (mut stream, mut reader) = say(&socket, VERSION, &[&unknown[..], &known].concat()).await;
@@ -240,7 +241,7 @@ mod tests {
         assert_eq!((answer.error.as_str(), answer.local), ("", 7));
     }
 
-    /// Who finds no socket takes the node for stopped; who is refused tries again.
+    /// A client that finds no socket concludes that the node is stopped, whereas a refused client retries.
     #[tokio::test]
     async fn the_next_daemon_opens_its_socket_without_a_moment_in_which_there_is_none() {
         let dir = tempfile::tempdir().unwrap();

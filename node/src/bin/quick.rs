@@ -1,7 +1,7 @@
 //! `ssi-quick`: the commands of [`node::quick`], without the rest of `ssi`.
 //!
-//! It begins where C does. What Rust does before `main` takes 0.15 ms, most of it to read the process's own map, so that a full stack would be
-//! called one; what of it is needed, [`node::sys::begin`] does.
+//! It uses C's `main`. Rust's start-up code takes 0.15 ms, mostly to read the process's memory map for stack overflow reports;
+//! `node::sys::init_process` does the part that is needed.
 #![no_main]
 #![allow(unsafe_code)]
 
@@ -9,14 +9,14 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Where a view has the rest.
+/// The path of the full `ssi` binary in a node view.
 const WHOLE: &str = "/run/ssi/bin/ssi";
 
 // SAFETY: the only `main` of this program; the C library calls it once, as C promises.
 #[unsafe(no_mangle)]
 extern "C" fn main() -> i32 {
     node::sys::begin();
-    // (The arguments are where the C library left them before this.)
+    // std gets the arguments from the C library even without Rust's `main`.
     let arguments: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = node::quick::main(&arguments) {
         std::process::exit(code.into());

@@ -1,7 +1,7 @@
-//! The fabric's connections in a capture: each segment goes to its connection, whole records come out.
+//! Tracks the fabric connections in a capture: takes TCP segments and yields decoded records.
 //!
-//! Invariant: a connection that does not begin as the fabric's protocol does, or whose beginning the capture lacks, costs no more than its
-//! name.
+//! Invariant: no payload is kept for a connection that does not start with the fabric's protocol, or whose start the capture
+//! lacks.
 
 use super::packet::Segment;
 use super::stream::{Piece, Stream};
@@ -9,39 +9,39 @@ use fabric::bystander::{Bystander, Seen, Speaker};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// Connections that are known at once; of more the oldest is forgotten.
+/// Connections tracked at once. Beyond this the oldest is dropped.
 const CONNECTIONS_MAX: usize = 4_096;
 
-/// What happened.
+/// The kind of a connection event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// Something of the protocol.
+    /// A decoded part of the fabric protocol.
     Seen(Seen),
-    /// So many bytes are missing in the capture; nothing more can be read of this direction.
+    /// This many bytes are missing from the capture; the rest of this direction cannot be decoded.
     Missing(u64),
-    /// This direction, or the connection, ends.
+    /// A FIN or RST.
     Ends,
 }
 
-/// One thing that happened on a connection.
+/// An event on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Happened {
-    /// When the packet was captured that completes it, nanoseconds since 1970.
+    /// Capture time of the packet that completed the event, nanoseconds since 1970.
     pub time_ns: u64,
-    /// Who spoke.
+    /// The sender.
     pub from: SocketAddr,
-    /// To whom.
+    /// The receiver.
     pub to: SocketAddr,
-    /// What.
+    /// The kind of event.
     pub what: What,
 }
 
 #[derive(Debug)]
 struct Direction {
     stream: Stream,
-    /// None once nothing can be read any more.
+    /// `None` once the stream can no longer be decoded.
     bystander: Option<Bystander>,
-    /// It has begun as the protocol does.
+    /// The stream started with the fabric's protocol.
     known: bool,
 }
 
@@ -72,7 +72,7 @@ impl Connection {
 }
 
 impl Direction {
-    /// What comes of the next pieces; and whether it is none of the fabric's.
+    /// Decodes the next chunks. Also returns true if the stream turns out not to be fabric traffic.
     fn hear(&mut self, pieces: Vec<Piece>) -> (Vec<What>, bool) {
         let (mut what, mut strange) = (Vec::new(), false);
         for piece in pieces {
@@ -99,7 +99,7 @@ impl Direction {
 }
 
 impl Conversations {
-    /// Takes a segment that was captured at this time.
+    /// Processes a segment captured at `time_ns`.
     pub fn take(&mut self, time_ns: u64, segment: &Segment) -> Vec<Happened> {
         let Segment { from, to, begins, answers, .. } = *segment;
         let name = (from.min(to), from.max(to));
@@ -132,7 +132,7 @@ impl Conversations {
         what.into_iter().map(|what| Happened { time_ns, from, to, what }).collect()
     }
 
-    /// The capture is over: what still waited for bytes that are missing in it.
+    /// Ends the capture, flushing data that was waiting behind missing bytes.
     pub fn end(&mut self, time_ns: u64) -> Vec<Happened> {
         let mut happened = Vec::new();
         for (name, mut connection) in std::mem::take(&mut self.connections) {
@@ -147,7 +147,7 @@ impl Conversations {
         happened
     }
 
-    /// Directions of connections that are none of the fabric's, or whose beginning the capture lacks.
+    /// The number of streams that are not fabric traffic, or whose start the capture lacks.
     pub fn strange(&self) -> u64 {
         self.strange
     }

@@ -1,16 +1,16 @@
-//! The files: pcap, and the blocks of pcapng that hold packets; read as they come, so that a live capture can be piped in.
+//! Reads pcap files and the packet blocks of pcapng incrementally, so that a live capture can be piped in.
 
 use std::io::{self, Read};
 
-/// A packet longer than this is none: no file is believed that says so.
+/// A longer packet length means that the file is corrupt.
 const PACKET_BYTES_MAX: usize = 16 << 20;
 
 /// A packet as it was captured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {
-    /// When: nanoseconds since 1970; 0 where the file does not say.
+    /// Capture time in nanoseconds since 1970; 0 if the file has none.
     pub time_ns: u64,
-    /// What its first header is: a LINKTYPE number of tcpdump.org.
+    /// The link-layer header type: a LINKTYPE number of tcpdump.org.
     pub link_type: u32,
     /// The bytes, as far as they were captured.
     pub bytes: Vec<u8>,
@@ -41,7 +41,7 @@ fn broken(what: &str) -> io::Error {
 }
 
 impl<R: Read> Capture<R> {
-    /// Reads the beginning.
+    /// Reads the file header.
     ///
     /// # Errors
     /// It cannot be read, or is neither pcap nor pcapng.
@@ -60,16 +60,16 @@ impl<R: Read> Capture<R> {
         };
         capture.big_endian = magic[0] == 0xa1;
         let head = capture.bytes(20)?;
-        // The upper bits tell of checksums behind each packet, which nobody writes.
+        // The upper bits describe per-packet checksums, which are not used in practice.
         let link_type = capture.u32(&head, 16) & 0x0fff_ffff;
         capture.format = Format::Pcap(Interface { link_type, per_second });
         Ok(capture)
     }
 
-    /// The next packet; none at the end, which may be in the middle of one.
+    /// The next packet; `None` at the end of the file, even in the middle of a packet.
     ///
     /// # Errors
-    /// The file cannot be read, or makes no sense.
+    /// The file cannot be read, or is corrupt.
     pub fn next_packet(&mut self) -> io::Result<Option<Packet>> {
         let packet = match &self.format {
             Format::Pcap(interface) => {
@@ -93,7 +93,7 @@ impl<R: Read> Capture<R> {
         Ok(bytes)
     }
 
-    /// The number at this place, which must be there.
+    /// The integer at offset `at`, in the file's byte order; 0 if out of range.
     fn u32(&self, bytes: &[u8], at: usize) -> u32 {
         let number =
             bytes.get(at..at + 4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).unwrap_or_default();
@@ -114,7 +114,7 @@ impl<R: Read> Capture<R> {
         Ok(Packet { time_ns, link_type: interface.link_type, bytes: self.bytes(length)? })
     }
 
-    /// A section's header, whose type has been read: from here on numbers are in its order.
+    /// Reads a section header after its block type, and switches to its byte order.
     fn section(&mut self) -> io::Result<()> {
         let head = self.bytes(8)?;
         self.big_endian = match head[4..8] {
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn pcapng_is_read_with_the_clock_of_its_interface() {
         let mut bytes = be(&[0x0a0d_0d0a, 28, 0x1a2b_3c4d, 0x0001_0000, u32::MAX, u32::MAX, 28]);
-        // An interface of link type 1 that counts nanoseconds, a block that nobody knows, a packet.
+        // An interface of link type 1 with nanosecond resolution, an unknown block, and a packet.
         bytes.extend(be(&[1, 32, 0x0001_0000, 65_535, 0x0009_0001, 0x0900_0000, 0, 32]));
         bytes.extend(be(&[99, 12, 12]));
         bytes.extend(be(&[6, 36, 0, 0, 77, 2, 2]));

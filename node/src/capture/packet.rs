@@ -1,6 +1,6 @@
-//! From a captured packet to the TCP segment in it: Ethernet (with VLAN tags), Linux "any" captures and raw IP; IPv4 and IPv6.
+//! Extracts the TCP segment from a captured packet: Ethernet (with VLAN tags), Linux "any" captures and raw IP; IPv4 and IPv6.
 //!
-//! Invariant: what is not TCP, or not whole up to the end of its TCP header, is none.
+//! Invariant: a packet that is not TCP, or is truncated within its TCP header, yields `None`.
 
 use super::file::Packet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,19 +14,19 @@ const ACK: u8 = 16;
 /// A TCP segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
-    /// Who sent it.
+    /// The source address.
     pub from: SocketAddr,
-    /// To whom.
+    /// The destination address.
     pub to: SocketAddr,
-    /// The number of its first byte.
+    /// The sequence number.
     pub sequence: u32,
-    /// It begins a direction; its bytes begin one later.
+    /// SYN is set, so the payload starts at the next sequence number.
     pub begins: bool,
-    /// It is an answer to the other direction's beginning, or to its bytes.
+    /// ACK is set.
     pub answers: bool,
-    /// It ends the direction, or the connection.
+    /// FIN or RST is set.
     pub ends: bool,
-    /// Its bytes, as far as they were captured.
+    /// The captured part of the payload.
     pub payload: Vec<u8>,
 }
 
@@ -73,7 +73,7 @@ fn ipv4(bytes: &[u8]) -> Option<Segment> {
         return None;
     }
     let ends: [[u8; 4]; 2] = [number(bytes, 12)?, number(bytes, 16)?];
-    // 0: the network card cuts it later.
+    // A length of 0 means TCP segmentation offload.
     let end = if total == 0 { bytes.len() } else { total.min(bytes.len()) };
     segment(bytes.get(header..end)?, ends.map(|ip| IpAddr::V4(Ipv4Addr::from(ip))))
 }
@@ -125,7 +125,7 @@ mod tests {
     fn over(link_type: u32, header: &[u8]) -> Option<Segment> {
         let mut bytes = header.to_vec();
         bytes.extend(tcp(SYN | ACK));
-        // What pads a short Ethernet frame is not of the segment.
+        // The padding of a short Ethernet frame is not part of the segment.
         bytes.extend([0; 4]);
         Segment::of(&Packet { time_ns: 0, link_type, bytes })
     }

@@ -1,41 +1,41 @@
-//! One direction of a TCP connection, put in order: what came twice counts once, what came early waits.
+//! TCP reassembly for one direction: drops duplicates and buffers out-of-order segments.
 
 use std::collections::BTreeMap;
 
-/// Bytes that wait for what should have come before them. More, and that is taken for missing in the capture.
+/// Limit on buffered out-of-order bytes. Beyond it, the gap is reported as missing from the capture.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
-/// What a segment leads to.
+/// A chunk of the reassembled stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// The next bytes of the stream.
     Bytes(Vec<u8>),
-    /// So many bytes are missing in the capture.
+    /// This many bytes are missing from the capture.
     Missing(u64),
 }
 
-/// One direction.
+/// Reassembly state of one direction of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
-    /// The number of its first byte, once one was seen.
+    /// The sequence number of the first byte, once known.
     first: Option<u32>,
-    /// Bytes in order so far.
+    /// Bytes reassembled so far.
     heard: u64,
-    /// By their place in the stream.
+    /// Out-of-order segments by stream offset.
     waiting: BTreeMap<u64, Vec<u8>>,
     waiting_bytes: usize,
 }
 
 impl Stream {
-    /// It begins with the byte of this number.
+    /// Restarts the stream at this sequence number.
     pub fn begin(&mut self, sequence: u32) {
         *self = Stream { first: Some(sequence), ..Stream::default() };
     }
 
-    /// Takes a segment: what is in order now.
+    /// Adds a segment, and returns the chunks that are now in order.
     pub fn take(&mut self, sequence: u32, bytes: &[u8]) -> Vec<Piece> {
         let first = *self.first.get_or_insert(sequence);
-        // Where the next byte is, by numbers that go round.
+        // The next expected sequence number, with wraparound.
         let next = first.wrapping_add(self.heard as u32);
         let ahead = i64::from(sequence.wrapping_sub(next).cast_signed());
         let at = self.heard.cast_signed() + ahead;
@@ -52,7 +52,7 @@ impl Stream {
         pieces
     }
 
-    /// Nothing more comes: what waits, with what is missing before it.
+    /// Ends the stream, returning the buffered segments and the gaps before them.
     pub fn end(&mut self) -> Vec<Piece> {
         let mut pieces = Vec::new();
         while !self.waiting.is_empty() {

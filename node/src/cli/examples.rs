@@ -73,7 +73,7 @@ const PAGES: &[(&str, &str, &[&str])] = &[
     ("where_pid", USUAL, &["where_pid --name 40000"]),
 ];
 
-/// Adds them to `ssi` and its subcommands.
+/// Adds the examples and exit codes to `ssi` and its subcommands.
 pub fn add(ssi: Command) -> Command {
     let ssi = extend(
         ssi,

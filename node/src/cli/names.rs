@@ -1,10 +1,10 @@
-//! The names that the binary goes by, and what each makes of the argument list.
+//! The names under which the binary can be invoked, and how each maps to a subcommand.
 
 use crate::verb;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Names under which the binary acts as one verb.
+/// Names under which the binary acts as one subcommand.
 pub const COMMANDS: [&str; 21] = [
     "onnode",
     "onall",
@@ -29,7 +29,7 @@ pub const COMMANDS: [&str; 21] = [
     "clusternode_setinfo",
 ];
 
-/// The name that the user knows us by, for messages: the command's own, or `ssi`.
+/// The program name for messages: the command's own, or `ssi`.
 pub fn called_as(arguments: &[OsString]) -> String {
     let called = arguments.first().map(PathBuf::from).unwrap_or_default();
     let name = called.file_name().and_then(|name| name.to_str()).unwrap_or_default();

@@ -1,6 +1,6 @@
-//! How nodes are fenced: the tables `[[fence]]` of `node.toml`, and the watchdog device.
+//! Fencing configuration: the `[[fence]]` tables of `node.toml`, and the watchdog device.
 //!
-//! Invariant: what passes here is a plan that [`membership::fencing::Fencer`] can go by.
+//! Invariant: a configuration that passes validation is a valid plan for [`membership::fencing::Fencer`].
 
 use crate::error::Error;
 use membership::fencing::device::{ANY, check_levels};
@@ -10,35 +10,35 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The shortest and the longest time that a watchdog device may wait, seconds.
+/// The allowed watchdog timeouts, seconds.
 const WATCHDOG_SECONDS: std::ops::RangeInclusive<u64> = 2..=600;
 
-/// The shortest and the longest time without a lease that is forgiven, seconds.
+/// The allowed grace periods without a lease, seconds.
 const GAP_SECONDS: std::ops::RangeInclusive<u64> = 1..=600;
 
 /// What fencing does to a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FenceAction {
-    /// Turn it off: somebody must turn it on again.
+    /// Power it off; an operator must power it on again.
     Off,
-    /// Turn it off and on again: it comes back by itself.
+    /// Power-cycle it, so that it returns by itself.
     #[default]
     Reboot,
 }
 
-/// One device that cuts one node off: one table `[[fence]]`.
+/// A `[[fence]]` table: one fence device for one node.
 #[derive(Clone, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Fence {
-    /// The name of the node, or `"*"`: all that have no table of their own.
+    /// The node's name, or `"*"` for all nodes without a table of their own.
     pub node: String,
     /// Levels are tried from the lowest on. All devices of one level must succeed. Default 1.
     #[serde(default = "default_level")]
     pub level: u32,
     /// The agent: a path, or a name in PATH (`"fence_ipmilan"`).
     pub agent: PathBuf,
-    /// `"reboot"`, or `"off"`: then somebody must turn it on again. Default `"reboot"`.
+    /// `"reboot"`, or `"off"`, after which an operator must power the node on. Default `"reboot"`.
     #[serde(default)]
     pub action: FenceAction,
     /// Whether the node runs the agent with `on` for itself at `ssi node start`, as fence_scsi and fence_mpath need. The table
@@ -48,10 +48,10 @@ pub struct Fence {
     /// Seconds after which the agent is killed, which is a failure. Default 60.
     #[serde(default = "default_timeout")]
     pub timeout_s: u64,
-    /// How often it is tried again before its level has failed. Default 1.
+    /// Retries before this device's level fails. Default 1.
     #[serde(default = "default_retries")]
     pub retries: u32,
-    /// What the agent needs: `ip`, `username`, `password_script`, `plug`... Default: none.
+    /// The agent's parameters: `ip`, `username`, `password_script`, `plug`... Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
 }
@@ -62,12 +62,12 @@ pub struct Fence {
 pub struct WatchdogConfig {
     /// Its path: `"/dev/watchdog"`.
     pub device: PathBuf,
-    /// Seconds without food after which it resets the machine, 2 to 600. Default 10.
+    /// Seconds without a keepalive after which it resets the machine, 2 to 600. Default 10.
     #[serde(default = "default_watchdog")]
     pub timeout_s: u64,
-    /// Seconds without a lease that are forgiven, 1 to 600: a daemon starts again within them. After them the node ends all processes of its
-    /// view itself, and is reset if it does not. The others call it FENCED a quarter and a second after both times are over. Keep it above the
-    /// cluster's failure timeout. Default 20.
+    /// Grace period without a lease, 1 to 600 seconds; long enough for a daemon to restart. After it the node kills all processes
+    /// of its node view, and is reset if that fails. Other nodes declare it FENCED after gap plus timeout, with a margin of 25%
+    /// and one second. Keep it above the cluster's failure timeout. Default 20.
     #[serde(default = "default_gap")]
     pub gap_s: u64,
     /// Lets other nodes rely on the reset although the driver does not confirm its timeout or that it outlives the
@@ -77,7 +77,7 @@ pub struct WatchdogConfig {
 }
 
 impl WatchdogConfig {
-    /// This device, with the usual times.
+    /// A configuration for `device` with the default times.
     pub fn new(device: PathBuf) -> WatchdogConfig {
         WatchdogConfig { device, timeout_s: default_watchdog(), gap_s: default_gap(), assume_reliable: false }
     }
@@ -120,7 +120,7 @@ impl Fence {
     }
 }
 
-/// The plan that these tables make.
+/// Builds the fencing plan from the tables.
 pub fn plan(fences: &[Fence]) -> Plan {
     let mut nodes: BTreeMap<String, BTreeMap<u32, Vec<Device>>> = BTreeMap::new();
     for fence in fences {
@@ -135,7 +135,7 @@ pub fn unfencing(fences: &[Fence], name: &str) -> Vec<Device> {
     fences.iter().filter(|fence| fence.node == key && fence.unfence).map(Fence::device).collect()
 }
 
-/// Says what is wrong with the tables, if anything is. No parameter's value is quoted.
+/// Validates the tables. Errors never quote a parameter's value.
 ///
 /// # Errors
 /// [`Error::Config`] that names the table.

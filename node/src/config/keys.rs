@@ -1,22 +1,22 @@
-//! The key file: the cluster's key, and while it is being changed the one before or after it.
+//! The key file: the cluster key and, during a key rotation, the next or the former key.
 //!
 //! ```text
-//!  64 hexadecimal digits              the key that this node proves
-//!  next 64 hexadecimal digits         it takes this one too, and will prove it
-//!  former 64 hexadecimal digits       it takes this one still
+//!  64 hexadecimal digits              the key that this node authenticates with
+//!  next 64 hexadecimal digits         also accepted, and about to become current
+//!  former 64 hexadecimal digits       still accepted
 //! ```
 //!
-//! Invariant: the file is replaced whole or not at all, so a daemon that starts in the middle of a change finds one of its steps.
+//! Invariant: the file is replaced atomically, so a daemon that starts during a rotation finds a complete step.
 
 use super::StateDir;
 use crate::error::Error;
 use fabric::{ClusterKey, Keys};
 use std::path::Path;
 
-/// What a key file says.
+/// The contents of a key file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRing {
-    /// The key that this node proves.
+    /// The key that this node authenticates with.
     pub current: ClusterKey,
     /// The key that the cluster is about to have.
     pub next: Option<ClusterKey>,
@@ -24,38 +24,38 @@ pub struct KeyRing {
     pub former: Option<ClusterKey>,
 }
 
-/// How far a node is with a change of the key.
+/// A step of a key rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It takes the new key from others.
+    /// The node accepts the new key from peers.
     Take,
-    /// It proves the new key, and takes the former one still.
+    /// The node authenticates with the new key, and still accepts the former one.
     Prove,
-    /// It has only the new key.
+    /// The node has only the new key.
     Finish,
 }
 
 impl KeyRing {
-    /// One key.
+    /// A ring with a single key.
     pub fn one(current: ClusterKey) -> KeyRing {
         KeyRing { current, next: None, former: None }
     }
 
-    /// All keys of it, as the fabric wants them.
+    /// All keys, in the fabric's form.
     pub fn keys(&self) -> Keys {
         let also = self.next.iter().chain(&self.former).cloned().collect();
         Keys { also, ..Keys::one(self.current.clone()) }
     }
 
-    /// The key that a change under way leads to.
+    /// The new key of the rotation in progress, if any.
     pub fn target(&self) -> Option<&ClusterKey> {
         self.next.as_ref().or(self.former.as_ref().map(|_| &self.current))
     }
 
-    /// What it says after this step towards `key`. A step that is behind it changes nothing.
+    /// The ring after this step towards `key`. Repeating a completed step changes nothing.
     ///
     /// # Errors
-    /// Another change is under way.
+    /// Another rotation is in progress.
     pub fn after(&self, step: Step, key: &ClusterKey) -> Result<KeyRing, Error> {
         if self.target().is_some_and(|target| target != key) {
             return Err(Error::Said(
@@ -72,10 +72,10 @@ impl KeyRing {
         })
     }
 
-    /// Reads the text of a key file.
+    /// Parses a key file.
     ///
     /// # Errors
-    /// What is wrong with it; it is never quoted.
+    /// The text is malformed. The error never quotes it.
     pub fn parse(text: &str) -> Result<KeyRing, String> {
         let mut lines = text.trim().lines();
         let key = |text: &str| ClusterKey::parse(text).map_err(|error| error.to_string());
@@ -110,10 +110,10 @@ impl KeyRing {
         KeyRing::parse(&text).map_err(|error| Error::Config(format!("{}: {error}", path.display())))
     }
 
-    /// Puts it in place of the key file; readable by the owner only.
+    /// Replaces the key file atomically, with mode 0600.
     ///
     /// # Errors
-    /// [`Error::File`]; the file is as it was.
+    /// [`Error::File`]; the file is unchanged.
     pub fn store(&self, state: &StateDir) -> Result<(), Error> {
         crate::durable::write(&state.key_file(), self.text().as_bytes(), 0o600)
     }

@@ -1,6 +1,6 @@
-//! How a node's daemons take part in the fabric: the keys of `node.toml` that say so, and what they mean to an endpoint.
+//! The fabric settings of `node.toml`, and the endpoint configurations built from them.
 //!
-//! Invariant: both daemons of a node, and a machine that joins, are set up here and nowhere else.
+//! Invariant: the endpoints of both daemons, and of a joining machine, are configured only here.
 
 use super::{NodeConfig, StateDir};
 use crate::error::Error;
@@ -11,11 +11,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Further rails that a node may have.
+/// Maximum number of extra rails of a node.
 pub const RAILS_MAX: usize = 7;
 /// The longest path of a Unix socket, bytes.
 const SOCKET_PATH_MAX: usize = 107;
-/// What the fabric's socket is called: as long as every name of it.
+/// A sample name of the fabric's socket; all such names have this length.
 const SOCKET_NAME: &str = "fabric-0123456789abcdef.sock";
 
 /// How links between nodes are protected.
@@ -29,7 +29,7 @@ pub enum Security {
     Authenticated,
 }
 
-/// What may carry the frames.
+/// A transport of the fabric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Provider {
@@ -47,7 +47,7 @@ pub fn all_providers() -> Vec<Provider> {
 }
 
 impl NodeConfig {
-    /// Says what is wrong with the keys that concern the fabric.
+    /// Validates the fabric settings.
     pub(super) fn check_links(&self) -> Result<(), Error> {
         let wrong = |what: String| Err(Error::Config(what));
         let repeated = |at: usize| self.providers[..at].contains(&self.providers[at]);
@@ -95,7 +95,7 @@ impl NodeConfig {
             .collect()
     }
 
-    /// What an endpoint of this node is told, but for shared memory: see [`offer_memory`].
+    /// The endpoint configuration without shared memory, which `prepare_shm_dir` sets up.
     fn endpoint(&self, local: Peer, listen: SocketAddr, keys: &Keys) -> Config {
         let mut config = Config::new(local, listen, keys.current.clone(), &self.cluster);
         config.security = match self.security {
@@ -106,12 +106,12 @@ impl NodeConfig {
         config
     }
 
-    /// What an endpoint is told that speaks for a machine which is no node yet.
+    /// The endpoint configuration of a machine that joins with the cluster key.
     pub fn joining_endpoint(&self, key: &fabric::ClusterKey) -> Config {
         self.outside_endpoint(NodeId(0), key)
     }
 
-    /// The same for a machine that has no more than a join token, whose key is `key`.
+    /// The endpoint configuration of a machine that joins with a token, whose key is `key`.
     pub fn newcomer_endpoint(&self, key: &fabric::ClusterKey) -> Config {
         self.outside_endpoint(NEWCOMER, key)
     }
@@ -122,7 +122,7 @@ impl NodeConfig {
         Config { providers: vec![fabric::Provider::Tcp], ..config }
     }
 
-    /// What the endpoint of one of this node's daemons is told.
+    /// The endpoint configuration of one of this node's daemons.
     pub fn daemon_endpoint(&self, state: &StateDir, role: Role, keys: &Keys) -> Config {
         let local = Peer { node: self.node_id(), role };
         let listens = self.listens(role);
@@ -134,7 +134,7 @@ impl NodeConfig {
         config
     }
 
-    /// The directory for one daemon's socket: one for each, so that each may clear away what it has left there.
+    /// The directory for one daemon's socket. Each daemon has its own, so that it can delete its stale sockets.
     fn shm_place(&self, state: &StateDir, role: Role) -> PathBuf {
         let dir = self.shm_dir.clone().unwrap_or_else(|| state.0.join("shm"));
         let daemon = match role {
@@ -145,7 +145,6 @@ impl NodeConfig {
     }
 }
 
-/// What the fabric calls it.
 fn carrier(provider: Provider) -> fabric::Provider {
     match provider {
         Provider::Shm => fabric::Provider::Shm,
@@ -154,8 +153,8 @@ fn carrier(provider: Provider) -> fabric::Provider {
     }
 }
 
-/// Makes the directory for the socket over which memory is passed, without what a killed daemon has left there. None where that
-/// cannot be: shared memory is an advantage, not a need.
+/// Creates the directory for the shared-memory socket and deletes stale sockets in it. Returns `None` on failure, since shared
+/// memory is optional.
 fn offer_memory(dir: &Path) -> Option<PathBuf> {
     let length = dir.as_os_str().len() + 1 + SOCKET_NAME.len();
     if length > SOCKET_PATH_MAX {

@@ -23,7 +23,7 @@ impl RdmaConfig {
         *self == RdmaConfig::default()
     }
 
-    /// Checks the values for a node with so many addresses.
+    /// Validates the values for a node with this many addresses.
     pub(super) fn check(&self, addresses: usize) -> Result<(), Error> {
         let invalid = |what: String| Err(Error::Config(format!("rdma.{what}")));
         if let Some(error) = self.devices.iter().find_map(|text| text.parse::<fabric::DevicePort>().err()) {

@@ -1,4 +1,4 @@
-//! Changes of the cluster table, as they are asked for on the admin socket.
+//! Handles admin requests that change the cluster table.
 
 use super::keyholder::wall_seconds;
 use super::rekeying::Rekeying;
@@ -9,7 +9,7 @@ use membership::token::{Ticket, Tickets};
 use membership::{Error, Handle};
 use std::time::Duration;
 
-/// Has the cluster decide, and tells how it did.
+/// Proposes the change and replies with the outcome.
 pub async fn answer(membership: &Handle, rekeying: &Rekeying, wanted: ChangeWanted) -> Answer {
     let unknown = || refuse_because(Why::Unknown, "unsupported change: this ssid is older than the command");
     let Some(wish) = wanted.wish else { return unknown() };
@@ -26,7 +26,7 @@ pub async fn answer(membership: &Handle, rekeying: &Rekeying, wanted: ChangeWant
     }
 }
 
-/// Has a token made.
+/// Creates a join token.
 async fn token(rekeying: &Rekeying, wanted: TokenWanted) -> Answer {
     match rekeying.invite(Duration::from_secs(wanted.seconds.into()), wanted.uses).await {
         Ok(token) => Answer { token: token.text(), ..Answer::default() },
@@ -34,7 +34,7 @@ async fn token(rekeying: &Rekeying, wanted: TokenWanted) -> Answer {
     }
 }
 
-/// Takes a token back.
+/// Revokes a join token.
 async fn revoke(membership: &Handle, rekeying: &Rekeying, name: &str) -> Answer {
     let view = membership.view();
     let ids = view.tickets.tickets.iter().filter_map(Ticket::ticket_id);
@@ -63,7 +63,7 @@ pub fn tokens(tickets: &Tickets) -> Vec<JoinToken> {
     good.filter_map(told).collect()
 }
 
-/// False: that is nothing that can be decided here.
+/// Proposes the change to membership. Returns false for the kinds that are handled elsewhere.
 async fn decide(membership: &Handle, wish: Wish) -> Result<bool, Error> {
     match wish {
         Wish::Remove(node) => membership.remove(NodeId(node)).await?,

@@ -20,14 +20,15 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Exit code that tells the keeper: this life of the node was declared DOWN, begin another.
+/// Exit code that tells the supervisor to start a new incarnation, because this one was declared DOWN.
 pub const EVICTED: i32 = 86;
-/// Exit code that tells the keeper: this machine is no node of the cluster any more.
+/// Exit code that tells the supervisor that the node was removed from the cluster.
 pub const REMOVED: i32 = 87;
-/// Threads that read requests for /proc: one, which waits awake for a moment after each answer. The kernel would wake another one all the same.
+/// Threads that read FUSE requests for /proc. A single one spins briefly after each reply; with more, the kernel would wake
+/// another one anyway.
 const PROC_THREADS: usize = 1;
 
-/// What ssi-init hands to the control daemon, in the order of `pm::wire::init`.
+/// The descriptors that ssi-init passes to the control daemon, in the order of `pm::wire::init`.
 struct Held {
     listener: OwnedFd,
     fuse: Mount,
@@ -35,20 +36,20 @@ struct Held {
     ledger: OwnedFd,
 }
 
-/// Worker threads of its runtime: one, for many short messages. A second one is woken for each, and finds that it is dealt with. Disk work has
-/// the blocking pool; heartbeats, the view and locks have threads of their own.
+/// Runtime worker threads. The work is many short messages, and a second worker would be woken for each in vain. Disk I/O uses
+/// the blocking pool; heartbeats, membership and locks have their own threads.
 const WORKERS: usize = 1;
 
-/// How much before others the threads of `ssid` run: all that the cluster agrees on goes through them, also while users keep every core busy.
+/// The nice value of `ssid`. All cluster agreement passes through it, also while users keep every core busy.
 const NICE: i32 = -10;
 
 /// Runs until killed. `harmless_ms`: see [`membership::Node`].
 ///
 /// # Errors
-/// What could not be started.
+/// Start-up failed.
 pub fn run(state: StateDir, harmless_ms: u64) -> Result<(), Error> {
     pm::sys::memory::share_heaps();
-    // All threads inherit it. Where it is not permitted they run like any other.
+    // All threads inherit the priority. Without permission they keep the default.
     let _ = rustix::process::setpriority_process(None, NICE);
     super::run(state, c"ssid", WORKERS, move |state, config| serve(state, config, harmless_ms))
 }
@@ -137,16 +138,16 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         rekeying,
         state: state.clone(),
     };
-    // Not on this thread: whoever takes a connection serves it.
+    // Spawned, so that the worker thread that accepts a connection also serves it.
     let serving = tokio::spawn(server::run(listener, Arc::new(desk)));
     tokio::select! {
         ended = serving => ended.map_err(Error::said),
-        // The view has ended, and with it what this daemon is for: nobody may take the node for alive any more.
+        // The node view has ended. Exit, so that the node no longer appears alive.
         () = pm.closed() => Err(Error::Said("ssi-init has ended, or serves another ssid".into())),
     }
 }
 
-/// Sorts what ssi-init handed over.
+/// Unpacks the descriptors from ssi-init.
 fn hold(mut fds: Vec<OwnedFd>) -> Result<Held, Error> {
     let journal = if fds.len() > 4 { fds.pop() } else { None };
     match <[OwnedFd; 4]>::try_from(fds) {
@@ -157,7 +158,7 @@ fn hold(mut fds: Vec<OwnedFd>) -> Result<Held, Error> {
     }
 }
 
-/// Serves the view's /proc, from the kernel's first request or from where this daemon's last life left it.
+/// Serves the node view's /proc, from a new mount or where the previous daemon left off.
 fn serve_proc(mount: Mount, procfs: OwnedFd, agreed: &[u8], pm: &pm::Handle) -> Result<(), Error> {
     let filesystem = ProcFs::new(procfs, pm.process_table(), tokio::runtime::Handle::current());
     let keep = pm.clone();
@@ -165,7 +166,7 @@ fn serve_proc(mount: Mount, procfs: OwnedFd, agreed: &[u8], pm: &pm::Handle) -> 
     super::serve_fuse(mount, agreed, filesystem, (pm::procfs::session_config(), PROC_THREADS), store)
 }
 
-/// Has the supervisor heartbeat to those who hear this node, as the views say who and where they are.
+/// Keeps init's heartbeat targets in step with the membership view.
 async fn aim_heartbeats(pm: pm::Handle, membership: membership::Handle, node: NodeId, life: Incarnation) {
     let mut views = membership.watch();
     let mut told = None;
@@ -185,13 +186,13 @@ async fn aim_heartbeats(pm: pm::Handle, membership: membership::Handle, node: No
     }
 }
 
-/// Tells the supervisor of the lease, for as long as membership lasts.
+/// Forwards the lease to init until membership ends.
 async fn tell_lease(pm: pm::Handle, membership: membership::Handle) {
     let is_sole_voter = || membership.view().voters.len() <= 1;
     super::lease::pass_to_supervisor(membership.lease(), is_sole_voter, |until| pm.tell_lease(until)).await;
 }
 
-/// A life that the cluster has given up ends at once: the keeper begins another, unless the node was removed.
+/// Exits as soon as the cluster evicts this incarnation. The supervisor starts a new one, unless the node was removed.
 async fn leave_when_evicted(membership: membership::Handle, node: NodeId) {
     let code = match membership.ended().await {
         Ended::Evicted(view) if view.node(node).is_none() => {
@@ -214,7 +215,7 @@ async fn leave_when_evicted(membership: membership::Handle, node: NodeId) {
     super::log::exit(code);
 }
 
-/// What this node gives to the cluster.
+/// The resources that this node offers to the cluster.
 fn given(config: &NodeConfig) -> loadlevel::Config {
     let NodeConfig { cpus, memory_mib, speed, .. } = *config;
     loadlevel::Config { node: config.node_id(), cpus, memory_bytes: memory_mib << 20, speed }

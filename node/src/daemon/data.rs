@@ -20,13 +20,13 @@ use std::time::{Duration, Instant};
 /// Worker threads at most. Half of the cores are used, to leave the rest to the programs that do the I/O.
 const WORKERS_MAX: u32 = 16;
 const READ_AHEAD_KIB: &str = "4096";
-/// For the reply to `ssi fs replace`.
+/// Time to let the reply to `ssi fs replace` go out before exiting.
 const REPLY_TIME: Duration = Duration::from_millis(300);
 
 /// Runs until killed.
 ///
 /// # Errors
-/// What could not be started.
+/// Start-up failed.
 pub fn run(state: StateDir) -> Result<(), Error> {
     super::run(state, c"ssid-data", (crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize, serve)
 }
@@ -94,7 +94,7 @@ fn server_config(state: &StateDir, config: &NodeConfig, view: &View) -> lustre_l
     }
 }
 
-/// Takes the mount at /ssi over, from the kernel or from this daemon's last life.
+/// Takes over the mount at /ssi, new or from the previous daemon.
 fn serve_mount(
     state: &StateDir,
     config: &NodeConfig,

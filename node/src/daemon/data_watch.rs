@@ -1,7 +1,7 @@
-//! `ssid` watches the data daemon, for which other nodes wait as long as this one is in the cluster.
+//! `ssid` monitors the data daemon, because other nodes wait for it as long as this node is a member.
 //!
-//! The data daemon holds two connections to the admin socket: `data`, whose end shows at once that it is gone, and
-//! `data-heartbeat`, on which its runtime sends a byte every second. An older one has only the first, and counts as working.
+//! The data daemon holds two connections to the admin socket: `data`, which closes as soon as it exits, and `data-heartbeat`, on
+//! which its runtime sends a byte every second. An older data daemon has only the first, and counts as working.
 
 use crate::admin::server::watch_presence;
 use membership::DataDaemon;
@@ -16,14 +16,15 @@ use tokio::time::{MissedTickBehavior, sleep};
 pub const PRESENCE: &str = "data";
 pub const HEARTBEAT: &str = "data-heartbeat";
 
-/// Of heartbeats, and of checks. The first heartbeat waits as long, so a daemon that crashes at each start sends none.
+/// Interval of heartbeats and of checks. The first heartbeat is delayed as long, so a daemon that crashes at each start sends
+/// none.
 const INTERVAL: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 /// Seconds without a heartbeat, after which the node is STALLED.
 const STALLED_AFTER: u32 = 4;
-/// Seconds in which no thread of it runs either, after which it is killed.
+/// Seconds without a heartbeat or a running thread, after which the daemon is killed.
 const HUNG_AFTER: u32 = 10;
-/// The same if it keeps running.
+/// Seconds without a heartbeat after which it is killed even if threads are running.
 const SPINNING_AFTER: u32 = 24;
 /// Seconds for its successor to send a heartbeat.
 const RESTART_TIME: u32 = 8;
@@ -35,7 +36,7 @@ enum Action {
     Kill,
     /// Have the master declare this node DOWN.
     GiveUp,
-    /// The master has not, so it is of an older release.
+    /// The master has not declared it DOWN, so it is of an older release.
     EndIncarnation,
 }
 
@@ -73,7 +74,7 @@ struct Seen {
     silence: Silence,
 }
 
-/// Clones are the same one.
+/// The data daemon's monitor. Clones share their state.
 #[derive(Clone)]
 pub struct DataWatch {
     membership: membership::Handle,
@@ -159,7 +160,7 @@ impl DataWatch {
     }
 }
 
-/// Only as a child of this node's keeper, which can start another.
+/// The data daemon's pid, only if it is a child of this node's supervisor, which can restart it.
 fn data_daemon() -> Option<Pid> {
     let keeper = super::keeper_pid()?;
     let children = std::fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).ok()?;
@@ -183,7 +184,7 @@ fn kill_data_daemon() {
     }
 }
 
-/// The data daemon's end, over the restarts of `ssid`. An older `ssid` refuses the heartbeats.
+/// The data daemon's side; reconnects when `ssid` restarts. An older `ssid` refuses the heartbeats.
 pub async fn send_heartbeats(socket: PathBuf) {
     loop {
         if let Ok(heartbeats) = super::connect_service(&socket, HEARTBEAT).await
@@ -200,7 +201,7 @@ pub async fn send_heartbeats(socket: PathBuf) {
 /// For a data daemon that refuses to start until the operator has decided, and must not end the node meanwhile.
 pub async fn send_one_heartbeat(socket: &Path) {
     if let Ok(mut heartbeats) = super::connect_service(socket, HEARTBEAT).await {
-        // What arrives together with the hello is not passed on.
+        // Bytes that arrive together with the hello are discarded.
         sleep(INTERVAL).await;
         let _ = heartbeats.write_all(&[0]).await;
     }

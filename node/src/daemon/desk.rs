@@ -1,4 +1,4 @@
-//! What stands behind the two admin sockets of a node.
+//! Request handlers of the two admin sockets.
 
 use super::data_watch::{self, DataWatch};
 use super::keyholder::Keyholder;
@@ -16,34 +16,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::unix::UCred;
 
-/// `ssid`'s.
+/// The handler of `ssid`.
 pub struct ControlDesk {
-    /// The cluster table.
     pub membership: membership::Handle,
-    /// Processes.
     pub pm: pm::Handle,
-    /// Loads.
     pub load: loadlevel::Handle,
-    /// Moves of processes.
     pub migration: pm::migrate::Migration,
     /// Running jobs.
     pub jobs: Arc<launcher::registry::Registry>,
     /// The batch queue.
     pub queue: Arc<batch::Server>,
-    /// The fabric.
     pub endpoint: Endpoint,
-    /// This node.
     pub node: NodeId,
-    /// When this daemon began.
+    /// When this daemon started.
     pub began: Instant,
-    /// Changes of the cluster's key.
     pub rekeying: Arc<Rekeying>,
-    /// This node's state directory.
     pub state: crate::config::StateDir,
     pub data_watch: DataWatch,
 }
 
-/// False if the peer has given this right up (`ssi cap`).
+/// False if the peer has dropped this right with `ssi cap`.
 fn has_right(peer: UCred, right: Right) -> bool {
     Rights::of(peer.pid().unwrap_or(0).cast_unsigned()).is_none_or(|rights| rights.include(right))
 }
@@ -132,13 +124,13 @@ impl Desk for ControlDesk {
     }
 }
 
-/// The keeper ends the node in good order: SIGTERM for it, and it ends the rest, us included.
-/// How long the others may take to agree that this node leaves; without a majority it goes all the same.
+/// How long to wait for the cluster to commit this node's departure. Without a majority the node stops anyway.
 const LEAVE_WITHIN: Duration = Duration::from_secs(2);
 
 impl ControlDesk {
-    /// Ends the node: its processes first, so that nothing of them is left when others get their locks; then its life in the cluster; then the rest of it,
-    /// through the keeper, or by itself if that was killed.
+    /// Stops the node. Its processes are killed first, so that none is left when other nodes get their locks. Then it leaves the
+    /// cluster, and sends SIGTERM to the supervisor, which ends the rest; if the supervisor is dead, it shuts the node view down
+    /// itself.
     async fn stop(&self) -> Answer {
         self.pm.end_processes().await;
         // Once the node has left, the servers refuse what it has buffered.
@@ -203,13 +195,11 @@ impl ControlDesk {
     }
 }
 
-/// `ssid --data`'s.
+/// The handler of `ssid --data`.
 pub struct DataDesk {
-    /// The filesystem.
     pub files: Arc<super::files::Files>,
-    /// The fabric, and the keys that it uses.
     pub keyholder: Keyholder,
-    /// When this daemon began.
+    /// When this daemon started.
     pub began: Instant,
 }
 
@@ -286,7 +276,7 @@ impl DataDesk {
         }
     }
 
-    /// The place of a node in the ordered list of object servers, plus one; 0 for none.
+    /// The 1-based index of `node` in the list of object servers; 0 for node 0.
     async fn index_of(&self, node: u32) -> Result<u32, String> {
         if node == 0 {
             return Ok(0);

@@ -1,6 +1,6 @@
-//! The answer to a question for transitions, and the wait for one.
+//! Handles requests for transitions, including long polls.
 //!
-//! Invariant: an answer begins with the transition behind the one that the question names, and has no holes.
+//! Invariant: a reply starts right after the transition that the request names, and has no gaps.
 
 use super::table;
 use crate::admin::server::refuse_because;
@@ -9,7 +9,7 @@ use membership::{History, Transition};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Answers at once if there is such a transition, or when there is one, or with none when the asker's patience is over.
+/// Replies as soon as a matching transition exists, or with none when the request's timeout expires.
 pub async fn answer(history: &History, wanted: TransitionsWanted) -> Answer {
     let max = match wanted.max {
         0 => TRANSITIONS_MAX,
@@ -20,7 +20,7 @@ pub async fn answer(history: &History, wanted: TransitionsWanted) -> Answer {
         return told(before(history, wanted.before, max).iter());
     }
     let until = Instant::now() + Duration::from_millis(wanted.wait_ms.min(WAIT_MS_MAX).into());
-    // Marked as seen before looking: what comes after the look wakes us.
+    // Mark the channel as seen before reading the history, so that no wake-up is lost.
     let mut views = history.watch();
     loop {
         views.borrow_and_update();
@@ -31,7 +31,7 @@ pub async fn answer(history: &History, wanted: TransitionsWanted) -> Answer {
         }
         match tokio::time::timeout_at(until, views.changed()).await {
             Ok(Ok(())) => {}
-            // The time is over, or membership has ended: then ssid ends, and the asker finds the next one.
+            // Timed out, or membership has ended. In that case ssid exits and the client reconnects to its successor.
             Ok(Err(_)) | Err(_) => return Answer::default(),
         }
     }
@@ -46,7 +46,7 @@ fn before(history: &History, number: u64, max: usize) -> Vec<Transition> {
     steps
 }
 
-/// The first `max` transitions behind `number`; `None` if some of them are no longer kept. Behind 0: behind all that are not kept.
+/// The first `max` transitions after `number`; `None` if some were already discarded. 0 starts at the oldest retained one.
 fn after(history: &History, number: u64, max: usize) -> Option<Vec<Transition>> {
     let mut position = match number {
         0 => history.table().oldest().saturating_sub(1),
@@ -56,7 +56,7 @@ fn after(history: &History, number: u64, max: usize) -> Option<Vec<Transition>> 
     while steps.len() < max {
         let feed = history.feed(position);
         if feed.view.is_some() {
-            // The oldest of them went just now, or some are no longer kept.
+            // A snapshot instead of transitions means that some were discarded, perhaps just now.
             return None;
         }
         let Some(last) = feed.steps.last() else { break };
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use membership::{Act, Command, Feed, Table, View};
 
-    /// Tables after each of `count` changes, the first as it was before.
+    /// The initial table, and the table after each of `count` changes.
     fn tables(count: u64) -> Vec<Table> {
         let row = membership::Node { id: 1, name: "one".into(), incarnation: 1, ..Default::default() };
         let mut table = Table::from_view(View { epoch: 1, nodes: vec![row], ..Default::default() });

@@ -73,7 +73,7 @@ fn listing() -> Vec<Entry> {
     paths.filter(|path| !path.ends_with("ssi")).filter_map(entry).collect()
 }
 
-/// What the view has been given.
+/// The state last copied into the node view.
 struct Mirror {
     init: Pid,
     name: Option<String>,
@@ -112,7 +112,7 @@ impl Mirror {
     fn follow_run(&mut self) {
         let run = listing();
         for (path, identity) in run.iter().filter(|entry| !self.run.contains(entry)) {
-            // Entries come and go all the time, and some are closed to an ordinary user.
+            // Entries appear and vanish all the time, and an ordinary user cannot access some.
             if let Err(error) = self.graft(path, *identity) {
                 tracing::debug!("cannot show {} in the view: {error}", path.display());
             }
@@ -134,7 +134,7 @@ impl Mirror {
         })
     }
 
-    /// Puts the host's `path` at the same place in the view, instead of an earlier one that was put there.
+    /// Binds the host's `path` at the same path in the node view, replacing an earlier bind mount.
     fn graft(&self, path: &Path, identity: (u64, u64)) -> io::Result<()> {
         let seen = fs::symlink_metadata(format!("/proc/{}/root{}", self.init, path.display())).ok();
         if seen.as_ref().is_some_and(|stat| (stat.dev(), stat.ino()) == identity) {
@@ -152,7 +152,7 @@ impl Mirror {
         let tree = rustix::mount::open_tree(CWD, path, flags)?;
         self.inside("mnt", || {
             match (&seen, kind.is_dir()) {
-                // This fails for what was made in the view, which then stays.
+                // This fails for an entry that was created inside the node view, which then stays.
                 (Some(_), _) => rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?,
                 (None, true) => fs::create_dir(path)?,
                 (None, false) => drop(File::create_new(path)?),

@@ -1,4 +1,4 @@
-//! A daemon's endpoint, and the keys that it uses: as the key file says, also when that changes while the daemon runs.
+//! A daemon's fabric endpoint, kept in step with the key file and the join tokens.
 
 use crate::config::{KeyRing, NodeConfig, StateDir};
 use crate::error::Error;
@@ -7,9 +7,9 @@ use membership::token::Tickets;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// How long links may take until they are made anew. One that takes longer is left to itself.
+/// How long to wait for links to reconnect with a new key. Slower ones finish in the background.
 const RENEWED_WITHIN: Duration = Duration::from_secs(3);
-/// Between two looks whether they are.
+/// Poll interval during that wait.
 const LOOK: Duration = Duration::from_millis(2);
 
 /// The wall clock, seconds since 1970.
@@ -22,14 +22,14 @@ pub struct Keyholder {
     state: StateDir,
     endpoint: Endpoint,
     ring: Mutex<KeyRing>,
-    /// Tickets of machines that may join.
+    /// The join tokens in the cluster table.
     tickets: Mutex<Tickets>,
-    /// The keys as the endpoint has them.
+    /// The keys currently installed in the endpoint.
     taken: Mutex<Keys>,
 }
 
 impl Keyholder {
-    /// Sets up the endpoint of one of the node's daemons, as configuration and key file say.
+    /// Binds the endpoint of one of the node's daemons, from the configuration and the key file.
     ///
     /// # Errors
     /// No key, or the endpoint cannot listen.
@@ -49,20 +49,19 @@ impl Keyholder {
         })
     }
 
-    /// The endpoint.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Takes the joining keys of these tickets from now on, while they are good. Answers when the next of them expires, seconds since 1970;
-    /// this is to be called again then.
+    /// Accepts the join keys of these tokens until they expire. Returns the next expiry in seconds since 1970; call this again
+    /// then.
     pub fn admit(&self, tickets: &Tickets) -> Option<u64> {
         *self.tickets.lock().unwrap_or_else(PoisonError::into_inner) = tickets.clone();
         self.take_keys()
     }
 
-    /// Tells the endpoint which keys are good now. While the cluster's key changes no joining key is: who came in by one would be given a key
-    /// that is about to end.
+    /// Installs the currently valid keys in the endpoint. Join keys are disabled during a key rotation, because a joining machine
+    /// would get a cluster key that is about to be replaced.
     fn take_keys(&self) -> Option<u64> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         let (ring, now) = (self.ring(), wall_seconds());
@@ -76,12 +75,12 @@ impl Keyholder {
         tickets.next_expiry(now)
     }
 
-    /// What the key file said last.
+    /// The key file as last read.
     pub fn ring(&self) -> KeyRing {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Reads the key file again and goes by it. If this node proves another key now, its links are made anew before this returns.
+    /// Reloads the key file. If the current key has changed, reconnects the links before returning.
     ///
     /// # Errors
     /// The file cannot be read; nothing has changed then.

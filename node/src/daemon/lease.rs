@@ -1,11 +1,11 @@
-//! `ssid` passes the node's lease on to `ssi-init` and, through the service `lease` of the admin socket, to `ssid --data`.
+//! `ssid` forwards the node's lease to `ssi-init` and, through the `lease` service of the admin socket, to `ssid --data`.
 //!
 //! ```text
 //!  0               8
-//!  | held until    |    u64, little-endian: CLOCK_BOOTTIME, nanoseconds; 0: it is not held. Again and again
+//!  | held until    |    u64, little-endian: CLOCK_BOOTTIME, nanoseconds; 0: not held. Sent repeatedly
 //! ```
 //!
-//! Invariant: nobody lengthens a lease: while `ssid` is away, what it said last runs out by the clock.
+//! Invariant: a receiver never extends the lease. While `ssid` is down, the last expiry that it sent still applies.
 
 use base::Time;
 use membership::{Lease, Lessor};
@@ -21,10 +21,10 @@ const RENEWAL_MAX: Duration = Duration::from_millis(750);
 const FINITE_MAX: Duration = Duration::from_secs(3_600);
 /// Such a lease is passed on only this far ahead: nodes may join meanwhile.
 const TOLD_AHEAD_MAX: Duration = Duration::from_secs(1);
-/// The pause between two tries to reach `ssid`.
+/// Delay between attempts to connect to `ssid`.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// When to pass a lease on again, if the receiver knows that so much of it is left.
+/// When to send the lease again, given how much of it the receiver has left.
 fn renewal_interval(left: Duration) -> Duration {
     (left / 4).clamp(RENEWAL_MIN, RENEWAL_MAX)
 }
@@ -34,14 +34,14 @@ fn remaining(lease: &Lease) -> Duration {
     Some(lease.left()).filter(|left| *left <= FINITE_MAX).unwrap_or(TOLD_AHEAD_MAX)
 }
 
-/// Until when the lease is held, as it is told.
+/// The expiry time to send.
 fn until(lease: &Lease) -> Time {
     // The clock first, so that a delay in between shortens the lease.
     let (now, left) = (membership::now(), remaining(lease));
     if left.is_zero() { Time(0) } else { now + left }
 }
 
-/// Tells whoever is at the other end of the lease, until that goes or membership ends.
+/// Streams the lease to a client until it disconnects or membership ends.
 pub async fn tell(mut stream: UnixStream, mut lease: Lease) {
     let mut nothing = [0];
     loop {
@@ -51,7 +51,7 @@ pub async fn tell(mut stream: UnixStream, mut lease: Lease) {
         tokio::select! {
             () = tokio::time::sleep(renewal_interval(remaining(&lease))) => {}
             changed = lease.changed() => if changed.is_none() { return },
-            // Nothing is ever sent this way: whatever arrives is the end.
+            // The client sends nothing, so any read result means that it is gone.
             _ = stream.read(&mut nothing) => return,
         }
     }
@@ -74,8 +74,8 @@ pub async fn pass_to_supervisor(mut lease: Lease, is_sole_voter: impl Fn() -> bo
     }
 }
 
-/// Hears of the lease from the `ssid` at `socket`, over its restarts. Before the first word, which an `ssid` of an earlier version never says,
-/// nothing is held up.
+/// Receives the lease from the `ssid` at `socket`, reconnecting when it restarts. Until the first message, which an older `ssid`
+/// never sends, the lease counts as held.
 pub async fn follow(socket: PathBuf, lessor: Lessor) {
     lessor.set(Some(Time(u64::MAX)));
     loop {
@@ -141,12 +141,12 @@ mod tests {
         let hello: Option<ServiceHello> = next_frame(&mut stream, &mut FrameReader::default()).await.unwrap();
         assert_eq!(hello.unwrap().service, "lease");
         let telling = tokio::spawn(tell(stream, told));
-        // The other end is not held: the first word says so.
+        // The sender's lease is not held, and the first message reports that.
         assert_eq!(heard.changed().await, Some(false));
         ours.set(Some(Time(u64::MAX)));
         assert_eq!(heard.changed().await, Some(true));
         assert!(lease.is_held() && lease.left() <= TOLD_AHEAD_MAX, "only so far ahead");
-        // Who is gone says nothing: the word runs out.
+        // Once the sender is gone, the lease expires.
         telling.abort();
         drop(listener);
         while lease.is_held() {

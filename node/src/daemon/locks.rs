@@ -1,4 +1,4 @@
-//! The lock manager of a node: its part in the locks of the cluster, and the socket on which the programs of the node ask it.
+//! Starts the node's lock manager and the socket on which it serves local programs.
 
 use crate::admin::server::listen;
 use crate::config::StateDir;
@@ -10,12 +10,13 @@ use fabric::Endpoint;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Tokens and trees that a node keeps for users to come.
+/// Limit on the unused cached locks, and on the unused lock trees, that a node keeps.
 const IDLE_MAX: usize = 65_536;
-/// So long after a node was declared DOWN nothing of it is on its way to shared storage any more: its processes have stood still since before.
+/// This long after a node is declared DOWN, none of its writes to shared storage is still in flight: its processes were frozen
+/// earlier.
 const LEASE: Duration = Duration::from_secs(1);
 
-/// Starts it, for as long as the daemon lives.
+/// Starts the lock manager, which runs until the daemon exits.
 ///
 /// # Errors
 /// The socket cannot be opened, or a thread cannot be started.
@@ -31,7 +32,7 @@ pub fn start(
         table: dlm::Config { seed, ..Default::default() },
         tokens_idle_max: IDLE_MAX,
         trees_idle_max: IDLE_MAX,
-        // Whoever guards storage with a lock says so himself, by its lockspace (`Lockspace::guarding`).
+        // A user whose locks guard storage declares that per lockspace (`Lockspace::guarding`).
         guarded: BTreeSet::new(),
         lease: LEASE,
         remaster: dlm::node::Remaster::default(),

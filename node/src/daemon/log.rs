@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// Further lines are dropped and counted.
+/// Beyond this backlog, lines are dropped and counted.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// How long a thread waits for its line to be written, so that a crash rarely loses it.
 const LINE_WAIT: Duration = Duration::from_millis(10);
@@ -48,7 +48,7 @@ impl Log {
                     format!("{dropped} lines were dropped, because the log's disk was too slow\n").bytes(),
                 );
             }
-            // On a full disk they are lost.
+            // On a full disk the lines are lost.
             let _ = output.write_all(&bytes);
             let mut backlog = self.backlog();
             (backlog.is_writing, backlog.is_behind) = (false, backlog.is_behind && !backlog.bytes.is_empty());

@@ -1,4 +1,4 @@
-//! A node's way into the cluster table: the first view of a new cluster, and joining one.
+//! Creates the cluster table of a new cluster, or joins an existing one.
 
 use crate::config::{NodeConfig, StateDir};
 use crate::error::Error;
@@ -9,7 +9,7 @@ use membership::token::Token;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The row that a node's configuration makes in the cluster table.
+/// The node's row in the cluster table, from its configuration.
 pub fn row(config: &NodeConfig, incarnation: Incarnation) -> Node {
     Node {
         id: config.id,
@@ -47,10 +47,10 @@ pub fn first_table(
     .map_err(Error::said)
 }
 
-/// Asks the member at `seed` to take this machine in, again and again until `limit` is over; a refusal is final.
+/// Joins through the member at `seed`, retrying until `limit`. A refusal is final.
 ///
 /// # Errors
-/// The refusal, or the last reason why nobody answered.
+/// The refusal, or the last connection error.
 pub async fn join(
     state: &StateDir,
     mut config: NodeConfig,
@@ -71,10 +71,10 @@ pub async fn join(
     Ok(config)
 }
 
-/// Has this machine taken in with a join token; gives the configuration with its number, and the cluster key.
+/// Joins with a token. Returns the configuration with the assigned node number, and the cluster key.
 ///
 /// # Errors
-/// The cluster's refusal, or which addresses were tried in vain within `limit`.
+/// The cluster's refusal, or the addresses that did not respond within `limit`.
 pub async fn enter(
     state: &StateDir,
     config: NodeConfig,

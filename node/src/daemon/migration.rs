@@ -16,7 +16,6 @@ struct Cluster {
     node: NodeId,
 }
 
-/// Starts it.
 pub fn start(
     pm: &pm::Handle,
     load: &loadlevel::Handle,

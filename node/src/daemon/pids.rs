@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt;
 pub const SERVICE: &str = "pids";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `ssid`'s end.
+/// The server side, in `ssid`.
 pub async fn serve(Connection { mut stream, mut reader, .. }: Connection, pm: pm::Handle) {
     if let Ok(Some(pid)) = next_frame::<u32>(&mut stream, &mut reader).await {
         let _ = stream.write_all(&encode_frame(&pm.represent(Pid(pid)).await)).await;
@@ -20,10 +20,10 @@ pub async fn serve(Connection { mut stream, mut reader, .. }: Connection, pm: pm
 }
 
 pub struct ViewProcesses {
-    /// ssi-init, in the daemon's pid namespace.
+    /// The pid of ssi-init in the daemon's pid namespace.
     pub init: rustix::process::Pid,
     pub admin_socket: PathBuf,
-    /// In the view.
+    /// The mount point inside the node view.
     pub mount: PathBuf,
 }
 

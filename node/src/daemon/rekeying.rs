@@ -1,16 +1,16 @@
-//! The change of the cluster's key while everything runs. One `ssid`, asked by an operator, leads every node through three steps:
+//! Online rotation of the cluster key. The `ssid` that gets the operator's request coordinates three steps on every node:
 //!
 //! ```text
-//!             proves  takes
+//!             uses    accepts
 //!             old     old
-//!  take       old     old, new      when all nodes have this behind them, any may go on
-//!  prove      new     old, new      links are made anew, heartbeats signed anew
+//!  take       old     old, new      all nodes complete this before any goes on
+//!  prove      new     old, new      links reconnect, and heartbeats are signed with the new key
 //!  finish     new     new
 //! ```
 //!
-//! Each step is on file at a node before it says that it has taken it, and may be repeated; so a change whose leader died is
-//! completed by whoever begins again. Only one can be under way: the first step goes to the lowest node first, which refuses a second one.
-//! Invariant: at no time is there a pair of nodes of which one proves a key that the other does not take.
+//! A node persists each step before it acknowledges it, and steps are idempotent, so any node can complete a rotation whose
+//! coordinator died. Only one rotation can run: the first step goes to the lowest node first, which refuses a second one.
+//! Invariant: no node ever uses a key that another node does not accept.
 
 use super::keyholder::{Keyholder, wall_seconds};
 use crate::admin::server::refuse;
@@ -28,47 +28,47 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long one step may take a node.
+/// Timeout for one step on one node.
 const STEP_WITHIN: Duration = Duration::from_secs(10);
-/// How long a node's `ssid --data`, which may be starting just now, may take to be told.
+/// Timeout for notifying `ssid --data`, which may be starting.
 const DATA_WITHIN: Duration = Duration::from_secs(5);
-/// Between two tries to tell it.
+/// Delay between attempts to notify it.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// What one `ssid` asks of another.
+/// The coordinator's request to another `ssid`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Order {
-    /// 0: say which change is under way; 1 take, 2 prove, 3 finish.
+    /// 0: query the rotation in progress; 1 take, 2 prove, 3 finish.
     #[prost(uint32, tag = "1")]
     step: u32,
-    /// The new key, wrapped under the key that the sender proves.
+    /// The new key, wrapped under the sender's current key.
     #[prost(bytes = "vec", tag = "2")]
     key: Vec<u8>,
 }
 
-/// What it answers.
+/// The reply to a `StepRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct State {
-    /// Not empty: it failed, and this is why.
+    /// The error message; empty on success.
     #[prost(string, tag = "1")]
     error: String,
-    /// The key that a change under way leads to, wrapped under the key that the sender proves; empty: none is.
+    /// The new key of the rotation in progress, wrapped under the sender's current key; empty if there is none.
     #[prost(bytes = "vec", tag = "2")]
     target: Vec<u8>,
 }
 
-/// A node's part in changes of the key, and the lead of one.
+/// A node's side of key rotations, as participant and as coordinator.
 pub struct Rekeying {
     keyholder: Keyholder,
     state: StateDir,
     membership: membership::Handle,
     pm: pm::Handle,
-    /// One step at a time.
+    /// Serialises steps.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Rekeying {
-    /// Takes part from now on. What the key file says of a change under way is told to whoever needs it.
+    /// Starts serving rotation requests, and installs the key file's keys for heartbeats.
     pub fn start(
         keyholder: Keyholder,
         state: &StateDir,
@@ -84,7 +84,7 @@ impl Rekeying {
         rekeying
     }
 
-    /// A token with which `uses` machines may join within `life`; this node takes its key already when this returns.
+    /// Creates a token with which `uses` machines may join within `ttl`. This node accepts its key when this returns.
     ///
     /// # Errors
     /// As [`membership::Handle::token_create`].
@@ -94,7 +94,7 @@ impl Rekeying {
         Ok(token)
     }
 
-    /// Takes a token back; this node does not take its key any more when this returns, and the others when they have their next view.
+    /// Revokes a token. This node rejects its key when this returns, and other nodes do from their next membership view.
     ///
     /// # Errors
     /// As [`membership::Handle::token_revoke`].
@@ -104,7 +104,7 @@ impl Rekeying {
         Ok(())
     }
 
-    /// Takes the joining keys of tickets while they are open.
+    /// Keeps the accepted join keys in step with the valid tokens.
     async fn follow_tickets(self: Arc<Rekeying>) {
         let mut views = self.membership.watch();
         loop {
@@ -124,7 +124,7 @@ impl Rekeying {
         }
     }
 
-    /// Heartbeats are signed with the key that this node proves, and taken with each that it takes.
+    /// Signs heartbeats with the current key, and verifies them against all accepted keys.
     fn tell_heartbeats(&self) {
         let keys = self.keyholder.ring().keys();
         self.pm.sign_heartbeats(keys.current.as_bytes());
@@ -132,7 +132,7 @@ impl Rekeying {
         self.membership.set_heartbeat_keys(all.collect());
     }
 
-    /// Leads a change; answers with the nodes that have taken part.
+    /// Coordinates a rotation, and replies with the nodes that took part.
     pub async fn answer(&self, wanted: &Rekey) -> Answer {
         match self.lead(&wanted.key).await {
             Ok(nodes) => {
@@ -163,7 +163,7 @@ impl Rekeying {
         view.nodes.iter().filter(|node| node.is_alive()).map(membership::Node::node_id).collect()
     }
 
-    /// The key that a change leads to: the one under way, or the one that is wanted, or a fresh one.
+    /// The new key: that of the rotation in progress, else the requested one, else a random one.
     async fn target(&self, wanted: &[u8]) -> Result<ClusterKey, Error> {
         let wanted = key_of(wanted);
         let query = Order { step: 0, key: Vec::new() };
@@ -185,7 +185,7 @@ impl Rekeying {
         }
     }
 
-    /// Has every node that is not DOWN take a step, those included that come meanwhile.
+    /// Runs a step on every node that is not DOWN, including nodes that come up meanwhile.
     async fn all_take(&self, step: Step, target: &ClusterKey) -> Result<BTreeSet<NodeId>, Error> {
         let mut done = BTreeSet::new();
         loop {
@@ -194,7 +194,7 @@ impl Rekeying {
             if todo.is_empty() {
                 return Ok(done);
             }
-            // The lowest first: of two who begin at once it takes one's.
+            // The lowest node goes first, and so decides between two concurrent coordinators.
             if step == Step::Take && done.is_empty() {
                 todo.truncate(1);
             }
@@ -204,7 +204,7 @@ impl Rekeying {
                     Ok(_) => {
                         done.insert(node);
                     }
-                    // It was declared DOWN meanwhile: it is told of when it is back.
+                    // The node was declared DOWN meanwhile, so it no longer takes part.
                     Err(_) if !self.alive().contains(&node) => {}
                     Err(error) => {
                         return Err(Error::Said(format!(
@@ -226,7 +226,7 @@ impl Rekeying {
         if state.error.is_empty() { Ok(state) } else { Err(Error::Said(format!("{peer}: {}", state.error))) }
     }
 
-    /// Carries out what the leader asks of this node.
+    /// Executes the coordinator's request on this node.
     async fn obey(&self, order: &Order) -> Result<State, Error> {
         let _turn = self.turn.lock().await;
         let step = match order.step {
@@ -249,18 +249,18 @@ impl Rekeying {
         Ok(State { error: String::new(), target })
     }
 
-    /// A key for the eyes of the other nodes, whatever protects the connection: all of them take the key that this one proves.
+    /// Encrypts `key` under this node's current key, which all nodes accept, since the link may be plaintext.
     fn wrapped(&self, key: &ClusterKey) -> Result<Vec<u8>, Error> {
         self.keyholder.ring().current.wrap(key).map_err(Error::said)
     }
 
-    /// A key that another node wrapped under one that this node takes.
+    /// Decrypts a key that another node wrapped under any key that this node accepts.
     fn opened(&self, wrapped: &[u8]) -> Option<ClusterKey> {
         let keys = self.keyholder.ring().keys();
         std::iter::once(&keys.current).chain(&keys.also).find_map(|key| key.unwrap_key(wrapped))
     }
 
-    /// Has `ssid --data` read the key file. It may be starting just now: then it does so by itself, but only its answer says when.
+    /// Makes `ssid --data` reload the key file. A starting daemon reads it anyway, but only its reply confirms that.
     async fn tell_data(&self) -> Result<(), Error> {
         let until = Instant::now() + DATA_WITHIN;
         loop {
@@ -279,7 +279,7 @@ impl Service for Rekeying {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         Reply::later(async move {
             let outcome = match Order::decode(request.head) {
-                // A machine that joins has nothing to say here, nor has a data daemon.
+                // Only the control daemons of members may request a rotation.
                 _ if from.node == NodeId(0) || from.role != Role::Control => {
                     Err(Error::Said("the sender may not request a key change".into()))
                 }

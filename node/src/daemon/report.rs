@@ -1,4 +1,4 @@
-//! What a daemon tells operators, in the words of the admin protocol: the fabric's snapshot, what finished commands have used.
+//! Converts the fabric's status and the accounting records to admin protocol messages.
 
 use admin::wire::{Answer, Fabric, FabricChannel, FabricPeer, FabricRail, FinishedCommand, Rdma, Refused};
 use fabric::session::Lane;
@@ -6,7 +6,7 @@ use fabric::{ChannelStatus, Endpoint, LinkStatus, PeerStatus, Priority, RailStat
 use pm::wire::usage::Finished;
 use std::time::Instant;
 
-/// What finished commands have used.
+/// The reply with the resource usage of finished commands.
 pub fn usage(records: Vec<Finished>) -> Answer {
     let told = |record: Finished| FinishedCommand {
         ended_ms: record.ended_ms,
@@ -25,7 +25,7 @@ pub fn usage(records: Vec<Finished>) -> Answer {
     Answer { finished: records.into_iter().map(told).collect(), ..Answer::default() }
 }
 
-/// A snapshot of `endpoint`, whose daemon began at `began`.
+/// A snapshot of `endpoint`, whose daemon started at `started`.
 pub fn fabric(endpoint: &Endpoint, began: Instant) -> Fabric {
     let status = endpoint.status();
     let daemon = match status.local.role {
@@ -68,7 +68,7 @@ fn peer(peer: &PeerStatus) -> FabricPeer {
     }
 }
 
-/// The best that can be said of a peer's lanes.
+/// A peer's state: the best state among its links.
 fn state(peer: &PeerStatus) -> &'static str {
     let any = |states: &[RailState]| peer.links.iter().any(|link| states.contains(&link.state));
     if peer.down {

@@ -1,4 +1,4 @@
-//! The cluster table and its transitions in the words of the admin protocol.
+//! Converts the cluster table and its transitions to admin protocol messages.
 
 use admin::api::state_of;
 use admin::wire::{
@@ -9,7 +9,6 @@ use base::PidBlock;
 use membership::ChangeKind;
 use membership::ranges::{Grant, object_ids};
 
-/// A view as commands and programs are told it.
 pub fn view(view: &membership::View) -> View {
     let mut nodes: Vec<Node> = view.nodes.iter().map(node).collect();
     nodes.iter_mut().for_each(|node| node.voter = view.voters.contains(&node.id));
@@ -66,7 +65,7 @@ fn user_limit(view: &membership::View, uid: u32, processes: u32) -> UserLimit {
     UserLimit { uid, processes, shares: shares.collect() }
 }
 
-/// A row; whether it votes is not said in it.
+/// Converts a row. The caller sets `voter`.
 fn node(row: &membership::Node) -> Node {
     let property = |p: &membership::Property| Property { key: p.key.clone(), value: p.value.clone() };
     Node {
@@ -102,7 +101,6 @@ fn state(state: membership::NodeState) -> NodeState {
     }
 }
 
-/// A transition as commands and programs are told it.
 pub fn transition(step: &membership::Transition) -> Transition {
     let changes = step.changes.iter().map(|change| {
         let state =
@@ -119,7 +117,7 @@ pub fn transition(step: &membership::Transition) -> Transition {
     Transition { number: step.number, at_ms: step.at_ms, changes: changes.collect() }
 }
 
-/// The node's name when it happened.
+/// The node's name at the time of the change.
 fn name(change: &membership::Change) -> String {
     let row = change.before.as_ref().or(change.after.as_ref());
     row.map_or_else(String::new, |row| row.name.clone())
@@ -148,7 +146,7 @@ fn cause(kind: ChangeKind) -> Cause {
     }
 }
 
-/// What the cause alone does not say.
+/// Detail text that the cause alone does not give.
 fn text(step: &membership::Transition, change: &membership::Change) -> String {
     let said = |word: &str| match change.why.as_str() {
         "" => word.to_owned(),

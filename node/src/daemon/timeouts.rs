@@ -29,7 +29,7 @@ pub async fn serve(connection: Connection, membership: membership::Handle) -> io
     stream.write_all(&encode_frame(&reply)).await
 }
 
-/// Changes the settings through the daemon at `place`.
+/// The client side: changes the settings through the node's daemon.
 pub fn set(place: &Place, timeouts: Timeouts) -> Result<(), Error> {
     let request = async {
         let mut stream = super::connect_service(&place.admin_socket(), SERVICE).await?;

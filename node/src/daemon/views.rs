@@ -1,6 +1,6 @@
-//! The service `views` of the admin socket: the present view at once, then each newer one as soon as this node knows it.
+//! The `views` service of the admin socket: streams the current membership view, then each newer one.
 //!
-//! Invariant: epochs only grow on one connection; a client that reads slowly misses views, never the newest.
+//! Invariant: epochs only grow on one connection. A slow client may miss views, but never the newest.
 
 use super::table;
 use admin::wire::Answer;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 
-/// Tells the views to whoever is at the other end, until that goes or there are no more views. `local` is this node's number.
+/// Streams views until the client disconnects or membership ends. `local` is this node's number.
 pub async fn tell(mut stream: UnixStream, mut views: watch::Receiver<Arc<View>>, local: u32) {
     let mut nothing = [0];
     loop {
@@ -22,7 +22,7 @@ pub async fn tell(mut stream: UnixStream, mut views: watch::Receiver<Arc<View>>,
         }
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
-            // Nothing is ever sent this way: whatever arrives is the end.
+            // The client sends nothing, so any read result means that it is gone.
             _ = stream.read(&mut nothing) => return,
         }
     }

@@ -1,4 +1,4 @@
-//! What a node needs of its own machine.
+//! Checks of the local machine.
 
 use super::Finding;
 use crate::config::{NodeConfig, Security};
@@ -8,14 +8,14 @@ use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
 const KERNEL_MIN: (u32, u32) = (5, 19);
-/// What the receive pools of one RDMA port and the filesystem's default buffers can pin.
+/// The memory that the receive pools of one RDMA port and the filesystem's default buffers can pin.
 const MEMLOCK_MIN_BYTES: u64 = 1 << 30;
 
 fn read(path: impl AsRef<Path>) -> Option<String> {
     std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
 }
 
-/// Without these no node starts.
+/// The checks that must pass for a node to start.
 pub fn essentials() -> Vec<Finding> {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     vec![kernel(&release, &|path| read(path)), namespaces(), fuse()]
@@ -133,7 +133,7 @@ pub fn address(address: IpAddr) -> Finding {
     }
 }
 
-/// False for 0.0.0.0 and the like, on which a daemon can listen but nobody can call it.
+/// False for 0.0.0.0 and the like, on which a daemon can listen but to which no peer can connect.
 pub fn is_unicast(address: IpAddr) -> bool {
     !address.is_unspecified() && !address.is_multicast() && address != std::net::Ipv4Addr::BROADCAST
 }

@@ -20,7 +20,6 @@ const OFFSET_MAX_S: f64 = 1.0;
 /// A node to probe.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Its name.
     pub name: String,
     /// The TCP and UDP address of `ssid`.
     pub control: SocketAddr,
@@ -50,7 +49,7 @@ impl Peer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Port {
     Open,
-    /// The machine says that nothing listens there.
+    /// The connection was refused.
     Closed,
     Silent,
 }
@@ -73,7 +72,7 @@ struct Offset {
     error: f64,
 }
 
-/// What probing one node showed.
+/// The result of probing one node.
 #[derive(Clone, Debug)]
 pub struct Report {
     peer: Peer,

@@ -10,7 +10,7 @@ use std::path::Path;
 
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 
-/// The connection's file `abort`, which stays bound to it.
+/// The connection's open `abort` file, which keeps referring to this connection.
 pub(crate) struct Connection(OwnedFd);
 
 /// `MAJOR:MINOR` of the filesystem at `point`, as the process with this directory in procfs sees it.
@@ -21,8 +21,8 @@ pub(crate) fn device_at(process: &Path, point: &Path) -> Option<String> {
 }
 
 impl Connection {
-    /// That of the mount at `point` which `init` has, unless it has only inherited that from `parent`. An ordinary user needs
-    /// the machine's fusectl to be mounted.
+    /// The connection of the mount at `point` in `init`'s namespace, unless that mount is only inherited from `parent`. An
+    /// ordinary user needs the machine's fusectl to be mounted.
     pub(crate) fn of(init: &Path, parent: &Path, point: &Path) -> Option<Connection> {
         let device =
             device_at(init, point).filter(|device| Some(device) != device_at(parent, point).as_ref())?;
@@ -40,7 +40,7 @@ impl Connection {
             .map(Connection)
     }
 
-    /// Of the node with this state directory, whose supervisor's pids are those of `procfs`.
+    /// The connection of the node in `state`. `procfs` belongs to its supervisor's pid namespace.
     pub(crate) fn of_node(state: &crate::config::StateDir, procfs: &Path) -> Option<Connection> {
         let init = procfs.join(super::life::Life::load(state).first()?.to_string());
         let is_init =

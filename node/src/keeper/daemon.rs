@@ -1,4 +1,4 @@
-//! One of the two daemons: its process, and when there is to be another one.
+//! A supervised daemon: its process and its restart backoff.
 
 use crate::config::StateDir;
 use crate::error::Error;
@@ -11,16 +11,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Deaths within [`QUICK`] after which the next start waits.
+/// After more consecutive early exits than this, restarts are delayed.
 const QUICK_DEATHS_MAX: u32 = 5;
-/// A daemon that lived longer than this died of something new.
+/// An exit after a longer run is not an early exit, and resets the count.
 pub(super) const QUICK: Duration = Duration::from_secs(10);
-/// Deaths within [`QUICK`] of which the operator is told: fewer may be somebody who kills it.
+/// Consecutive early exits at which the operator is warned. Fewer may be deliberate kills.
 const DEATHS_TOLD: u32 = 3;
 /// The wait before starting a daemon that keeps dying.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// One of the two.
+/// `ssid` or `ssid --data`.
 pub(super) struct Daemon {
     pub role: &'static str,
     pub pid: Option<Pid>,
@@ -30,18 +30,18 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// It is to be started at once.
+    /// A daemon that is due to start at once.
     pub(super) fn new(role: &'static str) -> Daemon {
         let now = Instant::now();
         Daemon { role, pid: None, started: now, quick_deaths: 0, start_at: now }
     }
 
-    /// For how long there is nothing to be started; `None`: it runs.
+    /// Time until it is due to start; `None` if it is running.
     pub(super) fn rests(&self) -> Option<Duration> {
         self.pid.is_none().then(|| self.start_at.saturating_duration_since(Instant::now()))
     }
 
-    /// Starts it. `harmless`: how long after its lease the node is, with its watchdog device.
+    /// Starts the daemon. `harmless` is the longest time from lease expiry to the watchdog's reset.
     pub(super) fn start(&mut self, binary: &Path, state: &StateDir, harmless: Option<Duration>) {
         self.started = Instant::now();
         match start(binary, state, self.role, harmless) {
@@ -53,7 +53,7 @@ impl Daemon {
         }
     }
 
-    /// It has ended: when to start it again. Whoever dies again and again is told of.
+    /// Records an exit and schedules the restart. Warns about a crash loop.
     pub(super) fn died(&mut self, state: &StateDir) {
         self.pid = None;
         let quick = self.started.elapsed() < QUICK;
@@ -65,7 +65,7 @@ impl Daemon {
         }
     }
 
-    /// It hangs: another one is to take its place. One that somebody debugs may stand still for as long as he likes.
+    /// Kills a hung daemon so that it is restarted, unless a debugger is attached to it.
     pub(super) fn replace(&mut self) {
         let Some(pid) = self.pid.filter(|pid| !is_traced(*pid)) else { return };
         let _ = kill_process(pid, Signal::KILL);
@@ -79,7 +79,7 @@ pub(crate) fn is_traced(pid: Pid) -> bool {
     tracer.is_some_and(|tracer| tracer.trim() != "0")
 }
 
-/// Says on standard error that a daemon dies again and again, and what it said last.
+/// Reports a crash loop on standard error, with the last line of the daemon's log.
 fn tell_death(state: &StateDir, role: &str) {
     let path = state.log_file(role);
     let log = std::fs::read(&path).unwrap_or_default();
@@ -97,7 +97,7 @@ fn start(binary: &Path, state: &StateDir, role: &str, harmless: Option<Duration>
     let path = state.log_file(role);
     let opened = File::options().create(true).append(true).open(&path);
     if let (Ok(log), "ssid-data") = (&opened, role) {
-        // It names users' files.
+        // This log contains the names of users' files.
         let _ = log.set_permissions(Permissions::from_mode(0o600));
     }
     let log = match opened {

@@ -1,11 +1,11 @@
-//! How the keeper knows that `ssid` lives, and of the node's lease, for the watchdog device: `ssid` tells it, in datagrams.
+//! Datagrams from `ssid` to the supervisor. They serve as heartbeats, and carry the lease for the watchdog.
 //!
 //! ```text
 //!  0               8              16
-//!  | life          | held until   |    both u64, little-endian; the time is CLOCK_BOOTTIME, nanoseconds; 0: there is none
+//!  | incarnation   | held until   |    both u64, little-endian; the time is CLOCK_BOOTTIME, nanoseconds; 0: no lease
 //! ```
 //!
-//! Invariant: what a daemon of another life said counts for nothing. A datagram that is lost, or a daemon that is away, lengthens no lease.
+//! Invariant: messages of other incarnations are ignored. A lost datagram or a dead daemon never extends the lease.
 
 use crate::config::StateDir;
 use crate::error::Error;
@@ -16,14 +16,14 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
 
-/// How often it is told where there is a watchdog device: twice within the shortest time in which that must be fed.
+/// Send interval with a watchdog device: twice within the shortest keepalive interval.
 const TOLD_EVERY: Duration = Duration::from_millis(200);
-/// How often where there is none: as a sign of life.
+/// Send interval without a watchdog device, where the messages are only heartbeats.
 const SIGNS_EVERY: Duration = Duration::from_secs(1);
-/// A lease that goes on for longer, as that of a node which need ask nobody, is told only so far ahead: nodes may join meanwhile.
+/// A longer lease, such as a sole voter's, is sent only this far ahead, because nodes may join meanwhile.
 const TOLD_AHEAD_MAX: Duration = Duration::from_secs(1);
 
-/// The keeper's end.
+/// The supervisor's receiving socket.
 #[derive(Debug)]
 pub(super) struct Leases {
     socket: UnixDatagram,
@@ -36,7 +36,7 @@ impl Leases {
     /// The socket cannot be made.
     pub(super) fn listen(state: &StateDir) -> Result<Leases, Error> {
         let path = state.keeper_socket();
-        // One of a former keeper: the state directory is ours alone.
+        // Any existing socket is a dead supervisor's, since we hold the state directory's lock.
         let _ = std::fs::remove_file(&path);
         let old = umask(rustix::fs::Mode::from_raw_mode(0o177));
         let bound = UnixDatagram::bind(&path);
@@ -46,7 +46,7 @@ impl Leases {
         Ok(Leases { socket })
     }
 
-    /// Until when the node has its lease, as the daemon of `life` has said since this was asked last; the latest of all.
+    /// Drains the socket, and returns the latest lease expiry that this incarnation's daemon has sent since the last call.
     pub(super) fn told(&self, life: u64) -> Option<Time> {
         let mut message = [0; 17];
         let mut until = None;
@@ -77,7 +77,7 @@ fn encode(life: u64, until: Time) -> [u8; 16] {
     message
 }
 
-/// `ssid`'s end: tells the keeper of the lease, `guarded` if for a watchdog device.
+/// The sender in `ssid`. `guarded` is true if the node has a watchdog device.
 pub(crate) async fn tell(state: StateDir, life: u64, lease: membership::Lease, guarded: bool) {
     let path = state.keeper_socket();
     let Ok(socket) = UnixDatagram::unbound() else { return };
@@ -93,7 +93,7 @@ pub(crate) async fn tell(state: StateDir, life: u64, lease: membership::Lease, g
 }
 
 fn send(socket: &UnixDatagram, path: &Path, message: [u8; 16]) -> bool {
-    // A keeper that reads nothing must not hold up the daemon.
+    // Non-blocking, so that a supervisor that does not read cannot stall the daemon.
     socket.set_nonblocking(true).is_ok() && socket.send_to(&message, path).is_ok()
 }
 

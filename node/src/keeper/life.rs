@@ -1,6 +1,6 @@
-//! The processes of a node's present life, on file: so that the next keeper can end them if this one is killed.
+//! The pid file of the current incarnation, with which the next supervisor kills its processes if this one dies.
 //!
-//! Invariant: a process is named by its pid and its start time; one that has the pid by chance is left alone.
+//! Invariant: a process is identified by pid and start time, so a process that reuses a pid is left alone.
 
 use crate::config::StateDir;
 use crate::error::Error;
@@ -11,7 +11,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Seconds that a killed process may take to be gone.
+/// Seconds to wait for a killed process to exit.
 const GONE_WITHIN_S: i64 = 10;
 
 /// Processes, each with its start time.
@@ -31,7 +31,7 @@ impl Life {
         state.0.join("life")
     }
 
-    /// What is on file; nothing if there is no file, or none that can be read.
+    /// Reads the file; empty if it is missing or unreadable.
     pub(super) fn load(state: &StateDir) -> Life {
         let text = std::fs::read_to_string(Life::file(state)).unwrap_or_default();
         let Some(text) = text.strip_prefix(&boot()) else { return Life::default() };
@@ -42,7 +42,7 @@ impl Life {
         Life { processes: text.lines().filter_map(parse).collect() }
     }
 
-    /// Puts it on file.
+    /// Writes the file.
     pub(super) fn store(&self, state: &StateDir) -> Result<(), Error> {
         let path = Life::file(state);
         let text: String = self.processes.iter().map(|(pid, start)| format!("{pid} {start}\n")).collect();
@@ -61,21 +61,21 @@ impl Life {
         self
     }
 
-    /// Kills those that still run and waits until they are gone. How many there were.
+    /// Kills the processes that still run, waits for them to exit, and returns their number.
     pub(super) fn end(&self) -> usize {
         self.processes.iter().filter(|(pid, start)| end_process(*pid, *start)).count()
     }
 }
 
-/// The number of the node's next life: the time in milliseconds since 1970, and above that of the last one in this run of the keeper and of
-/// the last that the node's table knows. So a clock that was set back keeps nobody out.
+/// The next incarnation number: the time in milliseconds since 1970, but above both this supervisor's last one and the one in the
+/// saved cluster table. So a clock that was set back cannot lock the node out.
 pub(super) fn next(state: &StateDir, node: NodeId, last: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let known = membership::saved_view(&state.0).ok().and_then(|view| Some(view.node(node)?.incarnation));
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX).max(last + 1).max(known.unwrap_or(0) + 1)
 }
 
-/// This run of the machine: start times count from its boot.
+/// The boot id, needed because start times are relative to boot.
 fn boot() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
@@ -84,7 +84,7 @@ fn end_process(pid: i32, start: u64) -> bool {
     let Some(Ok(fd)) = Pid::from_raw(pid).map(|pid| pidfd_open(pid, PidfdFlags::empty())) else {
         return false;
     };
-    // Looked at after the descriptor was opened: from here on it is that process or none.
+    // Checked after opening the pidfd, which cannot come to refer to another process.
     if start_time(pid) != Some(start) || pidfd_send_signal(&fd, Signal::KILL).is_err() {
         return false;
     }

@@ -1,31 +1,31 @@
-//! Whether `ssid` hangs: it says a word every second, whatever it does, and one that says none for long is replaced.
+//! Detects a hung `ssid`. It sends a heartbeat every second, and is restarted after a long silence.
 //!
-//! Its locks and its part in the directory stand still with it, and so does whoever wants them, on all nodes.
+//! A hung `ssid` stalls its locks and its part of the directory, and with them their users on all nodes.
 //!
-//! Invariant: time in which the keeper itself did not look counts for little: a machine that was paused replaces nobody.
+//! Invariant: time during which the supervisor itself did not run hardly counts, so pausing the machine restarts no daemon.
 
 use base::Time;
 use std::time::Duration;
 
-/// Silent for so long it hangs.
+/// Silence after which `ssid` counts as hung.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
-/// The keeper looks at least so often while it waits for a word.
+/// The longest interval between checks.
 pub(super) const LOOK: Duration = Duration::from_secs(1);
 
-/// The silence of the present `ssid`.
+/// Measures how long the current `ssid` has been silent.
 #[derive(Debug, Default)]
 pub(super) struct Silence {
-    /// When it was looked at last, and for how long it had lasted; `None`: this `ssid` has not said its first word.
+    /// The time of the last check, and the silence so far; `None` before this `ssid`'s first heartbeat.
     so_far: Option<(Time, Duration)>,
 }
 
 impl Silence {
-    /// Another `ssid` begins.
+    /// Resets the detector for a new `ssid`.
     pub(super) fn begin(&mut self) {
         self.so_far = None;
     }
 
-    /// It has said something, or not. True if it hangs.
+    /// Records a check, with or without a heartbeat. True if `ssid` hangs.
     pub(super) fn note(&mut self, now: Time, has_spoken: bool) -> bool {
         if has_spoken {
             self.so_far = Some((now, Duration::ZERO));
@@ -36,7 +36,7 @@ impl Silence {
         *lasted >= HANGS_AFTER
     }
 
-    /// True while the next word is waited for.
+    /// True once the first heartbeat has arrived.
     pub(super) fn is_minded(&self) -> bool {
         self.so_far.is_some()
     }

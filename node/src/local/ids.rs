@@ -1,5 +1,5 @@
-//! The ids in the cluster of an ordinary user: he is root there, and where the machine gives him subordinate ids (subuid(5)) there are others beside
-//! him, for su(1), setuid programs and daemons that give up their rights.
+//! Id maps for an ordinary user's local cluster. The user becomes root; subordinate ids (subuid(5)), if any, supply further users
+//! for su(1), setuid programs and daemons that drop privileges.
 //!
 //! Only newuidmap(1) may write such a map, from outside the user namespace.
 
@@ -7,13 +7,13 @@ use crate::sys;
 use std::io::{self, Write};
 use std::process::{Child, Command, Stdio};
 
-/// What one map is made of.
+/// A uid map or gid map.
 struct Map {
-    /// The program that may write ranges into it.
+    /// The setuid helper that may write ranges into it.
     program: &'static str,
-    /// Who has which range.
+    /// The file that lists users' subordinate ranges.
     ranges: &'static str,
-    /// The kernel's file.
+    /// The map's file in /proc.
     file: &'static str,
     /// The caller's own id.
     own: u32,
@@ -22,7 +22,7 @@ struct Map {
 /// Makes the caller root of a new user namespace.
 ///
 /// # Errors
-/// This user may not.
+/// User namespaces are not permitted.
 pub(super) fn become_root() -> io::Result<()> {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let users = Map { program: "newuidmap", ranges: "/etc/subuid", file: "/proc/self/uid_map", own: uid };
@@ -41,7 +41,8 @@ pub(super) fn become_root() -> io::Result<()> {
 }
 
 impl Map {
-    /// A process that stays outside and writes the map when it is told to; `None` if this user has nobody but himself.
+    /// Spawns a helper that stays outside the namespace and writes the map on a signal from its stdin; `None` without subordinate
+    /// ids.
     fn writer(&self, uid: u32, name: Option<&str>) -> Option<Child> {
         let ranges = std::fs::read_to_string(self.ranges).ok()?;
         let (start, count) = range_of(&ranges, uid, name)?;

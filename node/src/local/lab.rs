@@ -1,4 +1,4 @@
-//! ssi-local: makes the namespaces of a local cluster, starts its nodes, and takes everything away at the end.
+//! ssi-local, the init process of a local cluster: creates the namespaces, starts the nodes, and cleans up at the end.
 
 use super::{
     LOG, Plan, Running, check_owner, claim, clear, is_kept, keep, network, node_name, permission, start_time,
@@ -22,27 +22,27 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long the nodes may take until all are UP, and so much more for each: they join one after the other.
+/// Timeout for all nodes to be UP, plus an allowance per node, since they join one after another.
 const UP_WITHIN: Duration = Duration::from_secs(30);
 const UP_WITHIN_EACH: Duration = Duration::from_secs(2);
-/// How long ssi-local may take to end everything when asked.
+/// Timeout for ssi-local to shut the cluster down.
 const DOWN_WITHIN: Duration = Duration::from_secs(20);
-/// What has not ended by then may be waiting for a mount.
+/// After this time the FUSE connections are aborted, since remaining processes may be blocked on a mount.
 const ABORT_AFTER: Duration = Duration::from_secs(3);
 
 const OWN_PROC: &str = "mount the cluster's own /proc (a container runtime that hides parts of /proc forbids it: start \
                         the container with --privileged, or with an unmasked /proc)";
 
-/// Holds a local cluster up: when the last copy of this goes, so does the cluster (unless it was detached).
+/// Keeps a foreground local cluster alive: the cluster ends when this pipe closes. Empty for a detached cluster.
 pub struct Lifeline {
     _pipe: Option<OwnedFd>,
 }
 
-/// Makes a local cluster and returns when all its nodes are UP. With `tied` it ends when the returned [`Lifeline`]
-/// is dropped, even by SIGKILL of this process; otherwise it stays until [`down`].
+/// Creates a local cluster and returns when all its nodes are UP. With `tied` it ends when the returned `ClusterGuard` is dropped
+/// or this process is killed; otherwise it runs until [`down`].
 ///
 /// # Errors
-/// What could not be made, with the end of the log of whatever failed.
+/// Start-up failed; the error includes the end of the relevant log.
 pub fn up(plan: &Plan, tied: bool) -> Result<Lifeline, Error> {
     plan.check()?;
     if Running::find(&plan.dir).is_some() {
@@ -96,7 +96,7 @@ pub fn stop(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// [`members`] reads the table file, which the daemon writes a moment after each change.
+/// Waits for the table file, which [`members`] reads and the daemon writes shortly after each change.
 fn await_saved_table(plan: &Plan) {
     let (state, limit) = (plan.state(1), Duration::from_secs(2));
     let reply = Client::connect(&state.admin_socket())
@@ -149,7 +149,7 @@ fn launch(plan: &Plan, tied: bool) -> Result<Lifeline, Error> {
             let outcome = wait_ready(plan, &mut ready, &mut running);
             let _ = waitpid(Pid::from_raw(pid), WaitOptions::empty());
             if outcome.is_err() {
-                // It ends by itself, or has; when we return, nothing is left.
+                // Make sure that nothing is left when we return.
                 let _ = running.map(|running| end(&running));
                 wait_closed(ready.get_ref());
                 if !is_kept(&plan.dir) {
@@ -161,9 +161,9 @@ fn launch(plan: &Plan, tied: bool) -> Result<Lifeline, Error> {
     }
 }
 
-/// Reads what ssi-local says: its pid, then `ready` or what went wrong.
+/// Reads ssi-local's status pipe: its pid, then `ready` or an error.
 fn wait_ready(plan: &Plan, ready: impl BufRead, running: &mut Option<Running>) -> Result<(), Error> {
-    // What ssi-local says matters more than that it cannot be noted: it may have ended and cleaned up already.
+    // Prefer ssi-local's error to a failure to write cluster.json: it may already have exited and removed the directory.
     let mut noted = Ok(());
     for line in ready.lines().map_while(Result::ok) {
         if let Some(pid) = line.strip_prefix("pid ").and_then(|pid| pid.parse().ok()) {
@@ -182,7 +182,7 @@ fn wait_ready(plan: &Plan, ready: impl BufRead, running: &mut Option<Running>) -
     )))
 }
 
-/// Waits until nobody holds the other end any more: ssi-local is gone.
+/// Waits for the pipe to close, which means that ssi-local has exited.
 fn wait_closed(ready: &File) {
     let limit = Timespec { tv_sec: DOWN_WITHIN.as_secs() as i64, tv_nsec: 0 };
     while poll(&mut [PollFd::new(ready, PollFlags::IN)], Some(&limit)).is_ok_and(|n| n > 0) {
@@ -192,10 +192,10 @@ fn wait_closed(ready: &File) {
     }
 }
 
-/// The process between: enters the namespaces, and forks the one that is pid 1 in them.
+/// The intermediate process: enters the namespaces, and forks their pid 1.
 fn child(plan: &Plan, mut told: File, lifeline: Option<OwnedFd>) -> i32 {
     sys::new_session();
-    // Now: asked from another mount namespace, the kernel tells a path that means nothing in a chroot.
+    // Resolve this first: from another mount namespace, the kernel returns a path that is meaningless in a chroot.
     let binary = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
     let outcome = permission::enter_namespaces().and_then(|()| sys::fork().map_err(Error::step("fork")));
     match outcome {
@@ -223,12 +223,12 @@ fn child(plan: &Plan, mut told: File, lifeline: Option<OwnedFd>) -> i32 {
 struct Lab {
     plan: Plan,
     binary: std::path::PathBuf,
-    /// To whom the start is reported, while it goes on.
+    /// The status pipe to the starting command, until start-up is complete.
     told: Option<File>,
     lifeline: Option<OwnedFd>,
-    /// Each node that was started, with its keeper's pid.
+    /// Each started node, with its supervisor's pid.
     keepers: Vec<(u32, u32)>,
-    /// A node whose keeper has ended.
+    /// A node whose supervisor has exited.
     lost: Option<u32>,
 }
 
@@ -237,7 +237,7 @@ impl Lab {
         sys::set_name(c"ssi-local");
         let code = match self.start() {
             Ok(signals) => {
-                // If nobody is told (^C), nobody would know of the cluster either: it ends.
+                // If the starting command is gone (^C), shut down rather than leave an unknown cluster running.
                 if self.say("ready") {
                     self.told = None;
                     self.hold(&signals);
@@ -253,7 +253,7 @@ impl Lab {
         code
     }
 
-    /// False if nobody listens.
+    /// Writes a line to the status pipe; false if the reader is gone.
     fn say(&mut self, line: &str) -> bool {
         self.told.as_mut().is_some_and(|told| writeln!(told, "{line}").is_ok())
     }
@@ -265,7 +265,7 @@ impl Lab {
         mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
             .map_err(Error::step("set mount propagation"))?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-        // What the machine hides from its users stays hidden.
+        // Keep the host's hidepid options.
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let options = std::ffi::CString::new(Hiding::at(&mounts, "/proc").options()).expect("no zero byte");
         mount("proc", "/proc", "proc", flags, options.as_c_str()).map_err(Error::step(OWN_PROC))?;
@@ -286,7 +286,7 @@ impl Lab {
         rustix::stdio::dup2_stderr(&log).map_err(Error::step("redirect stderr"))
     }
 
-    /// Starts the process that becomes node `k`'s keeper: in its own network namespace, it waits for its cable.
+    /// Spawns node `k`'s future supervisor in a new network namespace, where it waits for its veth interface.
     fn start_node(&mut self, k: u32) -> Result<(), Error> {
         let state = self.plan.state(k);
         std::fs::create_dir_all(&state.0).map_err(Error::step("make the node's directory"))?;
@@ -339,8 +339,8 @@ impl Lab {
         )))
     }
 
-    /// What the cluster lacks: every node must hold all to be UP, and so many must vote that it bears the loss of one. The first node that
-    /// does not see it so is answer enough: asking the others too, again and again, would slow down the start that is waited for.
+    /// Why the cluster is not ready, or `None`. Every node must see all nodes UP, and enough voters to survive the loss of one.
+    /// Returns at the first node that does not, because polling all of them would slow down the start.
     fn missing(&self) -> Result<Option<String>, Error> {
         let nodes = self.keepers.len() as u32;
         for &(k, _) in &self.keepers {
@@ -356,7 +356,7 @@ impl Lab {
             }
             let voters = view.nodes.iter().filter(|node| node.voter).count() as u32;
             let able = view.voters_wanted.min(nodes);
-            // An odd number of them votes.
+            // The number of voters is always odd.
             let wanted = able - u32::from(able > 0 && able.is_multiple_of(2));
             if voters < wanted {
                 return Ok(Some(format!("all nodes were UP, and {voters} of {wanted} voted")));
@@ -379,16 +379,16 @@ impl Lab {
         text
     }
 
-    /// Runs until somebody wants the cluster to end.
+    /// Runs until the cluster is to shut down.
     fn hold(&mut self, signals: &Signals) {
         while !self.wait(signals, None) {}
     }
 
-    /// Waits for events and reaps; true if the cluster shall end.
+    /// Waits for events and reaps children. True if the cluster must shut down.
     fn wait(&mut self, signals: &Signals, timeout: Option<Duration>) -> bool {
         let mut fds = vec![PollFd::new(signals, PollFlags::IN)];
         fds.extend(self.lifeline.as_ref().map(|pipe| PollFd::new(pipe, PollFlags::IN)));
-        // An error is reported unasked: whoever waits for the start is gone.
+        // poll(2) always reports POLLERR, which here means that the starting command is gone.
         fds.extend(self.told.as_ref().map(|told| PollFd::new(told, PollFlags::empty())));
         let timeout = timeout.map(|t| Timespec { tv_sec: 0, tv_nsec: t.subsec_nanos().into() });
         let _ = poll(&mut fds, timeout.as_ref());
@@ -427,7 +427,7 @@ impl Lab {
 pub fn down(dir: &Path) -> Result<(), Error> {
     match Running::find(dir) {
         Some(running) => end(&running)?,
-        // Whoever was to tidy up was killed: its processes are gone with it, its files and control groups are not.
+        // ssi-local was killed: its processes died with it, but its files and cgroups remain.
         None if Running::file(dir).exists() => {
             let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
             entries.for_each(|entry| pm::cgroup::sweep(&entry.path()));

@@ -1,4 +1,4 @@
-//! One node of a local cluster: from the process in its network namespace to a member's keeper.
+//! One node of a local cluster: configures its network, joins the cluster and becomes its supervisor.
 
 use super::{Plan, network, node_name};
 use crate::config::{NodeConfig, Provider, all_providers};
@@ -8,14 +8,14 @@ use rustix::event::{Timespec, poll};
 use std::io::Read;
 use std::time::{Duration, Instant};
 
-/// How long the nodes may take until all are members, and so much more for each before this one.
+/// Timeout for becoming a member, plus an allowance for each earlier node.
 const MEMBER_WITHIN: Duration = Duration::from_secs(30);
 const MEMBER_WITHIN_EACH: Duration = Duration::from_secs(2);
 
-/// What `ssi local-node` does: waits for the cable, becomes a member, becomes the keeper.
+/// Implements `ssi local-node`: waits for the network interface, joins, and runs the supervisor.
 ///
 /// # Errors
-/// What could not be done; ssi-local shows the log.
+/// A step failed; ssi-local shows the log.
 pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
     let mut go = [0; 2];
     std::io::stdin().read_exact(&mut go).map_err(Error::step("wait for the network"))?;
@@ -63,7 +63,7 @@ pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
     Keeper::new(state)?.run()
 }
 
-/// The cluster's key, once the node before `k` is a member: so numbers follow names.
+/// Waits until node `k - 1` is a member, so that node numbers match names. Returns the cluster key.
 fn wait_for_turn(plan: &Plan, k: u32) -> Result<fabric::ClusterKey, Error> {
     let until = Instant::now() + MEMBER_WITHIN + MEMBER_WITHIN_EACH * k;
     loop {

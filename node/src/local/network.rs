@@ -10,36 +10,36 @@ pub fn address(k: u32) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 77, 0, k as u8))
 }
 
-/// The bridge, in the current namespace.
+/// Creates the bridge in the current namespace.
 ///
 /// # Errors
-/// ip(8) is missing or refuses.
+/// ip(8) is missing or fails.
 pub fn make_bridge() -> Result<(), Error> {
     ip("link set lo up\nlink add br0 type bridge\nlink set br0 up\n")
 }
 
-/// A cable from the bridge to the network namespace of process `pid`, where it ends as `eth0`.
+/// Adds a veth pair from the bridge to the network namespace of process `pid`, where it appears as `eth0`.
 ///
 /// # Errors
-/// ip(8) refuses.
+/// ip(8) fails.
 pub fn plug_in(k: u32, pid: u32) -> Result<(), Error> {
     ip(&format!(
         "link add v{k} type veth peer name eth0 netns {pid}\nlink set v{k} master br0\nlink set v{k} up\n"
     ))
 }
 
-/// The node's end of the cable, in the node's namespace.
+/// Configures `eth0`, in the node's namespace.
 ///
 /// # Errors
-/// ip(8) refuses.
+/// ip(8) fails.
 pub fn set_address(k: u32) -> Result<(), Error> {
     ip(&format!("link set lo up\naddr add {}/24 dev eth0\nlink set eth0 up\n", address(k)))
 }
 
-/// Cuts (`up` false) or mends the cable of node `k`; in ssi-local's namespace.
+/// Takes node `k`'s link up or down, in ssi-local's namespace.
 ///
 /// # Errors
-/// ip(8) refuses.
+/// ip(8) fails.
 pub fn set_link(k: u32, up: bool) -> Result<(), Error> {
     ip(&format!("link set v{k} {}\n", if up { "up" } else { "down" }))
 }

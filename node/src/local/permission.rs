@@ -1,4 +1,4 @@
-//! Whether this machine lets this user make a local cluster; where not, the error says what to enable.
+//! Checks that this user may create a local cluster. Errors name the setting to enable.
 
 use super::ids::become_root;
 use crate::error::Error;
@@ -7,17 +7,17 @@ use std::io;
 
 const FUSE: &str = "/dev/fuse";
 
-/// Switches of the kernel that forbid namespaces: (file below /proc/sys, the value that forbids, the cure).
+/// Sysctls that forbid namespaces: (file below /proc/sys, the value that forbids, the remedy).
 const SWITCHES: [(&str, &str, &str); 3] = [
     ("kernel/unprivileged_userns_clone", "0", "kernel.unprivileged_userns_clone=1"),
     ("user/max_user_namespaces", "0", "user.max_user_namespaces=15000"),
     ("kernel/apparmor_restrict_unprivileged_userns", "1", "kernel.apparmor_restrict_unprivileged_userns=0"),
 ];
 
-/// The kernel's FUSE device must be open to us: every view needs it.
+/// Checks that the FUSE device can be opened, since every node view needs it.
 ///
 /// # Errors
-/// It is missing or closed to this user; and what to do about it.
+/// It is missing or not accessible; the error includes the remedy.
 pub fn check_fuse() -> Result<(), Error> {
     try_fuse().map_err(|(error, cure)| Error::Said(format!("{FUSE} cannot be opened: {error}; {cure}")))
 }
@@ -47,11 +47,11 @@ fn read(path: &str) -> Option<String> {
     std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
 }
 
-/// Leaves the caller's mount, network, pid and IPC namespace (the pid namespace is the next child's). An ordinary user
-/// becomes root of a user namespace of its own first.
+/// Unshares the mount, network, pid and IPC namespaces (the pid namespace applies to the next child). An ordinary user first
+/// becomes root of a new user namespace.
 ///
 /// # Errors
-/// This user may not; and what to enable.
+/// Not permitted; the error names the setting to enable.
 pub fn enter_namespaces() -> Result<(), Error> {
     let root = rustix::process::geteuid().is_root();
     let outcome = if root { leave_namespaces() } else { become_root().and_then(|()| leave_namespaces()) };
@@ -62,7 +62,7 @@ fn leave_namespaces() -> io::Result<()> {
     sys::unshare(libc::CLONE_NEWNS | libc::CLONE_NEWNET | libc::CLONE_NEWPID | libc::CLONE_NEWIPC)
 }
 
-/// What to enable, from what the kernel's switches say.
+/// The remedy, judging by the sysctls.
 fn advice(root: bool, error: &io::Error, read: &dyn Fn(&str) -> Option<String>) -> String {
     let off =
         SWITCHES.iter().filter(|(path, bad, _)| read(&format!("/proc/sys/{path}")).as_deref() == Some(*bad));

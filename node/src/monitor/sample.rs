@@ -23,9 +23,9 @@ pub struct Sample {
     pub jobs: Vec<Row>,
     pub space: Vec<Space>,
     pub health: Option<Health>,
-    /// Of this node's object server.
+    /// Counters of this node's object server.
     pub stats: Option<Stats>,
-    /// Of this node's daemons.
+    /// Fabric status of this node's two daemons.
     pub fabrics: Vec<Fabric>,
     /// Each source, and why it could not be read.
     pub sources: Vec<(&'static str, Option<String>)>,
@@ -75,7 +75,7 @@ impl Sample {
         }
     }
 
-    /// As `ssi nodes` prints it.
+    /// The node's state as `ssi nodes` prints it.
     pub fn state(&self, node: &admin::wire::Node) -> &'static str {
         if self.view.unconfirmed.contains(&node.id) { "UNKNOWN" } else { node.state_name() }
     }
