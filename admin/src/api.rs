@@ -1,7 +1,7 @@
-//! The cluster API, as OpenSSI's libcluster had it: who is in the cluster, and what changed. libssi and the shell commands are thin
-//! shells over this.
+//! The cluster API of OpenSSI's libcluster: membership and its changes. libssi and the shell commands are thin wrappers around
+//! it.
 //!
-//! Every call makes a connection of its own and keeps nothing: it may be used by any thread, and after fork(2).
+//! Every call opens its own connection and keeps no state, so it is safe from any thread and after fork(2).
 
 mod change;
 mod following;
@@ -21,7 +21,7 @@ pub struct Cluster {
     place: Place,
 }
 
-/// Which transition is meant, in relation to a given one.
+/// Selects a transition relative to a given one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Which {
     /// The given one itself.
@@ -30,38 +30,38 @@ pub enum Which {
     Next,
     /// The one before it.
     Previous,
-    /// The oldest that is kept.
+    /// The oldest retained one.
     First,
     /// The newest.
     Last,
 }
 
-/// Who is UP.
+/// The set of nodes that are UP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// The transition that made it so.
+    /// The transition that produced this set.
     pub transition: TransId,
     /// The nodes that are UP, by number.
     pub up: Vec<u32>,
 }
 
-/// A node.
+/// Information about one node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeInfo {
     /// Its row in the table.
     pub row: Node,
     /// Its state.
     pub state: State,
-    /// The transition of the table that says so.
+    /// The transition at which this information was read.
     pub transition: TransId,
     /// It is the CLMS master.
     pub master: bool,
-    /// It is the node that was asked.
+    /// It is the node that served the request.
     pub local: bool,
 }
 
 impl Cluster {
-    /// The cluster of the view that we are in, of the directory that `SSI_DIR` names, or of this machine.
+    /// The cluster of the current node view, of the directory that `SSI_DIR` names, or of this machine.
     ///
     /// # Errors
     /// [`Error::NoNode`].
@@ -88,10 +88,10 @@ impl Cluster {
         Ok(self.table()?.0.cluster)
     }
 
-    /// The number of the node that we ask.
+    /// The number of the local node.
     ///
     /// # Errors
-    /// No daemon answers.
+    /// No daemon responds.
     pub fn number(&self) -> Result<u32, Error> {
         Ok(self.table()?.1.local)
     }
@@ -105,20 +105,20 @@ impl Cluster {
         Ok(self.table()?.0.regions().node_max().0.min(most))
     }
 
-    /// Who is UP, and which transition made it so.
+    /// The nodes that are UP, and the transition that produced this set.
     ///
     /// # Errors
-    /// No daemon answers.
+    /// No daemon responds.
     pub fn membership(&self) -> Result<Membership, Error> {
         let (view, _) = self.table()?;
         let up = view.nodes.iter().filter(|row| is_available(state_of(row))).map(|row| row.id);
         Ok(Membership { transition: TransId::whole(view.epoch), up: up.collect() })
     }
 
-    /// What there is to know of a node.
+    /// Information about node `id`.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there is no such node; no daemon answers.
+    /// [`Error::Invalid`] if there is no such node; no daemon responds.
     pub fn node(&self, id: u32) -> Result<NodeInfo, Error> {
         let (view, answer) = self.table()?;
         let row = view.node(NodeId(id)).ok_or_else(|| no_node(id))?.clone();
@@ -157,16 +157,16 @@ impl Cluster {
         Ok(self.place.ask(Ask::WherePid(pid))?.nodes.first().copied())
     }
 
-    /// True if the calling process is one of the cluster: in a view.
+    /// True if the calling process runs in a node view.
     pub fn is_inside(&self) -> bool {
         self.place.in_view
     }
 
-    /// Asks for another state of a node: SHUTDOWN (no new work) from UP, UP from SHUTDOWN, GOINGDOWN (stop it) from either.
+    /// Requests a state change: UP to SHUTDOWN (drain), SHUTDOWN to UP, or either to GOINGDOWN (stop).
     ///
     /// # Errors
-    /// [`Error::Invalid`] if that change does not exist, [`Error::Unsupported`] for those that the system makes by itself, or what the daemon
-    /// says.
+    /// [`Error::Invalid`] for an impossible change, [`Error::Unsupported`] for one that only the system makes, or the daemon's
+    /// error.
     pub fn set_state(&self, id: u32, wanted: State) -> Result<(), Error> {
         let node = self.node(id)?;
         let wish = match (node.state, wanted) {
@@ -190,7 +190,7 @@ impl Cluster {
     }
 }
 
-/// True in the states in which a node works: a drained one does, and it is no longer UP.
+/// Only UP counts as available. A drained node still works, but its state is SHUTDOWN.
 fn is_available(state: State) -> bool {
     state == State::Up
 }

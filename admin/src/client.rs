@@ -1,6 +1,6 @@
-//! The asking end of the service `admin`: blocking, one question at a time, without a runtime.
+//! The client of the `admin` service: blocking, one request at a time, with no async runtime.
 //!
-//! Invariant: after an error the connection is not used again; nothing here raises SIGPIPE in the program.
+//! Invariant: a connection is not reused after an error, and nothing here raises SIGPIPE.
 
 use crate::error::Error;
 use crate::wire::{Answer, Ask, Request, SERVICE, VERSION, Why};
@@ -13,13 +13,13 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a daemon may take for an answer.
+/// The default timeout for a reply.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// How long nobody may listen on a socket that is there: its daemon was killed, and its keeper starts the next one.
+/// How long to retry a socket that refuses connections: its daemon was killed, and the supervisor is starting another.
 const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
 
-/// A connection for questions.
+/// A connection to a daemon's `admin` service.
 pub struct Client {
     socket: PathBuf,
     stream: UnixStream,
@@ -27,10 +27,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects and says which service is wanted. A daemon that is being started again is waited for.
+    /// Connects and sends the hello. Waits for a daemon that is restarting.
     ///
     /// # Errors
-    /// [`Error::NoDaemon`]; [`Error::Interrupted`]: a signal came while we waited for one.
+    /// [`Error::NoDaemon`]; [`Error::Interrupted`] if a signal arrives during the wait.
     pub fn connect(socket: &Path) -> Result<Client, Error> {
         let no_daemon = |source| Error::NoDaemon { path: socket.into(), source };
         let stream = dial(socket)?;
@@ -39,18 +39,18 @@ impl Client {
         Ok(Client { socket: socket.into(), stream, reader: FrameReader::default() })
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a request and waits for the reply.
     ///
     /// # Errors
-    /// The connection broke, the answer took too long, or the daemon says that it failed.
+    /// The connection broke, the reply timed out, or the daemon returned an error.
     pub fn ask(&mut self, ask: Ask) -> Result<Answer, Error> {
         self.ask_within(ask, ANSWER_WITHIN)
     }
 
-    /// As [`Client::ask`], with another patience.
+    /// As [`Client::ask`], with the timeout `limit`.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Client::ask`].
     pub fn ask_within(&mut self, ask: Ask, limit: Duration) -> Result<Answer, Error> {
         self.send(ask)?;
         let until = Instant::now() + limit;
@@ -62,7 +62,7 @@ impl Client {
         }
     }
 
-    /// Sends a question, to be answered by [`Client::receive`].
+    /// Sends a request; [`Client::receive`] reads the reply.
     ///
     /// # Errors
     /// The connection broke.
@@ -70,12 +70,12 @@ impl Client {
         send(&self.stream, &encode_frame(&Request { ask: Some(ask) })).map_err(Error::Broken)
     }
 
-    /// Waits for the answer to the question that was sent.
+    /// Waits for the reply to the request that was sent.
     ///
     /// # Errors
-    /// [`Error::Interrupted`] if a signal came first: the answer can still be waited for. Otherwise as [`Client::ask`].
+    /// [`Error::Interrupted`] if a signal came first, after which the call can be repeated. Otherwise as [`Client::ask`].
     pub fn receive(&mut self, limit: Duration) -> Result<Answer, Error> {
-        // A timeout of zero would be none.
+        // A zero timeout would mean no timeout.
         let limit = limit.max(Duration::from_millis(1));
         self.stream.set_read_timeout(Some(limit)).map_err(Error::Broken)?;
         let mut buffer = [0; 16 << 10];
@@ -100,7 +100,7 @@ fn dial(socket: &Path) -> Result<UnixStream, Error> {
     let until = Instant::now() + RESTARTS_WITHIN;
     loop {
         match UnixStream::connect(socket) {
-            // Of a node that was stopped there is no socket.
+            // Retry only a refused connection: a stopped node leaves no socket.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && Instant::now() < until => {
                 pause()?;
             }

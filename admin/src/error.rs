@@ -1,25 +1,25 @@
-//! What asking can fail with.
+//! Errors of admin requests.
 
 use crate::wire::Why;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Why there is no answer, or not the one that was wanted.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no node here.
     #[error("no cluster in {}: start one with `ssi cluster up`, or name it with --dir or SSI_DIR", .0.display())]
     NoNode(PathBuf),
-    /// The daemon does not answer.
+    /// Cannot connect to the daemon.
     #[error("no ssid answers at {}: {source} (is the node started? `ssi node start`, `ssi cluster up`)", path.display())]
     NoDaemon {
         /// The admin socket.
         path: PathBuf,
-        /// Why.
+        /// The connection error.
         source: io::Error,
     },
-    /// The daemon takes too long.
+    /// The reply timed out.
     #[error(
         "ssid at {} has not answered for {} s: it is hung or stopped, and its node is STALLED; try another node (--dir)",
         path.display(), waited.as_secs()
@@ -30,36 +30,36 @@ pub enum Error {
         /// How long we waited.
         waited: Duration,
     },
-    /// The conversation broke.
+    /// An I/O error on the connection.
     #[error("ask ssid: {0}")]
     Broken(#[source] io::Error),
-    /// The daemon ended before it answered.
+    /// The daemon closed the connection before replying.
     #[error("ssid closed the connection before replying; try again")]
     Closed,
-    /// The other end speaks something else.
+    /// The daemon sent a malformed frame.
     #[error("protocol error on the admin socket: {0}")]
     Frame(#[from] base::FrameError),
-    /// The daemon says no.
+    /// The daemon refused the request.
     #[error("{text}")]
     Refused {
-        /// Which kind of no.
+        /// The kind of refusal.
         why: Why,
-        /// For people.
+        /// The message for the user.
         text: String,
     },
     /// A signal came while we waited.
     #[error("interrupted by a signal")]
     Interrupted,
-    /// An argument that makes no sense, whatever the cluster is like.
+    /// An invalid argument.
     #[error("{0}")]
     Invalid(String),
-    /// This system does not do that.
+    /// The operation is not supported.
     #[error("{0}")]
     Unsupported(&'static str),
     /// There is no such transition (yet).
     #[error("there is no such transition")]
     NoTransition,
-    /// What followed this transition is no longer kept: look at the membership anew.
+    /// The transitions after this one were discarded; query the membership again.
     #[error("the transitions after {0} are no longer kept; query the current membership again")]
     TooOld(u64),
 }

@@ -11,8 +11,8 @@
 //! # Ok::<(), admin::Error>(())
 //! ```
 //!
-//! [`Place`] finds the node's Unix sockets, and [`Client`] exchanges the messages of [`wire`] over them, blocking and without
-//! a runtime. The daemon checks permissions by the socket's peer credentials.
+//! `SocketPaths` locates the node's Unix sockets, and [`Client`] exchanges the messages of [`wire`] over them, blocking and
+//! without a runtime. The daemon checks permissions by the socket's peer credentials.
 //!
 //! [`Cluster::wait`] returns every transition once and in order, also across daemon restarts, or fails with [`Error::TooOld`].
 

@@ -1,4 +1,4 @@
-//! Where the sockets of "this node" are: in a view, or on the host beside a local cluster or a node.
+//! Locates the local node's sockets, from inside a node view or from the host.
 
 use crate::client::{ANSWER_WITHIN, Client};
 use crate::error::Error;
@@ -6,9 +6,9 @@ use crate::wire::{Answer, Ask};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where a view has what is ours.
+/// SSI's runtime directory inside a node view.
 const VIEW_DIR: &str = "/run/ssi";
-/// Names a cluster or a node's state directory, in a command's or program's environment.
+/// The environment variable that names a local cluster or a node's state directory.
 const DIR_VARIABLE: &str = "SSI_DIR";
 /// The lock manager's socket in the run directory, which programs in the view look for.
 pub const LOCK_SOCKET: &str = "dlm.sock";
@@ -18,22 +18,23 @@ pub fn default_state_dir() -> PathBuf {
     PathBuf::from("/var/lib/ssi")
 }
 
-/// Where a local cluster keeps its state unless told: one for each user.
+/// The default state directory of a local cluster; one for each user.
 pub fn default_local_dir() -> PathBuf {
     PathBuf::from(format!("/tmp/ssi-{}", rustix::process::geteuid().as_raw()))
 }
 
-/// Where the sockets of "this node" are.
+/// The location of a node's sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The run directory of the node.
     pub run_dir: PathBuf,
-    /// True inside a view.
+    /// True inside a node view.
     pub in_view: bool,
 }
 
 impl Place {
-    /// `dir` names a local cluster or a node's state directory; without it, the view we are in, or the machine's node.
+    /// Finds the node in `dir`, a local cluster or a state directory. Without `dir`: the current node view, the user's local
+    /// cluster, or the machine's node.
     ///
     /// # Errors
     /// [`Error::NoNode`].
@@ -44,7 +45,7 @@ impl Place {
             return Ok(Place { run_dir: view.join("admin"), in_view });
         }
         let named = dir.map_or_else(default_local_dir, Path::to_path_buf);
-        // A directory that the user names is the one that is meant, or none.
+        // An explicit directory gets no fallback.
         let machine = dir.is_none().then(default_state_dir);
         for state in [named.clone(), named.join("node1")].into_iter().chain(machine) {
             if state.join("node.toml").exists() {
@@ -54,14 +55,14 @@ impl Place {
         Err(Error::NoNode(named))
     }
 
-    /// Node `number` of the local cluster that [`Place::find`] would find with `dir`, if it is one of those: so it can be asked itself.
+    /// The sockets of node `number`, if `find(dir)` finds a local cluster that has such a node.
     pub fn of_node(dir: Option<&Path>, number: u32) -> Option<Place> {
         let found = Place::find(dir).ok().filter(|place| !place.in_view)?;
         let state = found.run_dir.parent()?.with_file_name(format!("node{number}"));
         state.join("node.toml").exists().then(|| Place { run_dir: state.join("run"), in_view: false })
     }
 
-    /// As [`Place::find`], with what `SSI_DIR` says; an empty one says nothing.
+    /// As `find`, with the directory from `SSI_DIR`. An empty value counts as unset.
     ///
     /// # Errors
     /// [`Error::NoNode`].
@@ -70,7 +71,7 @@ impl Place {
         Place::find(named.as_deref().map(Path::new))
     }
 
-    /// The number of the node whose view we are in, without asking anybody.
+    /// The number of the node whose node view we are in, read without contacting a daemon.
     pub fn node(&self) -> Option<u32> {
         let written = self.in_view.then(|| std::fs::read_link(Path::new(VIEW_DIR).join("node")).ok())??;
         written.to_str()?.parse().ok()
@@ -91,26 +92,26 @@ impl Place {
         self.run_dir.join(LOCK_SOCKET)
     }
 
-    /// Asks `ssid`.
+    /// Sends a request to `ssid`.
     ///
     /// # Errors
-    /// No daemon, or what the daemon says.
+    /// No daemon responds, or it returns an error.
     pub fn ask(&self, ask: Ask) -> Result<Answer, Error> {
         self.ask_within(ask, ANSWER_WITHIN)
     }
 
-    /// Asks `ssid` what may take longer than most.
+    /// Sends a request to `ssid`, with the timeout `limit`.
     ///
     /// # Errors
-    /// No daemon, or what the daemon says.
+    /// No daemon responds, or it returns an error.
     pub fn ask_within(&self, ask: Ask, limit: Duration) -> Result<Answer, Error> {
         ask_at(&self.admin_socket(), ask, limit)
     }
 
-    /// Asks `ssid --data`.
+    /// Sends a request to `ssid --data`.
     ///
     /// # Errors
-    /// No daemon, or what the daemon says.
+    /// No daemon responds, or it returns an error.
     pub fn ask_data(&self, ask: Ask) -> Result<Answer, Error> {
         ask_at(&self.data_socket(), ask, ANSWER_WITHIN)
     }
@@ -119,13 +120,13 @@ impl Place {
 fn ask_at(socket: &Path, ask: Ask, limit: Duration) -> Result<Answer, Error> {
     let again = (!ask.changes()).then(|| ask.clone());
     match (connect(socket)?.ask_within(ask, limit), again) {
-        // It ended before it answered: the next one does.
+        // The daemon exited before replying: repeat the read-only request with its successor.
         (Err(Error::Closed | Error::Broken(_)), Some(ask)) => connect(socket)?.ask_within(ask, limit),
         (answered, _) => answered,
     }
 }
 
-/// Signals do not matter.
+/// Connects, retrying when a signal interrupts.
 fn connect(socket: &Path) -> Result<Client, Error> {
     loop {
         match Client::connect(socket) {

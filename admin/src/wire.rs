@@ -1,7 +1,7 @@
-//! Requests and answers of the service `admin`.
+//! Requests and replies of the `admin` service.
 //!
-//! Tagged messages: a field that one end does not know is skipped, a question that the daemon does not know is refused
-//! with [`Why::Unknown`]. So both ends can be of different versions, as they are while a cluster is upgraded.
+//! They are protobuf messages: unknown fields are skipped, and an unknown operation is refused with `ErrorKind::Unknown`. So the
+//! two ends may be of different versions, as during an upgrade.
 
 mod cluster;
 mod fabric;
@@ -22,38 +22,38 @@ pub use tokens::{JoinToken, TokenWanted};
 pub use usage::{FinishedCommand, UsageWanted};
 pub use why::Why;
 
-/// What a client asks for in its hello.
+/// The service name in a client's hello.
 pub const SERVICE: &str = "admin";
-/// The version that both ends say in their hello. 2 has transitions, and tells which kind of refusal an error is.
+/// The protocol version in the hello. Version 2 added transitions and error kinds.
 pub const VERSION: u32 = 2;
-/// The oldest version that a daemon still answers.
+/// The oldest version that a daemon still accepts.
 pub const VERSION_OLDEST: u32 = 1;
-/// Transitions in one answer.
+/// Maximum number of transitions in one reply.
 pub const TRANSITIONS_MAX: u32 = 256;
-/// Milliseconds that a daemon lets a question for transitions wait.
+/// The longest long poll for transitions, milliseconds.
 pub const WAIT_MS_MAX: u32 = 30_000;
 
-/// What can be asked.
+/// A request to a daemon.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    /// The question.
+    /// The operation; `None` if this version does not know it.
     #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 30, 40")]
     pub ask: Option<Ask>,
 }
 
-/// The questions.
+/// The operations of the `admin` service.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Ask {
-    /// The cluster table and what this node believes of it.
+    /// The cluster table, and this node's quorum and lease.
     #[prost(message, tag = "1")]
     Nodes(()),
     /// The load of every node.
     #[prost(message, tag = "2")]
     Loads(()),
-    /// On which node does this process run?
+    /// The node on which a process runs.
     #[prost(uint32, tag = "3")]
     WherePid(u32),
-    /// Where would a job go?
+    /// Chooses the nodes for a job's ranks.
     #[prost(message, tag = "4")]
     Placement(PlacementRequest),
     /// End this node: its view, then its daemons. For the owner of the daemon only.
@@ -95,33 +95,33 @@ pub enum Ask {
 }
 
 impl Ask {
-    /// True if it makes a difference whether this is asked once or twice.
+    /// True if the operation changes state, and so must not be retried automatically.
     pub fn changes(&self) -> bool {
         matches!(self, Ask::Stop(()) | Ask::SetStripe(_) | Ask::Rekey(_) | Ask::ReadKeys(()) | Ask::Change(_))
     }
 }
 
-/// Which transitions.
+/// Selects a range of transitions.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct TransitionsWanted {
-    /// Those after this one; 0: from the oldest that is kept.
+    /// Start after this transition; 0: at the oldest retained one.
     #[prost(uint64, tag = "1")]
     pub after: u64,
-    /// At most so many; 0 or more than [`TRANSITIONS_MAX`]: as many as that.
+    /// The most to return. 0, or a larger value, means [`TRANSITIONS_MAX`].
     #[prost(uint32, tag = "2")]
     pub max: u32,
-    /// If there is none, wait for one for so long, milliseconds; at most [`WAIT_MS_MAX`].
+    /// If there is none yet, wait this many milliseconds; at most [`WAIT_MS_MAX`].
     #[prost(uint32, tag = "3")]
     pub wait_ms: u32,
-    /// Not 0: the last ones with smaller numbers than this, instead.
+    /// If nonzero, return the latest transitions below this number instead.
     #[prost(uint64, tag = "4")]
     pub before: u64,
 }
 
-/// A change of the cluster table.
+/// A request to change the cluster table.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ChangeWanted {
-    /// Which.
+    /// The change; `None` if this version does not know it.
     #[prost(oneof = "Wish", tags = "1, 2, 3, 4, 5, 7, 8, 12, 25, 30")]
     pub wish: Option<Wish>,
 }
@@ -129,45 +129,45 @@ pub struct ChangeWanted {
 /// The changes of the cluster table.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Wish {
-    /// Take a node that is DOWN out of the table.
+    /// Remove a node that is DOWN.
     #[prost(uint32, tag = "1")]
     Remove(u32),
-    /// Give a node another name.
+    /// Rename a node.
     #[prost(message, tag = "2")]
     Rename(RenameWanted),
-    /// Give a node no new work, or work again.
+    /// Drain or undrain a node.
     #[prost(message, tag = "3")]
     Drain(DrainWanted),
-    /// Have so many nodes vote.
+    /// Set the number of voters.
     #[prost(uint32, tag = "4")]
     Voters(u32),
-    /// Have one node vote in place of another.
+    /// Replace one voter with another node.
     #[prost(message, tag = "5")]
     ReplaceVoter(ReplaceWanted),
-    /// Write something down about a node.
+    /// Set a property of a node.
     #[prost(message, tag = "7")]
     Describe(DescribeWanted),
-    /// Make a token with which machines can join. (6 was one that no ssid ever made.)
+    /// Create a join token. (Tag 6 is retired; no ssid ever implemented it.)
     #[prost(message, tag = "8")]
     Token(TokenWanted),
-    /// Take the token of this name back.
+    /// Revoke the token with this id.
     #[prost(string, tag = "12")]
     Revoke(String),
-    /// Have the master hear and reach every node itself in a cluster of up to so many nodes.
+    /// Set the largest cluster size at which the master exchanges heartbeats with every node directly.
     #[prost(uint32, tag = "25")]
     DirectMax(u32),
-    /// Let a user have so many processes in the whole cluster.
+    /// Set a user's cluster-wide process limit.
     #[prost(message, tag = "30")]
     LimitUser(LimitWanted),
 }
 
-/// A limit of a user.
+/// A request to set a user's process limit.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct LimitWanted {
     /// The user.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
-    /// Processes and threads; 0: as many as he likes.
+    /// Processes and threads; 0: unlimited.
     #[prost(uint32, tag = "2")]
     pub processes: u32,
 }
@@ -183,46 +183,46 @@ pub struct RenameWanted {
     pub name: String,
 }
 
-/// A node that shall get no new work, or work again.
+/// A request to drain or undrain a node.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct DrainWanted {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// No new work, or work again.
+    /// True to drain, false to undrain.
     #[prost(bool, tag = "2")]
     pub drain: bool,
 }
 
-/// Something to be written down about a node.
+/// A request to set a node's property.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DescribeWanted {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// What; an empty value takes the key away.
+    /// The property; an empty value deletes the key.
     #[prost(message, optional, tag = "2")]
     pub property: Option<Property>,
 }
 
-/// One voter in place of another.
+/// A request to replace a voter.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct ReplaceWanted {
-    /// Votes today.
+    /// The current voter.
     #[prost(uint32, tag = "1")]
     pub old: u32,
-    /// Votes then.
+    /// Its replacement.
     #[prost(uint32, tag = "2")]
     pub new: u32,
 }
 
-/// A job that wants nodes.
+/// A request to place a job's ranks.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PlacementRequest {
-    /// Ranks.
+    /// The number of ranks.
     #[prost(uint32, tag = "1")]
     pub ranks: u32,
-    /// Ranks a node at most; 0: as the load says.
+    /// The most ranks per node; 0: decided by load.
     #[prost(uint32, tag = "2")]
     pub per_node: u32,
     /// Only these nodes (names or numbers); empty: all.
@@ -230,55 +230,55 @@ pub struct PlacementRequest {
     pub hosts: Vec<String>,
 }
 
-/// An answer.
+/// A daemon's reply. Each field names the operations that set it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Answer {
-    /// Not empty: it failed, and this is why.
+    /// The error message; empty on success.
     #[prost(string, tag = "1")]
     pub error: String,
     /// `Nodes`: the table.
     #[prost(message, optional, tag = "2")]
     pub view: Option<View>,
-    /// `Nodes`: the node that answers.
+    /// `Nodes`: the replying node.
     #[prost(uint32, tag = "3")]
     pub local: u32,
     /// `Nodes`: false while no majority of voters can be reached.
     #[prost(bool, tag = "4")]
     pub quorum: bool,
-    /// `Loads`.
+    /// `Loads`: one entry per node.
     #[prost(message, repeated, tag = "5")]
     pub loads: Vec<Load>,
     /// `WherePid`, `Placement`: nodes. `Rekey`: the nodes that have the new key.
     #[prost(uint32, repeated, tag = "6")]
     pub nodes: Vec<u32>,
-    /// `Stripe`: one a file.
+    /// `Stripe`: the layout of the file or directory.
     #[prost(message, optional, tag = "8")]
     pub layout: Option<Layout>,
-    /// `Space`.
+    /// `Space`: one entry per object server.
     #[prost(message, repeated, tag = "9")]
     pub space: Vec<Space>,
     /// `Loads`: the least loaded node.
     #[prost(uint32, tag = "11")]
     pub fastest: u32,
-    /// `Fabric`. (7 and 10 were parts of it once.)
+    /// `Fabric`: the endpoint's status. Tags 7 and 10 are retired.
     #[prost(message, optional, tag = "12")]
     pub fabric: Option<Fabric>,
-    /// With an error: which kind it is.
+    /// The kind of error, if `error` is set.
     #[prost(enumeration = "Why", tag = "13")]
     pub why: i32,
-    /// `Transitions`.
+    /// `Transitions`: oldest first.
     #[prost(message, repeated, tag = "14")]
     pub transitions: Vec<Transition>,
     /// `Change`: the token.
     #[prost(string, tag = "15")]
     pub token: String,
-    /// `Nodes`: for how long this node may still serve without hearing of a majority, milliseconds; 0: it may not.
+    /// `Nodes`: milliseconds left of this node's lease, during which it may serve without contact with a majority; 0: no lease.
     #[prost(uint64, tag = "16")]
     pub lease_ms: u64,
-    /// `Tokens`.
+    /// `Tokens`: those that have not expired.
     #[prost(message, repeated, tag = "21")]
     pub tokens: Vec<JoinToken>,
-    /// `Processes`.
+    /// `Processes`: one page of the list.
     #[prost(message, optional, tag = "30")]
     pub processes: Option<Processes>,
     /// `Usage`: oldest first.
@@ -298,10 +298,10 @@ pub struct Load {
     /// Memory in use by the view's processes, bytes.
     #[prost(uint64, tag = "3")]
     pub memory_used: u64,
-    /// Memory the node gives, bytes.
+    /// Memory that the node offers, bytes.
     #[prost(uint64, tag = "4")]
     pub memory_total: u64,
-    /// Cores the node gives.
+    /// Cores that the node offers.
     #[prost(uint32, tag = "5")]
     pub cpus: u32,
     /// Relative speed.
@@ -313,7 +313,7 @@ pub struct Load {
     /// What one more process would cost there; the least is the fastest.
     #[prost(uint64, tag = "8")]
     pub cost: u64,
-    /// Processes of the view that want a core.
+    /// Runnable processes in the node view.
     #[prost(uint32, tag = "9")]
     pub runnable: u32,
 }

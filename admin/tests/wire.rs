@@ -1,4 +1,4 @@
-//! Whatever the bytes are, decoding them is an answer or an error.
+//! Decoding arbitrary bytes yields a message or an error, never a panic.
 
 use admin::wire::{Answer, Ask, ChangeWanted, Request, State, Transition, TransitionsWanted, Why, Wish};
 use proptest::prelude::*;
@@ -33,7 +33,7 @@ proptest! {
     }
 }
 
-/// What the API does with an answer that came.
+/// Uses a reply in every way that the API does.
 fn use_all(answer: &Answer) {
     for transition in &answer.transitions {
         for change in admin::api::changes(transition) {

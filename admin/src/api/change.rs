@@ -1,11 +1,11 @@
-//! Transitions as the cluster API tells them: one change of one node at a time.
+//! Transitions as the cluster API presents them: one change of one node at a time.
 //!
-//! A transition of the table may change several nodes at once. Each of its changes has an id of its own: the number of the transition and
-//! the place in it. The last one's id is also that of the transition as a whole, which is what the membership is labelled with.
+//! A transition may change several nodes at once. Each change has its own id, made of the transition's number and the change's
+//! position in it. The last change's id also identifies the whole transition, and labels the membership.
 //!
 //! ```text
 //!  63                        16 15          0
-//!  | number of the transition | place, from 1; 0xffff: the last, and the whole |
+//!  | number of the transition | position, from 1; 0xffff: the last, and the whole |
 //! ```
 
 use crate::wire::{Cause, Node, NodeState, State, Transition};
@@ -15,12 +15,12 @@ use std::str::FromStr;
 const PLACE_BITS: u32 = 16;
 const LAST: u64 = 0xffff;
 
-/// The id of a change; later ones are larger. 0: before the oldest that is kept.
+/// The id of a change; later ones are larger. 0 precedes the oldest retained one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransId(pub u64);
 
 impl TransId {
-    /// Before everything.
+    /// The id that precedes all changes.
     pub const BEGINNING: TransId = TransId(0);
 
     /// The last change of transition `number`.
@@ -28,7 +28,7 @@ impl TransId {
         TransId(number << PLACE_BITS | LAST)
     }
 
-    /// The change in the place `index` (from 0) of `count` in transition `number`.
+    /// The id of change `index` (from 0) out of `count` in transition `number`.
     fn place(number: u64, index: usize, count: usize) -> TransId {
         match u64::try_from(index + 1) {
             Ok(place) if index + 1 < count && place < LAST => TransId(number << PLACE_BITS | place),
@@ -41,7 +41,7 @@ impl TransId {
         self.0 >> PLACE_BITS
     }
 
-    /// After which transition one must read to see what comes after this.
+    /// The transition after which to start reading, to get the changes that follow this one.
     pub(super) fn read_after(self) -> u64 {
         let whole = self.0 & LAST == LAST;
         if whole { self.number() } else { self.number().saturating_sub(1) }
@@ -77,7 +77,7 @@ impl FromStr for TransId {
     }
 }
 
-/// One change.
+/// One change within a transition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// Its id.
@@ -90,16 +90,16 @@ pub struct Change {
     pub from: State,
     /// The node's state after.
     pub to: State,
-    /// Why.
+    /// The cause of the change.
     pub cause: Cause,
-    /// For people: the new name, the voters, ...
+    /// Human-readable detail, such as the new name or the voters.
     pub text: String,
-    /// The node's name at that time; empty if it is not told.
+    /// The node's name at that time; empty if unknown.
     pub name: String,
 }
 
 impl Change {
-    /// True if the node became UP, or is no longer.
+    /// True if the node entered or left the state UP.
     pub fn is_simple(&self) -> bool {
         (self.from == State::Up) != (self.to == State::Up)
     }
@@ -120,18 +120,19 @@ pub fn changes(transition: &Transition) -> impl Iterator<Item = Change> + '_ {
     })
 }
 
-/// The state that a row of the table tells.
+/// The API state of a row of the cluster table.
 pub fn state_of(row: &Node) -> State {
     state(row.state(), row.incarnation, row.draining)
 }
 
-/// What a node's state is for the API.
+/// Maps a membership state to the API's state.
 pub fn state(state: NodeState, incarnation: u64, draining: bool) -> State {
     match state {
         NodeState::Up if draining => State::Shutdown,
         NodeState::Up => State::Up,
         NodeState::Stalled => State::Stalled,
-        // Life 0 is a row that waits for its machine; life 1 is that of the founder, which is counted as over before the first begins.
+        // Incarnation 0 is a joined node that has not started; 1 is the founder's initial row, which counts as ended before its
+        // first start.
         NodeState::Down if incarnation <= 1 => State::NeverUp,
         NodeState::Down => State::Down,
         NodeState::Fenced => State::Fenced,

@@ -1,7 +1,6 @@
-//! Reading the transitions: one in relation to another, or as they happen.
+//! Reads transitions, by position or as they happen.
 //!
-//! Invariant: the reader holds the truth about where it is. A question says after which transition; so nothing is missed or told twice
-//! when the daemon is restarted between two answers.
+//! Invariant: the client tracks its own position and sends it with each request, so a daemon restart loses and repeats nothing.
 
 use super::change::{Change, TransId, changes};
 use super::{Cluster, Which};
@@ -10,14 +9,14 @@ use crate::error::Error;
 use crate::wire::{Ask, Transition, TransitionsWanted, WAIT_MS_MAX, Why};
 use std::time::{Duration, Instant};
 
-/// How long a waiter lets a daemon that is restarted be away.
+/// How long a waiting client keeps reconnecting to a restarting daemon.
 const AWAY_MAX: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// One change, in relation to another.
+    /// Looks up one change, relative to `id`.
     ///
     /// # Errors
-    /// [`Error::NoTransition`] if there is none, [`Error::TooOld`], or no daemon answers.
+    /// [`Error::NoTransition`] if there is none, [`Error::TooOld`], or no daemon responds.
     pub fn transition(&self, which: Which, id: TransId) -> Result<Change, Error> {
         let found = match which {
             Which::First => self.after(TransId::BEGINNING, |_| true)?,
@@ -32,18 +31,18 @@ impl Cluster {
         found.ok_or(Error::NoTransition)
     }
 
-    /// The first change after `id` by which a node becomes UP or no longer is; `None` if there is none yet.
+    /// The first change after `id` in which a node enters or leaves UP; `None` if there is none yet.
     ///
     /// # Errors
-    /// [`Error::TooOld`], or no daemon answers.
+    /// [`Error::TooOld`], or no daemon responds.
     pub fn next_simple(&self, id: TransId) -> Result<Option<Change>, Error> {
         self.after(id, Change::is_simple)
     }
 
-    /// Waits for changes after `id`, at most `max` of them (and at least one); none if `limit` is over before.
+    /// Waits for changes after `id`, and returns at most `max` of them (0 counts as 1). Returns none if `limit` expires first.
     ///
     /// # Errors
-    /// [`Error::TooOld`]; [`Error::Interrupted`] by a signal; no daemon answers, and none comes back in time.
+    /// [`Error::TooOld`]; [`Error::Interrupted`] by a signal; no daemon responds, and none restarts in time.
     pub fn wait(
         &self,
         id: TransId,
@@ -68,7 +67,7 @@ impl Cluster {
         }
     }
 
-    /// The first wanted change after `id`.
+    /// The first matching change after `id`.
     fn after(&self, id: TransId, wanted: impl Fn(&Change) -> bool) -> Result<Option<Change>, Error> {
         let mut position = id.read_after();
         loop {
@@ -82,7 +81,7 @@ impl Cluster {
         }
     }
 
-    /// The last wanted change in a transition with a number below `number`.
+    /// The last matching change in a transition with a number below `number`.
     fn before(&self, number: u64, wanted: impl Fn(&Change) -> bool) -> Result<Option<Change>, Error> {
         let mut position = number;
         loop {
@@ -102,7 +101,7 @@ impl Cluster {
         Ok(answer.map_err(|error| too_old(error, after))?.transitions)
     }
 
-    /// Has the daemon wait, over its restarts.
+    /// Long-polls for transitions, reconnecting if the daemon restarts.
     fn wait_for_page(&self, after: u64, patience: Duration) -> Result<Vec<Transition>, Error> {
         let until = Instant::now() + patience;
         let mut away: Option<Instant> = None;

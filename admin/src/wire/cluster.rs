@@ -1,18 +1,18 @@
-//! The cluster table and its transitions, as the admin protocol tells them: stable, whatever membership keeps inside.
+//! The cluster table and its transitions in the admin protocol. These messages stay stable when membership's own change.
 
 use base::{NodeId, PidRegions};
 
-/// What a node is believed to be by everybody, in one view.
+/// A node's agreed state in a membership view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum NodeState {
-    /// It works.
+    /// The node is running.
     Up = 0,
-    /// A daemon is away or does not answer; its processes live.
+    /// A daemon is down or unresponsive; the node's processes are still alive.
     Stalled = 1,
-    /// It is gone, and its processes with it.
+    /// The node has ended, and its processes with it.
     Down = 2,
-    /// DOWN, and known to be unable to touch anything shared.
+    /// DOWN, and known to be unable to access shared resources.
     Fenced = 3,
 }
 
@@ -34,10 +34,10 @@ pub struct Node {
     /// Instruction set as uname(2) names it.
     #[prost(string, tag = "5")]
     pub arch: String,
-    /// Cores that it gives.
+    /// Cores that it offers.
     #[prost(uint32, tag = "6")]
     pub cpus: u32,
-    /// Bytes of memory that it gives.
+    /// Bytes of memory that it offers.
     #[prost(uint64, tag = "7")]
     pub memory_bytes: u64,
     /// Relative speed of a core; 100 is the reference.
@@ -46,50 +46,50 @@ pub struct Node {
     /// State in this view.
     #[prost(enumeration = "NodeState", tag = "9")]
     pub state: i32,
-    /// Which life of the node; 0: it has joined and was never started.
+    /// The node's incarnation; 0 if it has joined but never started.
     #[prost(uint64, tag = "10")]
     pub incarnation: u64,
     /// It gets no new work.
     #[prost(bool, tag = "11")]
     pub draining: bool,
-    /// It votes about transitions.
+    /// It is a Raft voter for the cluster table.
     #[prost(bool, tag = "12")]
     pub voter: bool,
-    /// What is written down about it.
+    /// Its key-value properties.
     #[prost(message, repeated, tag = "13")]
     pub info: Vec<Property>,
-    /// What the last fencing of it has come to.
+    /// The result of its last fencing.
     #[prost(message, optional, tag = "14")]
     pub fencing: Option<FenceResult>,
-    /// It has a watchdog device, which resets it so many milliseconds after its lease at the latest; 0: it has none.
+    /// Its watchdog resets it at most this many milliseconds after its lease expires; 0: it has no watchdog.
     #[prost(uint64, tag = "15")]
     pub harmless_ms: u64,
 }
 
-/// What fencing of a node has come to.
+/// The result of fencing a node.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct FenceResult {
-    /// Which life of it.
+    /// The incarnation that was fenced.
     #[prost(uint64, tag = "1")]
     pub incarnation: u64,
-    /// When the master wrote it down, milliseconds since 1970.
+    /// When the master recorded the result, milliseconds since 1970.
     #[prost(uint64, tag = "2")]
     pub at_ms: u64,
-    /// That life can touch nothing shared any more; otherwise fencing has failed so far.
+    /// True if that incarnation can no longer access shared resources; false if fencing has failed so far.
     #[prost(bool, tag = "3")]
     pub done: bool,
-    /// What did it, or failed last: agents, `watchdog`, `operator`.
+    /// The method that succeeded or failed last: agents, `watchdog` or `operator`.
     #[prost(string, tag = "4")]
     pub by: String,
     /// The exit status of the last agent, if it had one.
     #[prost(int32, optional, tag = "5")]
     pub status: Option<i32>,
-    /// What the agents said.
+    /// The agents' output.
     #[prost(string, tag = "6")]
     pub said: String,
 }
 
-/// A range of numbers that a node has.
+/// A range of ids allocated to a node.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct IdRange {
     /// The node; it may have been removed since.
@@ -103,24 +103,24 @@ pub struct IdRange {
     pub last: u64,
 }
 
-/// One thing that is written down about a node.
+/// A key-value property of a node.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Property {
-    /// Under which name.
+    /// The property's name.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// What.
+    /// The property's value.
     #[prost(string, tag = "2")]
     pub value: String,
 }
 
 impl Node {
-    /// The node's number as an identity.
+    /// The node's number as a `NodeId`.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.id)
     }
 
-    /// The state in capitals, as people read it.
+    /// The state in capitals, for display.
     pub fn state_name(&self) -> &'static str {
         match self.state() {
             NodeState::Up => "UP",
@@ -131,7 +131,7 @@ impl Node {
     }
 }
 
-/// The agreed table of one transition.
+/// A membership view: the agreed cluster table after one transition.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct View {
     /// The number of the transition that made it.
@@ -149,7 +149,7 @@ pub struct View {
     /// Ids in each home region.
     #[prost(uint32, tag = "5")]
     pub pid_region: u32,
-    /// How many nodes shall vote; 0: it was never said.
+    /// The configured number of voters; 0: never set.
     #[prost(uint32, tag = "6")]
     pub voters_wanted: u32,
     /// The node that runs the metadata server.
@@ -158,19 +158,19 @@ pub struct View {
     /// Spare blocks of pids that nodes have beyond their home regions.
     #[prost(message, repeated, tag = "8")]
     pub pid_blocks: Vec<IdRange>,
-    /// Spare blocks of pids that may be taken still.
+    /// The number of unallocated spare pid blocks.
     #[prost(uint32, tag = "9")]
     pub pid_blocks_free: u32,
     /// Ranges of object ids that nodes have.
     #[prost(message, repeated, tag = "10")]
     pub object_ranges: Vec<IdRange>,
-    /// Up to so many nodes the master hears and reaches every node itself; 0: it was never said.
+    /// The largest cluster size at which the master exchanges heartbeats with every node directly; 0: never set.
     #[prost(uint32, tag = "25")]
     pub direct_max: u32,
-    /// The nodes watch one another: there are more of them than that.
+    /// The cluster is larger than `direct_max`, so the nodes monitor one another.
     #[prost(bool, tag = "26")]
     pub watched: bool,
-    /// Users who may have so many processes in the whole cluster.
+    /// Users' cluster-wide process limits.
     #[prost(message, repeated, tag = "30")]
     pub user_limits: Vec<UserLimit>,
     /// The lease, milliseconds; 0 from an older daemon.
@@ -187,7 +187,7 @@ pub struct View {
     pub unconfirmed: Vec<u32>,
 }
 
-/// What a user may have in the whole cluster.
+/// A user's cluster-wide process limit.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct UserLimit {
     /// The user.
@@ -196,12 +196,12 @@ pub struct UserLimit {
     /// Processes and threads.
     #[prost(uint32, tag = "2")]
     pub processes: u32,
-    /// What the nodes hold of it; the rest is free.
+    /// The shares allocated to nodes; the rest is free.
     #[prost(message, repeated, tag = "3")]
     pub shares: Vec<UserShare>,
 }
 
-/// What a node may let a user have.
+/// One node's share of a user's process limit.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct UserShare {
     /// The node.
@@ -218,12 +218,12 @@ impl View {
         self.nodes.iter().find(|node| node.id == id.0)
     }
 
-    /// The row of the node called `name`, or whose number `name` spells.
+    /// The row of the node with this name or number.
     pub fn find(&self, name: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.name == name || node.id.to_string() == name)
     }
 
-    /// How pids are cut into home regions in this cluster.
+    /// The cluster's division of pids into home regions.
     pub fn regions(&self) -> PidRegions {
         PidRegions::new(self.pid_region).unwrap_or_else(|| PidRegions::new(16_384).expect("a power of two"))
     }
@@ -248,7 +248,7 @@ pub struct Transition {
     pub changes: Vec<Change>,
 }
 
-/// One thing that a transition changed.
+/// One change within a transition.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Change {
     /// The node; 0: the cluster as a whole.
@@ -263,7 +263,7 @@ pub struct Change {
     /// What happened.
     #[prost(enumeration = "Cause", tag = "4")]
     pub cause: i32,
-    /// For people: the new name, the voters, ...
+    /// Human-readable detail, such as the new name or the voters.
     #[prost(string, tag = "5")]
     pub text: String,
     /// The node's name at that time (before it was renamed or removed); empty if no row changed.
@@ -271,7 +271,8 @@ pub struct Change {
     pub name: String,
 }
 
-/// The state of a node as the cluster API tells it: [`NodeState`], and what a node was or shall be. The numbers are those of `<ssi/cluster.h>`.
+/// A node's state in the cluster API: [`NodeState`] plus OpenSSI's transitional states. The numbers are those of
+/// `<ssi/cluster.h>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum State {
@@ -279,28 +280,28 @@ pub enum State {
     None = 0,
     /// It has joined, and was never started.
     NeverUp = 1,
-    /// It starts, and may not be used yet.
+    /// It is starting, and cannot be used yet.
     ComingUp = 2,
-    /// It works.
+    /// It is running.
     Up = 3,
-    /// It works, and gets no new work: it is drained.
+    /// It is drained: running, but given no new work.
     Shutdown = 4,
-    /// It ends in good order.
+    /// It is shutting down cleanly.
     GoingDown = 5,
-    /// It is gone, and the system tidies up after it.
+    /// It has ended, and the system is cleaning up after it.
     KernelCleanup = 6,
-    /// It is gone, and services tidy up after it.
+    /// It has ended, and services are cleaning up after it.
     UserCleanup = 7,
-    /// It is gone.
+    /// It has ended.
     Down = 8,
-    /// A daemon of it is away or does not answer; its processes live.
+    /// One of its daemons is down or unresponsive; its processes are still alive.
     Stalled = 9,
-    /// It is gone, and known to be unable to touch anything shared.
+    /// It has ended, and is known to be unable to access shared resources.
     Fenced = 10,
 }
 
 impl State {
-    /// The name, as people and `<ssi/cluster.h>` write it.
+    /// The name, as in command output and `<ssi/cluster.h>`.
     pub fn name(self) -> &'static str {
         match self {
             State::None => "NONE",
@@ -317,7 +318,7 @@ impl State {
         }
     }
 
-    /// The state of that name, in capitals or not.
+    /// Parses a state's name, ignoring case.
     pub fn of_name(name: &str) -> Option<State> {
         (0..=10).filter_map(|n| State::try_from(n).ok()).find(|state| state.name().eq_ignore_ascii_case(name))
     }
@@ -327,33 +328,33 @@ impl State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Cause {
-    /// Something that this program is too old to know.
+    /// A cause added by a newer version.
     Unknown = 0,
-    /// A machine was taken in.
+    /// The node joined the cluster.
     Joined = 1,
-    /// It began a life, or works again.
+    /// The node started a new incarnation, or recovered.
     Started = 2,
-    /// A daemon of it went away or did not answer.
+    /// One of the node's daemons exited or stopped responding.
     Stalled = 3,
-    /// It was silent for too long.
+    /// The node exceeded the failure timeout.
     Failed = 4,
-    /// It was stopped in good order.
+    /// The node was stopped cleanly.
     Left = 5,
-    /// It was fenced.
+    /// The node was fenced.
     Fenced = 6,
-    /// It was taken out of the table.
+    /// The node was removed from the table.
     Removed = 7,
-    /// It has another name.
+    /// The node was renamed.
     Renamed = 8,
-    /// It is drained, or no longer.
+    /// The node was drained or undrained.
     Drained = 9,
-    /// It gives other resources, or is described otherwise.
+    /// The node's resources or properties changed.
     Described = 10,
-    /// Other nodes vote.
+    /// The set of voters changed.
     Voters = 11,
-    /// Another node is master.
+    /// The master changed.
     Master = 12,
-    /// A setting of the cluster.
+    /// A cluster setting changed.
     Setting = 13,
 }
 

@@ -1,8 +1,8 @@
-//! What a daemon says about its place on the fabric, and how it is told of another cluster key.
+//! Messages for a daemon's fabric status, and for rotating the cluster key.
 
 use std::collections::BTreeMap;
 
-/// One daemon's endpoint. Counters grow from its start on; two answers make a rate.
+/// The status of one daemon's endpoint. Counters are cumulative since its start; rates need two samples.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Fabric {
     /// The node.
@@ -11,19 +11,19 @@ pub struct Fabric {
     /// `ssid` or `ssid-data`.
     #[prost(string, tag = "2")]
     pub daemon: String,
-    /// Where it listens first.
+    /// Its primary listening address.
     #[prost(string, tag = "3")]
     pub address: String,
-    /// Microseconds since it began, by a clock that is never set.
+    /// Microseconds since it started, by the monotonic clock.
     #[prost(uint64, tag = "4")]
     pub age_us: u64,
-    /// Whom it calls.
+    /// Its outbound peers.
     #[prost(message, repeated, tag = "5")]
     pub peers: Vec<FabricPeer>,
-    /// Connections that others opened to it and that have proved the key.
+    /// Inbound connections that are authenticated.
     #[prost(uint64, tag = "6")]
     pub accepted: u64,
-    /// Connections that others opened to it and that have not proved the key yet.
+    /// Inbound connections that are not authenticated yet.
     #[prost(uint64, tag = "7")]
     pub half_open: u64,
     /// Connections refused since the start, by cause.
@@ -64,7 +64,7 @@ pub struct FabricPeer {
     /// Its first address.
     #[prost(string, tag = "2")]
     pub address: String,
-    /// `up`, `connecting`, `not reached`, `idle` (nobody needs it) or `declared down`.
+    /// `up`, `connecting`, `not reached`, `idle` (not in use) or `declared down`.
     #[prost(string, tag = "3")]
     pub state: String,
     /// Calls in flight.
@@ -73,27 +73,27 @@ pub struct FabricPeer {
     /// Calls made.
     #[prost(uint64, tag = "5")]
     pub calls: u64,
-    /// Bytes sent, on links of this end.
+    /// Bytes sent on links that this daemon opened.
     #[prost(uint64, tag = "6")]
     pub sent: u64,
-    /// Bytes received, on links of this end.
+    /// Bytes received on links that this daemon opened.
     #[prost(uint64, tag = "7")]
     pub received: u64,
-    /// The lanes of the ways to it.
+    /// One entry for each lane of each path to the peer.
     #[prost(message, repeated, tag = "8")]
     pub rails: Vec<FabricRail>,
-    /// What it grants at the moment.
+    /// The flow-control credit currently granted by the peer.
     #[prost(message, repeated, tag = "9")]
     pub channels: Vec<FabricChannel>,
 }
 
-/// One lane of one way to a peer.
+/// One lane of one path to a peer.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FabricRail {
     /// `shm`, `verbs` or `tcp`.
     #[prost(string, tag = "1")]
     pub provider: String,
-    /// Where it leads: an address, or a socket's path.
+    /// The remote address, or a socket's path.
     #[prost(string, tag = "2")]
     pub place: String,
     /// `urgent` or `bulk`.
@@ -116,7 +116,7 @@ pub struct FabricRail {
     pub frames_received: u64,
 }
 
-/// What a peer grants on one channel.
+/// The flow-control credit that a peer grants on one channel.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FabricChannel {
     /// `control`, `lock`, `meta` or `data`.
@@ -133,18 +133,18 @@ pub struct FabricChannel {
 /// Refused connections of one cause.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Refused {
-    /// Why.
+    /// The reason for the refusals.
     #[prost(string, tag = "1")]
     pub cause: String,
-    /// How many.
+    /// The number of refused connections.
     #[prost(uint64, tag = "2")]
     pub count: u64,
 }
 
-/// The cluster's key is to be another.
+/// A request to rotate the cluster key.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rekey {
-    /// The new key, 32 bytes; empty: make one, or complete the change that is under way.
+    /// The new key, 32 bytes; if empty, generate one or complete the rotation in progress.
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
 }

@@ -1,4 +1,4 @@
-//! What `ssid --data` is asked about files: layouts and space.
+//! Messages of `ssid --data` for file layouts and space.
 
 /// A layout for a directory's new files, or for a new file.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -29,7 +29,7 @@ pub struct Layout {
     /// Stripe count; for a directory, the default it gives (`u32::MAX`: all).
     #[prost(uint32, tag = "4")]
     pub count: u32,
-    /// It is a directory: this is what new files in it get.
+    /// True for a directory, whose layout is the default for new files in it.
     #[prost(bool, tag = "5")]
     pub directory: bool,
 }
@@ -40,13 +40,13 @@ pub struct Space {
     /// Its node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Bytes in all.
+    /// Capacity in bytes.
     #[prost(uint64, tag = "2")]
     pub total: u64,
     /// Bytes free for users.
     #[prost(uint64, tag = "3")]
     pub free: u64,
-    /// Not empty: it does not answer, and this is why.
+    /// Why the server did not respond; empty if it did.
     #[prost(string, tag = "4")]
     pub error: String,
 }

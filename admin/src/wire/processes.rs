@@ -1,17 +1,17 @@
-//! The processes of the cluster, as `ssi ps` and `ssi top` are told them.
+//! The cluster-wide process list, for `ssi ps` and `ssi top`.
 
-/// Processes in one answer.
+/// Maximum number of processes in one reply.
 pub const PROCESSES_MAX: usize = 4_096;
-/// Bytes of a command line that are told.
+/// Command lines are truncated to this many bytes.
 pub const COMMAND_BYTES_MAX: usize = 512;
 
-/// Which processes.
+/// A request for one page of the process list.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct ProcessesWanted {
     /// Those with larger pids than this.
     #[prost(uint32, tag = "1")]
     pub after: u32,
-    /// Tell of each which job it belongs to: costs a file more a process.
+    /// Also report each process's job, at the cost of reading one more file per process.
     #[prost(bool, tag = "2")]
     pub jobs: bool,
 }
@@ -60,7 +60,7 @@ pub struct Process {
     /// How long it has been running, milliseconds.
     #[prost(uint64, tag = "9")]
     pub age_ms: u64,
-    /// Memory that it has in use, bytes.
+    /// Resident memory, bytes.
     #[prost(uint64, tag = "10")]
     pub resident: u64,
     /// Its threads.
@@ -75,7 +75,7 @@ pub struct Process {
     /// Its job, if it was asked for and there is one.
     #[prost(string, tag = "14")]
     pub job: String,
-    /// Between two nodes only: this is not the process but its shadow, which knows the relatives.
+    /// Used only between nodes: this row is the process's shadow, which has its parent, group and session.
     #[prost(bool, tag = "15")]
     pub shadow: bool,
     /// The group it runs as.

@@ -1,9 +1,9 @@
-//! Join tokens, without what makes them secret.
+//! Join tokens, without their secret keys.
 
-/// A join token that shall be made.
+/// A request to create a join token.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct TokenWanted {
-    /// How long it is good, seconds.
+    /// Its lifetime, seconds.
     #[prost(uint32, tag = "1")]
     pub seconds: u32,
     /// How many machines may join with it.
@@ -11,16 +11,16 @@ pub struct TokenWanted {
     pub uses: u32,
 }
 
-/// What the cluster knows of a join token.
+/// The public information about a join token.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct JoinToken {
-    /// Its name: nobody joins with that.
+    /// Its id, which is not enough to join with.
     #[prost(string, tag = "1")]
     pub id: String,
     /// When it expires, seconds since 1970.
     #[prost(uint64, tag = "2")]
     pub expires: u64,
-    /// How many machines may join with it, all in all.
+    /// The total number of machines that may join with it.
     #[prost(uint32, tag = "3")]
     pub uses: u32,
     /// The nodes that joined with it.

@@ -1,12 +1,12 @@
-//! What finished commands have used.
+//! Resource usage of finished commands.
 
-/// Which records are wanted.
+/// A request for accounting records.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct UsageWanted {
-    /// Of this user only. Who is neither root nor the owner of the daemon is told of his own commands alone.
+    /// Only this user's records. Callers other than root and the daemon's owner always get only their own.
     #[prost(uint32, optional, tag = "1")]
     pub uid: Option<u32>,
-    /// The newest so many.
+    /// Return at most this many, the newest.
     #[prost(uint32, tag = "2")]
     pub max: u32,
 }
@@ -14,16 +14,16 @@ pub struct UsageWanted {
 /// A command that has ended: all its tasks together.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FinishedCommand {
-    /// When, milliseconds since 1970.
+    /// End time, milliseconds since 1970.
     #[prost(fixed64, tag = "1")]
     pub ended_ms: u64,
-    /// The node where the command was given.
+    /// The node from which the command was started.
     #[prost(uint32, tag = "2")]
     pub home: u32,
-    /// Whose it was.
+    /// The user who ran it.
     #[prost(uint32, tag = "3")]
     pub uid: u32,
-    /// Program and arguments, cut short; empty if nobody knows any more.
+    /// Program and arguments, truncated; empty if no longer known.
     #[prost(bytes = "vec", tag = "4")]
     pub command: Vec<u8>,
     /// Where its tasks ran.
@@ -32,10 +32,10 @@ pub struct FinishedCommand {
     /// Tasks that ran.
     #[prost(uint32, tag = "6")]
     pub tasks: u32,
-    /// Those of them whose end nobody saw.
+    /// Tasks whose exit status was lost.
     #[prost(uint32, tag = "7")]
     pub lost: u32,
-    /// How long the longest ran, milliseconds.
+    /// Run time of the longest task, milliseconds.
     #[prost(uint64, tag = "8")]
     pub elapsed_ms: u64,
     /// User time of all, microseconds.

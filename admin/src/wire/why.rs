@@ -1,23 +1,23 @@
-//! Kinds of refusal, for programs: people read the text beside them.
+//! Machine-readable kinds of error. Each comes with a message for the user.
 
-/// Why a daemon refuses.
+/// Why a daemon refused a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Why {
-    /// It failed, as the text says.
+    /// A generic failure; see the message.
     Failed = 0,
-    /// The question is unknown here: the daemon is older.
+    /// The daemon is too old to know the operation.
     Unknown = 1,
-    /// The user who asks may not.
+    /// The caller lacks permission.
     NotPermitted = 2,
-    /// The question contradicts itself or the table: no such node, a bad name.
+    /// The request is inconsistent in itself or with the cluster table, such as an unknown node or a bad name.
     Invalid = 3,
-    /// Not in the present state of the node or the cluster.
+    /// Not possible in the current state of the node or cluster.
     Busy = 4,
-    /// Nothing can change: no majority of voters can be reached, or nobody decided in time.
+    /// No majority of voters can be reached, or the change was not committed in time.
     NoQuorum = 5,
-    /// What followed that transition is no longer kept.
+    /// The requested transitions were already discarded.
     TooOld = 6,
-    /// The cluster has no room for it.
+    /// A capacity limit of the cluster is reached.
     Full = 7,
 }
