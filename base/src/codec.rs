@@ -11,31 +11,31 @@ use crate::rope::take_read;
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
-/// Bytes of the length in front.
+/// Size of the length prefix.
 const LENGTH_BYTES: usize = 4;
-/// Bytes that are read at once, if no longer frame is expected.
+/// The default read size, unless a longer frame is expected.
 const READ_BYTES: usize = 64 << 10;
-/// Bytes that are read of what follows a longer one. That is likely to be another, whose beginning is copied to memory of its length.
+/// How much to read past a long frame. The next is probably long too, and its start must be copied to a buffer of its own.
 const BEHIND_BYTES: usize = 1 << 10;
 
-/// What a peer's bytes can be besides a frame.
+/// Invalid framing from a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The length in front is larger than any frame may be.
+    /// The length prefix exceeds the maximum frame size.
     #[error("a frame of {0} bytes is announced; the maximum is {FRAME_BYTES_MAX}")]
     TooLong(usize),
-    /// The bytes are no message of the expected kind.
+    /// The payload does not decode as the expected message.
     #[error("a frame does not decode: {0}")]
     Malformed(#[from] prost::DecodeError),
 }
 
-/// The first frame that a client sends on a node's admin socket: which conversation follows.
+/// A client's first frame on a node's admin socket, which selects the service.
 #[derive(Clone, PartialEq, Message)]
 pub struct ServiceHello {
-    /// The conversation's name: `tasks`, ...
+    /// The service's name, such as `tasks`.
     #[prost(string, tag = "1")]
     pub service: String,
-    /// The version of that conversation which the client speaks.
+    /// The client's version of that service's protocol.
     #[prost(uint32, tag = "2")]
     pub version: u32,
 }
@@ -48,7 +48,7 @@ pub fn encode_frame<M: Message>(message: &M) -> Vec<u8> {
     frame
 }
 
-/// Adds the frame that carries `message` to `frames`. Long bytes that the message holds are not copied.
+/// Appends the frame that carries `message` to `frames`. Large `Bytes` fields are not copied.
 pub fn push_frame<M: Message>(frames: &mut Rope, message: &M) {
     put_frame(frames, length_of(message), message);
 }
@@ -64,20 +64,20 @@ fn put_frame(buffer: &mut impl BufMut, length: usize, message: &impl Message) {
     message.encode(buffer).expect("it grows");
 }
 
-/// Takes bytes as they arrive and gives back whole messages. Pure: it does not know where the bytes come from.
+/// An incremental frame decoder: takes bytes as they arrive and yields whole messages. It does no I/O.
 ///
-/// What a message holds as [`Bytes`] stays where it was read. Invariant: `frames` or `arriving` is empty.
+/// A message's [`Bytes`] fields point into the read buffer. Invariant: `frames` or `arriving` is empty.
 #[derive(Debug, Default)]
 pub struct FrameReader {
-    /// In front of them is a whole one.
+    /// Buffered bytes that start with a complete frame.
     frames: Bytes,
-    /// What has come since there was none.
+    /// The read buffer, used while `frames` is empty.
     arriving: Vec<u8>,
-    /// How long the last one was.
+    /// Length of the last frame.
     last: usize,
 }
 
-/// How long the frame in front is, its length included; `None`: that has not come yet.
+/// The length of the first frame including its prefix; `None` if the prefix is incomplete.
 fn announced(bytes: &[u8]) -> Option<usize> {
     let length = u32::from_le_bytes(*bytes.first_chunk()?);
     Some(LENGTH_BYTES + length as usize)
@@ -90,7 +90,7 @@ impl FrameReader {
         self.arriving.extend_from_slice(bytes);
     }
 
-    /// Lets `read` append bytes of the stream to those that have come, as far as there is capacity.
+    /// Reserves buffer space and lets `read` append to it, up to its capacity.
     pub fn fill<R>(&mut self, read: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         self.put_back();
         let room = match announced(&self.arriving) {
@@ -118,7 +118,7 @@ impl FrameReader {
     /// The next whole message, `None` while it is incomplete.
     ///
     /// # Errors
-    /// [`FrameError`]: the stream cannot be read on; close it.
+    /// [`FrameError`]: the stream is corrupt and must be closed.
     #[allow(clippy::should_implement_trait, reason = "each call may ask for another kind of message")]
     pub fn next<M: Message + Default>(&mut self) -> Result<Option<M>, FrameError> {
         let bytes = if self.frames.is_empty() { &self.arriving[..] } else { &self.frames };

@@ -1,4 +1,4 @@
-//! Identities, one newtype each, so that two of them cannot be mistaken for one another.
+//! Ids, one newtype each, so that they cannot be mixed up.
 
 use std::fmt;
 
@@ -6,11 +6,11 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct NodeId(pub u32);
 
-/// The number of an agreed view of the cluster. Grows by one with each transition.
+/// The number of a membership view. Grows by one with each transition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(pub u64);
 
-/// One life of a node: chosen when its supervisor starts, larger than any it had before.
+/// One run of a node, from start to failure or stop. The supervisor chooses it, larger than all earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Incarnation(pub u64);
 

@@ -1,7 +1,7 @@
-//! The words every crate of the house shares: identities, time as a value, limits, frames, seeded randomness.
+//! Types shared by all crates: ids, time, limits, framing and a seeded random generator.
 //!
-//! Invariant: nothing here reads a clock, a socket, a file or the machine's randomness; all of it is a value.
-//! It knows nothing of what the other crates do with it, and it is never a place for odds and ends.
+//! Invariant: nothing here reads a clock, a socket, a file or the system's randomness. The crate knows nothing of its users, and
+//! is not a place for miscellaneous helpers.
 
 pub mod codec;
 pub mod ids;

@@ -1,4 +1,4 @@
-//! The named maximum of everything that could otherwise grow without end.
+//! Size limits shared between crates.
 
 /// Nodes in one cluster.
 pub const NODES_MAX: usize = 1_000;
@@ -6,7 +6,7 @@ pub const NODES_MAX: usize = 1_000;
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
 /// Bytes of the head (the tagged message) of one fabric request or reply.
 pub const HEAD_BYTES_MAX: usize = 4 << 20;
-/// Bytes of the bulk that may ride with one fabric request or reply.
+/// Bytes of bulk data in one fabric request or reply.
 pub const BULK_BYTES_MAX: usize = 4 << 20;
 /// Processes one client may start in one request.
 pub const TASKS_PER_CLIENT_MAX: usize = 4_096;

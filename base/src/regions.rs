@@ -1,5 +1,5 @@
-//! Which node a process id belongs to: plain arithmetic on the number, so nobody need be asked; but for spare blocks, of which the cluster
-//! table says who has them.
+//! Maps a pid to the node that allocates it. For home regions this is arithmetic and needs no lookup; the cluster table records
+//! the owners of spare blocks.
 //!
 //! ```text
 //!  0            size          2*size         3*size                    4,194,304
@@ -15,10 +15,10 @@ pub const PID_LIMIT: u32 = 4_194_304;
 
 /// Ids in a spare block.
 pub const PID_BLOCK: u32 = 1_024;
-/// Spare blocks that fit a kernel's pids, were there no home regions.
+/// The number of blocks in the whole pid space, home regions included.
 pub const PID_BLOCKS: u32 = PID_LIMIT / PID_BLOCK;
 
-/// The number of a spare block, counted from pid 0: what a node has beyond its home region while that is short.
+/// The number of a spare block, counted from pid 0. A node gets spare blocks when its home region runs short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PidBlock(pub u32);
 
@@ -28,21 +28,21 @@ impl PidBlock {
         PidBlock(pid.0 / PID_BLOCK)
     }
 
-    /// Its ids; none if there is no such block.
+    /// The block's pids; empty if the block is out of range.
     pub fn ids(self) -> Range<u32> {
         if self.0 < PID_BLOCKS { self.0 * PID_BLOCK..(self.0 + 1) * PID_BLOCK } else { 0..0 }
     }
 }
 
-/// How the pid space is cut into home regions.
+/// The division of the pid space into home regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PidRegions {
     size: u32,
 }
 
 impl PidRegions {
-    /// Regions of `size` ids each; `size` must be a power of two between 512 and 2^20, otherwise `None`.
-    /// (A kernel never hands out ids below 300 after its first lap, so smaller regions would be unusable.)
+    /// Regions of `size` ids each; `None` unless `size` is a power of two from 512 to 2^20. After wrapping around, the kernel
+    /// never allocates pids below 300, so smaller regions would be unusable.
     pub fn new(size: u32) -> Option<PidRegions> {
         (size.is_power_of_two() && (512..=1 << 20).contains(&size)).then_some(PidRegions { size })
     }
@@ -52,12 +52,12 @@ impl PidRegions {
         self.size
     }
 
-    /// The ids that `node` hands out natively.
+    /// The home region: the pids that `node`'s kernel allocates.
     pub fn home(self, node: NodeId) -> Range<u32> {
         node.0 * self.size..(node.0 + 1) * self.size
     }
 
-    /// The ids that mean something on one node only (daemons, low ids, overflow).
+    /// The pids that are valid on one node only (daemons, low ids, overflow).
     pub fn node_local(self) -> Range<u32> {
         0..self.size
     }

@@ -1,12 +1,12 @@
-//! Bytes in a row, most of them held where they are.
+//! A byte queue that holds large buffers by reference and copies only small ones.
 //!
 //! ```text
-//!  | part ........ | part | open: short ones, copied behind one another |
-//!  ^ advance: what is done with is dropped
+//!  | part ........ | part | open: small pieces, copied back to back |
+//!  ^ advance: drops consumed bytes
 //! ```
 //!
-//! A stream of a gigabyte passes several processes, and each copy of it costs as much as a system call. So whoever has bytes of
-//! some length as [`Bytes`] hands them on, and a message that holds such bytes is encoded around them.
+//! A large stream passes through several processes, and each copy costs as much as a system call. So large [`Bytes`] are passed
+//! on by reference, and a message that contains them is encoded around them.
 #![allow(unsafe_code)]
 
 use bytes::buf::UninitSlice;
@@ -14,15 +14,16 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-/// Bytes that are worth a part of their own. What is held keeps all of the memory that it was read into.
+/// The smallest buffer that is held by reference. A reference keeps its whole allocation alive.
 const PART_BYTES_MIN: usize = 16 << 10;
 /// Parts that are written with one system call.
 const SLICES_MAX: usize = 16;
 
-/// What was read into `buffer`. If that is much it is given away, else it stays for the next time. Either way who holds the bytes holds no more than these.
+/// Takes the bytes read into `buffer`. A large buffer is moved out; a small one is copied and kept for reuse. Either way the
+/// result holds no spare capacity.
 pub fn take_read(buffer: &mut Vec<u8>) -> Bytes {
     if buffer.len() >= PART_BYTES_MIN {
-        // The allocator cuts the rest off where it lies.
+        // The allocator shrinks the buffer in place.
         return std::mem::take(buffer).into_boxed_slice().into();
     }
     let read = Bytes::copy_from_slice(buffer);
@@ -30,12 +31,12 @@ pub fn take_read(buffer: &mut Vec<u8>) -> Bytes {
     read
 }
 
-/// The same bytes, copied if they are few: to be kept for long.
+/// Copies small `bytes`, so that keeping them does not pin a large allocation.
 pub fn compact(bytes: Bytes) -> Bytes {
     if bytes.len() < PART_BYTES_MIN { Bytes::copy_from_slice(&bytes) } else { bytes }
 }
 
-/// See the module.
+/// A byte queue of shared parts, followed by one growable buffer.
 #[derive(Debug, Default)]
 pub struct Rope {
     parts: VecDeque<Bytes>,
@@ -45,17 +46,17 @@ pub struct Rope {
 }
 
 impl Rope {
-    /// How many there are.
+    /// The number of bytes.
     pub fn len(&self) -> usize {
         self.held + self.open.len()
     }
 
-    /// True if there are none.
+    /// True if the rope holds no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Adds these behind the others: copied if they are few.
+    /// Appends `bytes`, copying them only if they are few.
     pub fn push(&mut self, bytes: Bytes) {
         if bytes.len() < PART_BYTES_MIN {
             return self.open.extend_from_slice(&bytes);
@@ -64,12 +65,12 @@ impl Rope {
         self.add(bytes);
     }
 
-    /// Adds a copy of these behind the others.
+    /// Appends a copy of `bytes`.
     pub fn extend(&mut self, bytes: &[u8]) {
         self.open.extend_from_slice(bytes);
     }
 
-    /// Adds all of `other` behind the others.
+    /// Appends all of `other`.
     pub fn append(&mut self, other: Rope) {
         if self.is_empty() {
             *self = other;
@@ -84,7 +85,7 @@ impl Rope {
         self.parts.push_back(part);
     }
 
-    /// What is open becomes a part.
+    /// Turns the open buffer into a part.
     fn close(&mut self) {
         if !self.open.is_empty() {
             let open = self.open.split().freeze();
@@ -92,7 +93,7 @@ impl Rope {
         }
     }
 
-    /// Drops the first `n`, or all if there are fewer.
+    /// Drops the first `n` bytes, or all if there are fewer.
     pub fn advance(&mut self, mut n: usize) {
         while n > 0
             && let Some(part) = self.parts.front_mut()
@@ -107,12 +108,12 @@ impl Rope {
         self.open.advance(self.open.len().min(n));
     }
 
-    /// The first of them that lie together.
+    /// The first contiguous chunk.
     pub fn front(&self) -> &[u8] {
         self.parts.front().map_or(&self.open, |part| part)
     }
 
-    /// A copy of all.
+    /// Copies all bytes into one vector.
     pub fn to_vec(&self) -> Vec<u8> {
         let mut all = Vec::with_capacity(self.len());
         self.parts.iter().for_each(|part| all.extend_from_slice(part));
@@ -120,13 +121,14 @@ impl Rope {
         all
     }
 
-    /// As many of the first as one system call writes.
+    /// The first chunks, for one vectored write.
     pub fn slices(&self) -> Vec<IoSlice<'_>> {
         let parts = self.parts.iter().map(|part| &part[..]);
         parts.chain([&self.open[..]]).take(SLICES_MAX).map(IoSlice::new).collect()
     }
 
-    /// Some of them, from the place `from` on, `most` at most; none only if there are none. They are not copied, unless they are few.
+    /// A contiguous run of at most `most` bytes from offset `from`; empty only past the end. Only bytes of the open buffer are
+    /// copied.
     pub fn piece(&self, mut from: usize, most: usize) -> Bytes {
         for part in &self.parts {
             match from.checked_sub(part.len()) {
@@ -146,7 +148,7 @@ unsafe impl BufMut for Rope {
     }
 
     unsafe fn advance_mut(&mut self, n: usize) {
-        // SAFETY: the caller has written `n` bytes to what `chunk_mut` gave, which was that of `open`.
+        // SAFETY: the caller has written `n` bytes to the slice from `chunk_mut`, which belongs to `open`.
         unsafe { self.open.advance_mut(n) }
     }
 

@@ -1,4 +1,4 @@
-//! Time as a value: cores are told what time it is, they never ask.
+//! Time as a value: state machines receive the current time and never read a clock.
 
 use std::time::Duration;
 
