@@ -2,10 +2,10 @@
 
 use membership::NodeState;
 
-/// What failed, for the user of `ssirun`.
+/// A placement error, worded for the user of `ssirun`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A host that is in no view.
+    /// A host that is not in the cluster table.
     #[error("there is no node {0:?} in this cluster (ssi nodes lists them)")]
     UnknownHost(String),
     /// A host that cannot run anything now.
@@ -28,15 +28,15 @@ pub enum Error {
     /// More ranks than a job may have.
     #[error("{ranks} ranks are more than the {most} that a job may have")]
     TooManyRanks {
-        /// Asked for.
+        /// The number requested.
         ranks: u32,
-        /// Allowed.
+        /// The maximum.
         most: u32,
     },
     /// More ranks than the nodes may get.
     #[error("{ranks} ranks do not fit on {nodes} nodes with at most {per_node} ranks each (-ppn)")]
     TooManyPerNode {
-        /// Asked for.
+        /// The number requested.
         ranks: u32,
         /// Nodes that may be used.
         nodes: usize,

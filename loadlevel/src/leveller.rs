@@ -26,7 +26,7 @@ const RESERVE_WITHIN: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 4;
 /// How long a process that could not move is left alone.
 const BACKOFF: Duration = Duration::from_secs(30);
-/// Processes below both are not worth looking at.
+/// Processes below both of these thresholds are not considered.
 const DEMAND_MIN: u64 = 200;
 const MEMORY_SHARE_MIN: u64 = 100;
 const ANCESTORS_MAX: usize = 32;

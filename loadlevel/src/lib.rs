@@ -1,15 +1,15 @@
-//! How loaded the nodes are, and where work should go.
+//! Load sampling, placement and levelling.
 //!
-//! Owns: samples of what this node's view uses, their spreading to the other nodes, the table of all nodes' samples,
-//! and the decisions made from it: [`Handle::fastnode`], [`placement`] and [`Handle::level`].
+//! Each node samples its own load and gossips it to the others. The table of all samples drives [`Handle::fastnode`],
+//! [`placement`] and [`Handle::level`].
 //!
-//! Invariant: a load speaks of the processes of a node's *view* against the cores and memory that the node *gives* to
-//! the cluster; what else runs on the machine is not its business. A decision is a pure function of table and view.
+//! Invariant: load compares the processes of a *node view* with the cores and memory that the node *offers*; other processes on
+//! the machine are ignored. A decision is a pure function of the table and the membership view.
 //!
 //! ```text
-//!  view's procfs --rows--> Sampler --Sample--> Table <--Spread-- other nodes
-//!                             every 500 ms       |
-//!                                                +--> loads, fastnode, placement
+//!  view's procfs --stats--> Sampler --Sample--> LoadTable <--SampleBatch-- other nodes
+//!                              every 500 ms       |
+//!                                                 +--> loads, fastnode, placement
 //! ```
 
 mod error;

@@ -1,7 +1,7 @@
-//! Which node gets which rank of a job: a pure function of the wish, the view and the loads.
+//! Assigns a job's ranks to nodes: a pure function of the request, the membership view and the loads.
 //!
-//! Ranks are laid out in blocks: consecutive ranks share a node. Without a limit a node first gets ranks for its free
-//! cores, and when all cores of all nodes are taken the rest is spread by the size of the nodes.
+//! Ranks are laid out in blocks: consecutive ranks share a node. Without a per-node limit, free cores are filled first, and the
+//! remaining ranks are spread in proportion to node size.
 
 use crate::error::Error;
 use crate::table::{NodeLoad, cost_of_cores};
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 /// Ranks in one job.
 pub const RANKS_MAX: u32 = 65_536;
 
-/// What a job asks of [`place`].
+/// A job's request to [`place`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Demand {
     /// Ranks to place.
@@ -29,7 +29,7 @@ pub struct Demand {
     /// Cores for each rank; 0 counts as 1.
     #[prost(uint32, tag = "4")]
     pub cores_per_rank: u32,
-    /// Use only so many nodes, the least loaded; 0: no limit.
+    /// Use only this many nodes, the least loaded; 0: no limit.
     #[prost(uint32, tag = "5")]
     pub nodes: u32,
 }
@@ -45,7 +45,7 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// How bad it would be to put so many cores of work here: lower is better.
+    /// The cost of adding `cores` cores of work here; lower is better.
     fn score(&self, cores: u64) -> ([bool; 2], u64, u64) {
         let is_full = [self.reserved, self.used].map(|taken| taken + cores > u64::from(self.sample.cpus));
         (is_full, cost_of_cores(&self.sample, (self.used + cores) * 1_000), self.cost)
@@ -141,7 +141,7 @@ pub(crate) fn takes_work(row: &Node) -> bool {
 fn candidate(row: &Node, loads: &[NodeLoad], reserved: u64) -> Candidate {
     let load = loads.iter().find(|load| load.sample.node == row.id && !load.is_stale());
     let cpus = row.cpus.max(1);
-    // Whole cores: what a node does in passing must not make a job lopsided.
+    // Round to whole cores, so that background noise does not unbalance a job.
     let busy = load.map_or(u64::MAX, |load| (load.sample.busy_millicores() + 499) / 1_000);
     let sample = Sample { cpus, speed: row.speed, ..load.map(|load| load.sample).unwrap_or_default() };
     Candidate {

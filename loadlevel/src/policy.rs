@@ -14,7 +14,7 @@ const MEMORY_STEEPNESS: f64 = 25.0;
 const MEMORY_FULL: f64 = 0.9;
 /// The smallest gain worth a move, in processes running at full speed. It keeps measurement noise from causing moves.
 const GAIN_MIN: f64 = 0.5;
-/// What a move is assumed to cost.
+/// The assumed cost of a move: a fixed time, and a transfer rate.
 const MOVE_SECONDS: f64 = 0.1;
 const MOVE_BYTES_PER_SECOND: f64 = 200e6;
 /// Most processes end before this age.
@@ -82,7 +82,7 @@ pub fn move_time(process: &Candidate) -> Duration {
     Duration::from_secs_f64(MOVE_SECONDS + process.memory_bytes as f64 / MOVE_BYTES_PER_SECOND)
 }
 
-/// By how much a move lowers the sum of prices, if it is worth making. The target asks this again, with its exact load.
+/// By how much a move lowers the sum of prices, if it is worth making. The target repeats this check with its exact load.
 pub fn gain(source: &Sample, target: &Sample, process: &Candidate) -> Option<(f64, Cause)> {
     let after = with(target, process);
     if process.age < AGE_MIN || memory_share(&after) > MEMORY_FULL {

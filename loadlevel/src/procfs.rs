@@ -1,5 +1,5 @@
-//! Reads the rows of all processes from a procfs that is given as a descriptor; never by a path, because the view's /proc
-//! is served by this very daemon.
+//! Reads all processes' statistics from a procfs given as a descriptor. A path would not do, because this daemon itself serves
+//! the node view's /proc.
 
 use crate::sampler::Row;
 use rustix::buffer::spare_capacity;
@@ -7,11 +7,11 @@ use rustix::fs::{Dir, Mode, OFlags, openat};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// Processes looked at in one sample; a view can have more, then the load is that of these.
+/// Maximum processes per sample. Further ones do not count towards the load.
 const PROCESSES_MAX: usize = 65_536;
 /// Threads of one process whose state is read; beyond them only used time counts.
 const THREADS_MAX: usize = 64;
-/// Bytes of a stat line that are read; the fields that matter stand in the first few hundred.
+/// Bytes of a stat line that are read; the relevant fields are in the first few hundred.
 const STAT_BYTES_MAX: usize = 1_024;
 
 /// The rows of all processes in the procfs whose root is `root`.
@@ -54,7 +54,7 @@ fn runnable_threads(root: BorrowedFd<'_>, pid: u32) -> u32 {
     lines.filter(|line| field(line, 3) == Some(b"R")).count() as u32
 }
 
-/// A field behind the name in a stat line, numbered as in proc(5).
+/// A field after the command name in a stat line, numbered as in proc(5).
 pub fn field(line: &[u8], number: usize) -> Option<&[u8]> {
     let name_end = line.iter().rposition(|&byte| byte == b')')?;
     line[name_end + 1..].split(|byte| *byte == b' ').nth(number - 2)
@@ -62,19 +62,19 @@ pub fn field(line: &[u8], number: usize) -> Option<&[u8]> {
 
 fn read_stat(root: BorrowedFd<'_>, path: &str) -> Option<Vec<u8>> {
     let stat = openat(root, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
-    // One read: the kernel makes the line at once, and does not say how long it is, so that others read six times.
+    // One read suffices: the kernel generates the whole line at once. It reports no file size, so `fs::read` would need six.
     let mut line = Vec::with_capacity(STAT_BYTES_MAX);
     rustix::io::read(stat, spare_capacity(&mut line)).ok()?;
     Some(line)
 }
 
-/// The row in a line of /proc/PID/stat (proc(5)): `pid (name) state ppid ...`; a name may hold anything, so the fields
-/// are counted from the last `)`.
+/// Parses /proc/PID/stat (proc(5)): `pid (name) state ppid ...`. The name may contain any character, so fields are counted from
+/// the last `)`.
 fn parse_stat(pid: u32, line: &[u8], page_bytes: u64) -> Option<Row> {
     let name_end = line.iter().rposition(|&byte| byte == b')')?;
     let fields: Vec<&str> =
         std::str::from_utf8(&line[name_end + 1..]).ok()?.split_ascii_whitespace().collect();
-    // The state is field 3 in proc(5); it is the first behind the name.
+    // The state is field 3 in proc(5), and the first after the name.
     let number = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<u64>().ok());
     Some(Row {
         pid,

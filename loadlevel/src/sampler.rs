@@ -1,27 +1,27 @@
-//! From rows of /proc to a sample: pure.
+//! Computes a load sample from per-process statistics, without I/O.
 //!
-//! A process's time is in its own row while it lives, and in its parent's row (`cutime`) once it was waited for. So
-//! between two looks the view has used
+//! A process's CPU time is in its own stat line while it lives, and in its parent's (`cutime`) once it is reaped. So between two
+//! samples the node view has used
 //!
 //! ```text
-//!   growth of own times  +  max(0, growth of children's times - all time of rows that are gone)
+//!   growth of own times  +  max(0, growth of children's times - total time of processes that are gone)
 //! ```
 //!
-//! Short-lived children are counted through their parents, nobody is counted twice, and a child that nobody waits for
-//! (SIGCHLD ignored) takes nothing away from what the others used.
+//! Short-lived children are counted through their parents, no time is counted twice, and a child that is never waited for
+//! (SIGCHLD ignored) does not reduce the time of the others.
 
 use crate::wire::Sample;
 use base::{NodeId, Time};
 use std::collections::BTreeMap;
 
-/// One process, as /proc/PID/stat tells.
+/// One process's statistics from /proc/PID/stat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Row {
     /// Process id inside the view.
     pub pid: u32,
-    /// Start time in clock ticks since boot: tells two processes with one pid apart.
+    /// Start time in clock ticks since boot, which guards against pid reuse.
     pub start: u64,
-    /// True if it runs or wants to (state R).
+    /// True if it is runnable (state R).
     pub runnable: bool,
     /// User and system time of its own, clock ticks.
     pub own_ticks: u64,
@@ -33,14 +33,11 @@ pub struct Row {
     pub runnable_threads: u32,
 }
 
-/// What the node gives, against which its use is measured.
+/// The resources that the node offers, against which its load is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
-    /// The node.
     pub node: NodeId,
-    /// Cores.
     pub cpus: u32,
-    /// Bytes of memory.
     pub memory_bytes: u64,
     /// Relative speed of a core; 100 is the reference.
     pub speed: u32,
@@ -49,19 +46,19 @@ pub struct Share {
 /// Rows by pid and start time.
 type Rows = BTreeMap<(u32, u64), Row>;
 
-/// Makes samples from rows.
+/// Turns successive process listings into load samples.
 #[derive(Clone, Debug)]
 pub struct Sampler {
     share: Share,
     ticks_per_second: u64,
     last: Option<(Time, Rows)>,
-    /// Smoothed: half of it is what was before, half what was just seen.
+    /// A moving average that weights the old value and the new measurement equally.
     busy_millicores: u64,
     demands: Vec<(Row, u64)>,
 }
 
 impl Sampler {
-    /// A sampler for a node that gives `share`, on a kernel with `ticks_per_second` (sysconf `_SC_CLK_TCK`).
+    /// A sampler for a node that offers these resources, on a kernel with `ticks_per_second` (sysconf `_SC_CLK_TCK`).
     pub fn new(node: NodeId, cpus: u32, memory_bytes: u64, speed: u32, ticks_per_second: u64) -> Sampler {
         let share = Share { node, cpus: cpus.max(1), memory_bytes, speed: speed.max(1) };
         Sampler {
@@ -78,7 +75,7 @@ impl Sampler {
         &self.demands
     }
 
-    /// Takes the rows of all processes of the view as they are at `now`. The first look only remembers them.
+    /// Samples from the statistics of all the node view's processes at `now`. The first call only records a CPU time baseline.
     pub fn sample(&mut self, now: Time, rows: &[Row]) -> Sample {
         let present: Rows = rows.iter().map(|row| ((row.pid, row.start), *row)).collect();
         if let Some((then, past)) = &self.last {
@@ -87,7 +84,7 @@ impl Sampler {
             let seen = used_ms.saturating_mul(1_000) / elapsed_ms;
             self.busy_millicores = self.busy_millicores.midpoint(seen);
             let demand = |row: &Row| {
-                // On a busy node a process gets less than it wants, so threads count that were runnable at both looks.
+                // On a busy node a process gets less than it wants, so count the threads that were runnable in both samples.
                 let before = past.get(&(row.pid, row.start));
                 let runnable = |row: &Row| u64::from(row.runnable) + u64::from(row.runnable_threads);
                 let ticks = before.map_or(0, |before| row.own_ticks.saturating_sub(before.own_ticks));
@@ -112,7 +109,7 @@ impl Sampler {
     }
 }
 
-/// Clock ticks that were used between two looks.
+/// Clock ticks used between two samples.
 fn used_ticks(past: &Rows, present: &Rows) -> u64 {
     let (mut own, mut children) = (0u64, 0u64);
     for (id, row) in present {
@@ -148,7 +145,7 @@ mod tests {
         }
     }
 
-    /// The samples of looks half a second apart.
+    /// Samples these listings half a second apart.
     fn looks(rows: &[Vec<Row>]) -> Vec<Sample> {
         let mut sampler = sampler();
         let times = (0..).map(|n: u32| Time(1) + Duration::from_millis(500) * n);

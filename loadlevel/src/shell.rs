@@ -1,7 +1,7 @@
-//! The shell: takes a sample every [`INTERVAL`], spreads it, and keeps the table.
+//! The runtime: takes a sample every [`INTERVAL`], gossips it, and maintains the load table.
 //!
-//! In a larger cluster a node also passes on the newest samples of others, so that every node hears of every other within a
-//! few intervals. `gossip` chooses the receivers.
+//! In a larger cluster a node also relays the newest samples of others, so that every sample reaches every node within a few
+//! intervals. `gossip` chooses the receivers.
 
 use crate::gossip;
 use crate::procfs;
@@ -20,14 +20,14 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
-/// Between two samples.
+/// The sampling interval.
 pub const INTERVAL: Duration = Duration::from_millis(500);
-/// Nodes that are told of a sample directly.
+/// Maximum number of nodes to which a sample is sent directly.
 pub const PEERS_DIRECT: usize = 16;
-/// A sample that is not taken in so long is not worth delivering: the next one comes.
+/// Timeout for delivering a sample; after it the next one is due anyway.
 const SPREAD_DEADLINE: Duration = Duration::from_millis(400);
 
-/// What the node gives to the cluster.
+/// The resources that the node offers to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This node.
@@ -44,8 +44,8 @@ pub struct Config {
 pub struct LoadLevel;
 
 impl LoadLevel {
-    /// Starts sampling the processes in `procfs` (the root of the view's own procfs), serves LOAD on `endpoint`, and
-    /// tells the other nodes of `views`. Must be called inside a tokio runtime. It ends when the last handle is dropped.
+    /// Starts sampling the processes in `procfs` (the root of the node view's own procfs), serves LOAD on `endpoint`, and gossips
+    /// to the other nodes in `views`. Must be called inside a tokio runtime. Stops when the last handle is dropped.
     pub fn start(
         config: Config,
         endpoint: Endpoint,
@@ -90,7 +90,7 @@ impl Shared {
     }
 }
 
-/// What a daemon holds of load levelling. Clones are the same.
+/// A daemon's handle to load levelling. Clones share their state.
 #[derive(Clone)]
 pub struct Handle {
     pub(crate) shared: Arc<Shared>,
@@ -107,14 +107,14 @@ impl Handle {
         self.shared.table.lock().rows(self.shared.now(), &self.shared.view())
     }
 
-    /// The node where one more process costs least; `None` if no node is UP. It only looks: whoever places a process
-    /// there says so with [`Handle::placed`].
+    /// The node where one more process costs least; `None` if no node is UP. This reserves nothing: a caller that places a
+    /// process there calls [`Handle::placed`].
     pub fn fastnode(&self) -> Option<NodeId> {
         fastest(&self.table(), &self.shared.view())
     }
 
-    /// Processes are about to start on these nodes, one for each entry. They count as load at once, until samples must
-    /// show them.
+    /// Records that processes are about to start on these nodes, one for each entry. They count as load at once, until samples
+    /// reflect them.
     pub fn placed(&self, nodes: &[NodeId]) {
         self.shared.table.lock().placed(self.shared.now(), nodes);
     }
@@ -137,7 +137,7 @@ fn take(shared: &Shared, spread: &Spread) {
     let (now, view) = (shared.now(), shared.view());
     let mut table = shared.table.lock();
     for Aged { sample, age_ms } in spread.samples.iter().take(SAMPLES_MAX) {
-        // Nobody knows better than this node how this node is; and strangers do not fill the table.
+        // Ignore relayed samples of this node itself, and of nodes that are not members.
         let known = |sample: &crate::Sample| {
             sample.node_id() != shared.local && view.node(sample.node_id()).is_some()
         };
@@ -163,7 +163,7 @@ async fn run(
     let mut complained = false;
     let mut announced: Option<(u64, crate::Sample)> = None;
     loop {
-        // A node that has just come hears of us at once, not at the next beat.
+        // A membership change triggers a sample at once, so that a new node need not wait for the next tick.
         tokio::select! {
             _ = pace.tick() => {}
             Ok(()) = views.changed() => {}
@@ -171,7 +171,7 @@ async fn run(
         let Some(shared) = shared.upgrade() else { return };
         let root = procfs.clone();
         let page_bytes = rustix::param::page_size() as u64;
-        // Thousands of processes take milliseconds to read: not on a thread that others wait for.
+        // Reading thousands of processes takes milliseconds, so keep it off the runtime's workers.
         let read = tokio::task::spawn_blocking(move || procfs::rows(&*root, page_bytes)).await;
         let rows = match read {
             Ok(Ok(rows)) => rows,
@@ -202,7 +202,7 @@ async fn run(
     }
 }
 
-/// Orders the samples of this node also over a restart of its daemon.
+/// The wall clock orders this node's samples, also across daemon restarts.
 fn wall_clock_ms() -> u64 {
     let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -229,7 +229,7 @@ fn tell(endpoint: &Endpoint, peers: Vec<NodeId>, spread: &Spread) {
         let (endpoint, message) = (endpoint.clone(), message.clone());
         tokio::spawn(async move {
             let peer = Peer { node, role: Role::Control };
-            // A sample that does not arrive is followed by another; a node that hears none for long knows what to think.
+            // Ignore errors: another sample follows, and the receiver marks old ones as stale.
             let _ = endpoint.call(peer, service::LOAD, Priority::Meta, message, SPREAD_DEADLINE).await;
         });
     }

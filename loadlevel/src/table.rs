@@ -1,7 +1,7 @@
-//! The newest sample of every node, and what one more process would cost where: pure.
+//! The newest sample of every node, and the cost of placing one more process on each. No I/O.
 //!
-//! Invariant: an old sample never replaces a newer one of the same node; a sample older than [`STALE_AFTER`], and a node
-//! that is not UP or drained, is the worst choice there is.
+//! Invariant: an old sample never replaces a newer one of the same node. A node that is not UP, is drained, or has a sample older
+//! than [`STALE_AFTER`] has the maximum cost.
 
 use crate::placement::takes_work;
 use crate::wire::Sample;
@@ -11,26 +11,26 @@ use membership::View;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// A sample older than this says nothing.
+/// A sample older than this is ignored.
 pub const STALE_AFTER: Duration = Duration::from_secs(3);
-/// A process placed by this node counts as load until samples must show it.
+/// How long a process placed by this node counts as extra load, until samples reflect it.
 pub const PLACED_FOR: Duration = Duration::from_millis(1_500);
-/// Above this much of its memory in use a node becomes dearer, thousandths.
+/// Memory use, in thousandths, above which a node's cost rises.
 const MEMORY_EASY_PERMILLE: u64 = 800;
 
 /// One node's load, as this node knows it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct NodeLoad {
-    /// What the node told; only its size if it has told nothing yet.
+    /// The node's latest sample; only its capacity if none has arrived.
     pub sample: Sample,
-    /// How long ago that was; [`Duration::MAX`] if never.
+    /// The sample's age; [`Duration::MAX`] if there is none.
     pub age: Duration,
     /// What one more process would cost there; `u64::MAX`: nothing should go there.
     pub cost: u64,
 }
 
 impl NodeLoad {
-    /// True if the sample is too old to say anything.
+    /// True if the sample is too old to use.
     pub fn is_stale(&self) -> bool {
         self.age > STALE_AFTER
     }
@@ -65,11 +65,11 @@ pub struct Table {
 }
 
 impl Table {
-    /// Takes a sample that was `age` old when it came.
+    /// Inserts a sample that was `age` old on arrival.
     pub fn take(&mut self, now: Time, sample: Sample, age: Duration) {
         let taken = Time(now.0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)));
         let known = self.samples.get(&sample.node_id());
-        // A node whose clock was set back, or that was rebooted, is believed again when its last word is stale.
+        // If a node's clock went back, accept its samples again once the stored one is stale.
         if known.is_none_or(|(old, at)| sample.at_ms > old.at_ms || now.since(*at) > STALE_AFTER) {
             self.samples.insert(sample.node_id(), (sample, taken));
         }
@@ -123,7 +123,7 @@ impl Table {
         samples
     }
 
-    /// Processes on their way to `node`, in thousandths: each fades as samples come to show it.
+    /// Recent placements on `node`, in thousandths of a process. Each decays linearly as samples start to reflect it.
     fn placed_milli(&self, now: Time, node: NodeId) -> u64 {
         let whole = PLACED_FOR.as_millis();
         let fading = |at: &Time| {
@@ -134,8 +134,8 @@ impl Table {
     }
 }
 
-/// The node where one more process costs least; of equals the one with the lowest number. If nothing is known of any
-/// node: the first that gets work.
+/// The node where one more process costs least; ties go to the lowest number. Without any samples, the first node that accepts
+/// work.
 pub fn fastest(rows: &[NodeLoad], view: &View) -> Option<NodeId> {
     let usable = |load: &&NodeLoad| view.node(load.sample.node_id()).is_some_and(takes_work);
     rows.iter()

@@ -1,32 +1,32 @@
-//! What nodes tell each other about their load: requests of the service LOAD. The answer is empty.
+//! Load gossip: the requests of the LOAD service. Replies are empty.
 
 use base::NodeId;
 
-/// What one node's view used, at one moment.
+/// The load of one node view at one moment.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Sample {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Cores that it gives to the cluster.
+    /// Cores that it offers to the cluster.
     #[prost(uint32, tag = "2")]
     pub cpus: u32,
     /// Cores in use by its view's processes, in thousandths of `cpus`. More than 1,000 if they use more than is given.
     #[prost(uint32, tag = "3")]
     pub busy_permille: u32,
-    /// Processes of the view that run or want to.
+    /// Runnable processes in the node view.
     #[prost(uint32, tag = "4")]
     pub runnable: u32,
     /// Bytes of memory that the view's processes hold (shared pages count for each).
     #[prost(uint64, tag = "5")]
     pub memory_used: u64,
-    /// Bytes of memory that it gives to the cluster.
+    /// Bytes of memory that it offers to the cluster.
     #[prost(uint64, tag = "6")]
     pub memory_total: u64,
     /// Relative speed of a core; 100 is the reference.
     #[prost(uint32, tag = "7")]
     pub speed: u32,
-    /// Milliseconds on the clock of that node: orders its samples, means nothing to others.
+    /// Milliseconds on that node's clock, used only to order its own samples.
     #[prost(uint64, tag = "8")]
     pub at_ms: u64,
     /// Thousandths of cores that its processes would use if there were enough.
@@ -35,7 +35,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// The node as an identity.
+    /// The node's number as a `NodeId`.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.node)
     }
@@ -49,7 +49,6 @@ impl Sample {
 /// A sample and how old it is.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Aged {
-    /// The sample.
     #[prost(message, optional, tag = "1")]
     pub sample: Option<Sample>,
     /// Its age when it was sent, milliseconds.
@@ -57,7 +56,7 @@ pub struct Aged {
     pub age_ms: u64,
 }
 
-/// Samples on their way: the sender's own, in large clusters also others that it knows.
+/// A gossip message: the sender's sample and, in large clusters, relayed ones.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Spread {
     /// The samples, at most [`SAMPLES_MAX`].
@@ -65,5 +64,5 @@ pub struct Spread {
     pub samples: Vec<Aged>,
 }
 
-/// Samples in one [`Spread`].
+/// Maximum number of samples in one `SampleBatch`.
 pub const SAMPLES_MAX: usize = 32;

@@ -19,7 +19,7 @@ struct Spinner(Child);
 
 impl Drop for Spinner {
     fn drop(&mut self) {
-        // It is ours and was not waited for yet, so the pid is still its own.
+        // The child is not reaped yet, so its pid cannot have been reused.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
