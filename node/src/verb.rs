@@ -1,4 +1,4 @@
-//! The verbs of the command line, one file each.
+//! The subcommands of `ssi`, one file each, and their shared helpers.
 
 pub mod addnode;
 pub mod allowance;
@@ -47,17 +47,17 @@ use admin::wire::View;
 use admin::wire::{Answer, Ask, ChangeWanted, Wish};
 use std::ffi::OsString;
 
-/// What a verb ends with: the exit code, or the error that `ssi` prints.
+/// A command's exit code, or the error that `ssi` prints.
 pub type Outcome = Result<u8, Error>;
 
-/// The cluster table, and the number of the node that we ask.
+/// Fetches the cluster table and the local node's number.
 pub fn view(place: &Place) -> Result<(View, u32), Error> {
     let answer = place.ask(Ask::Nodes(()))?;
     let Answer { view, local, .. } = answer;
     Ok((view.ok_or_else(|| Error::Said("ssid has no view yet; ask again".into()))?, local))
 }
 
-/// The node that the user means by a name or number.
+/// Looks up a node by name or number. The error lists the known nodes.
 pub fn find_node<'a>(view: &'a View, name: &str) -> Result<&'a admin::wire::Node, Error> {
     view.find(name).ok_or_else(|| {
         let known: Vec<String> =
@@ -66,21 +66,21 @@ pub fn find_node<'a>(view: &'a View, name: &str) -> Result<&'a admin::wire::Node
     })
 }
 
-/// The number of the node that the user names; without a name the one that we ask.
+/// The number of the named node, or `local` if there is no name.
 pub fn node_or(local: u32, view: &View, name: Option<&str>) -> Result<u32, Error> {
     name.map_or(Ok(local), |name| Ok(find_node(view, name)?.id))
 }
 
-/// The command that was given; without one the user's shell.
+/// `command`, or the user's shell if it is empty.
 pub fn command_or_shell(command: Vec<OsString>) -> Vec<OsString> {
     let shell = || vec![std::env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into())];
     if command.is_empty() { shell() } else { command }
 }
 
-/// Has the cluster table changed.
+/// Requests a change of the cluster table.
 ///
 /// # Errors
-/// No daemon, or the cluster refuses.
+/// No daemon responds, or the cluster refuses.
 pub fn change(place: &Place, wish: Wish) -> Result<(), Error> {
     place.ask(Ask::Change(ChangeWanted { wish: Some(wish) }))?;
     Ok(())
@@ -89,7 +89,7 @@ pub fn change(place: &Place, wish: Wish) -> Result<(), Error> {
 /// Prints rows in columns as wide as their widest cell.
 ///
 /// # Errors
-/// The output takes no more.
+/// Standard output cannot be written.
 pub fn print_table(head: &[&str], rows: &[Vec<String>]) -> Result<(), Error> {
     let width = |column: usize| {
         rows.iter().map(|row| row[column].chars().count()).chain([head[column].len()]).max().unwrap_or(0)
@@ -110,7 +110,7 @@ pub fn print_json(value: &serde_json::Value) -> Outcome {
     Ok(0)
 }
 
-/// Bytes as people read them: `15.6G`.
+/// Formats a byte count with a binary unit: `15.6G`.
 pub fn human(bytes: u64) -> String {
     let mut value = bytes as f64;
     for unit in ["", "K", "M", "G", "T"] {

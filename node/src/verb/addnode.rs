@@ -1,4 +1,4 @@
-//! `ssi addnode`: a token with which a machine may join, and the command for it; a list of tokens; one taken back.
+//! `ssi addnode`: creates, lists and revokes join tokens.
 
 use super::{Outcome, view};
 use crate::{Error, say};
@@ -9,7 +9,7 @@ use membership::token::{LIFE_SECONDS_MAX, Token, USES_MAX};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Let machines join: make a token, list them, take one back.
+/// Create, list or revoke join tokens.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Run the printed command on the new machine, with that machine's address. Treat the token as a \
@@ -35,7 +35,7 @@ pub struct Addnode {
     json: bool,
 }
 
-/// The seconds in "90s", "10m", "2h", "7d".
+/// Parses "90s", "10m", "2h" or "7d" into seconds.
 fn seconds(text: &str) -> Result<u32, String> {
     let split = text.len() - text.chars().next_back().map_or(0, char::len_utf8);
     let (number, unit) = text.split_at(split);
@@ -52,7 +52,7 @@ fn seconds(text: &str) -> Result<u32, String> {
 }
 
 impl Addnode {
-    /// Has a token made and prints how to join with it.
+    /// Creates a token and prints the join command, or lists or revokes tokens.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         if self.list {
@@ -93,7 +93,7 @@ fn ask(place: &Place, ask: Ask) -> Result<Answer, Error> {
     })
 }
 
-/// The tokens, those that expire first at the top.
+/// Prints the tokens, earliest expiry first.
 fn list(mut tokens: Vec<JoinToken>, as_json: bool) -> Outcome {
     tokens.sort_by_key(|token| token.expires);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |age| age.as_secs());
@@ -115,7 +115,7 @@ fn list(mut tokens: Vec<JoinToken>, as_json: bool) -> Outcome {
     Ok(0)
 }
 
-/// What is left of a time, in its two largest units.
+/// Formats a duration in its two largest units.
 fn remaining(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds}s"),
@@ -125,7 +125,7 @@ fn remaining(seconds: u64) -> String {
     }
 }
 
-/// A time in the largest unit that it is whole in.
+/// Formats a duration in words, in the largest unit that divides it.
 fn spoken(seconds: u32) -> String {
     let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
     let (size, unit) =

@@ -1,8 +1,8 @@
-//! What a job or a session may use: the options of `ssirun` and `ssi shell`.
+//! The resource limit options of `ssirun` and `ssi shell`.
 
 use clap::Args;
 
-/// Limits of all its processes together, on each node.
+/// Per-node limits on all processes of a job or session together.
 #[derive(Debug, Args)]
 pub struct Allowance {
     /// Memory limit per node, such as 500M or 2G. Processes that exceed it are killed.
@@ -17,7 +17,7 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// As a task is told it; `None` if nothing is limited.
+    /// The limits for a task's specification; `None` if nothing is limited.
     pub fn given(&self) -> Option<pm::wire::Allowance> {
         let given = pm::wire::Allowance {
             memory: self.memory.unwrap_or(0),

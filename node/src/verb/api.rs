@@ -1,6 +1,6 @@
-//! The shell commands of the cluster API, under the names of OpenSSI's: thin shells over `admin::Cluster`, as libssi is.
+//! The shell commands of the cluster API, under OpenSSI's names. Like libssi, they are thin wrappers around `admin::Cluster`.
 //!
-//! Exit codes, all alike: 0, yes or done; 1, no (not UP, no such transition yet); 2, it cannot be told or was refused.
+//! They share their exit codes: 0 yes or done; 1 no (not UP, or no such transition yet); 2 an error or refusal.
 
 use super::transitions::{as_json, line};
 use super::{Outcome, find_node, membership, print_json, view};
@@ -11,7 +11,7 @@ use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
-/// "It cannot be told, or was refused."
+/// The exit code for an error or refusal.
 const REFUSED: u8 = 2;
 
 /// Print the cluster's name.
@@ -43,7 +43,7 @@ pub struct ClusternodeAvail {
     node: String,
 }
 
-/// Print what there is to know of a node.
+/// Print information about a node.
 #[derive(Debug, Args)]
 pub struct ClusternodeInfo {
     /// Name or number of the node [default: this one].
@@ -53,7 +53,7 @@ pub struct ClusternodeInfo {
     json: bool,
 }
 
-/// Ask for another state of a node.
+/// Change the state of a node.
 #[derive(Debug, Args)]
 #[command(
     after_help = "SHUTDOWN drains a node (no new work; running work continues), UP undrains it, GOINGDOWN stops it. \
@@ -67,7 +67,7 @@ pub struct ClusternodeSetinfo {
     state: State,
 }
 
-/// Print the next transition by which a node becomes UP or no longer is.
+/// Print the next transition of a node to or from UP.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Prints what `ssi transitions` prints. Exits 0; 1 if there is none (in time); 2 if those after ID are no longer kept."
@@ -94,7 +94,7 @@ pub struct ClusterDetailedtransition {
     how: How,
 }
 
-/// How a transition is asked for.
+/// Options shared by the two transition commands.
 #[derive(Debug, Args)]
 pub struct How {
     /// Wait for the transition, with an optional timeout in seconds.
@@ -105,7 +105,7 @@ pub struct How {
     json: bool,
 }
 
-/// Which transition.
+/// The values of `--which`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum WhichName {
     /// The one named.
@@ -126,7 +126,7 @@ fn state(text: &str) -> Result<State, String> {
         .ok_or_else(|| format!("unknown node state {text:?}"))
 }
 
-/// Prints why not, as the command called `name`.
+/// Prints an error under the command's `name`, and maps it to exit code 2.
 fn refused(name: &str, outcome: Outcome) -> Outcome {
     outcome.or_else(|error| {
         eprintln!("{name}: {error}");
@@ -139,14 +139,14 @@ fn cluster(dir: Option<&Path>) -> Result<Cluster, Error> {
 }
 
 impl ClusterName {
-    /// Asks and prints.
+    /// Prints the cluster's name.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         refused("cluster_name", print(cluster(dir).and_then(|cluster| Ok(cluster.name()?))))
     }
 }
 
 impl ClusternodeNum {
-    /// Asks and prints.
+    /// Prints the local node's number.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         refused("clusternode_num", print(cluster(dir).and_then(|cluster| Ok(cluster.number()?))))
     }
@@ -158,7 +158,7 @@ fn print(value: Result<impl std::fmt::Display, Error>) -> Outcome {
 }
 
 impl ClusterMembership {
-    /// Asks and prints.
+    /// Prints the nodes that are UP, or the latest transition's id.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let tell = || {
             let membership = cluster(dir)?.membership()?;
@@ -176,7 +176,7 @@ impl ClusterMembership {
 }
 
 impl ClusternodeAvail {
-    /// Asks and prints.
+    /// Prints 1 if the node is UP, otherwise 0.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let tell = || {
             let place = Place::find(dir)?;
@@ -190,7 +190,7 @@ impl ClusternodeAvail {
 }
 
 impl ClusternodeInfo {
-    /// Asks and prints.
+    /// Prints the node's information.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let tell = || {
             let place = Place::find(dir)?;
@@ -237,12 +237,12 @@ fn info_text(node: &NodeInfo) -> String {
         row.incarnation,
         node.transition
     );
-    // What is written down stands last, so that the lines above keep their places.
+    // Properties come last, so that the fixed lines keep their positions.
     row.info.iter().fold(told, |told, property| format!("{told}\n{:<10} {}", property.key, property.value))
 }
 
 impl ClusternodeSetinfo {
-    /// Has the cluster decide.
+    /// Requests the state change.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let ask = || {
             let place = Place::find(dir)?;
@@ -260,14 +260,14 @@ impl ClusternodeSetinfo {
 }
 
 impl ClusterTransition {
-    /// Asks and prints.
+    /// Prints the next transition to or from UP.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         refused("cluster_transition", self.how.show(dir, self.id, WhichName::Next, true))
     }
 }
 
 impl ClusterDetailedtransition {
-    /// Asks and prints.
+    /// Prints the selected transition.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         refused("cluster_detailedtransition", self.how.show(dir, self.id, self.which, false))
     }

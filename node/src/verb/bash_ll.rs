@@ -1,8 +1,8 @@
-//! `bash-ll`: a bash whose commands run where the load is least.
+//! `bash-ll`: a bash that runs each command on the least loaded node.
 //!
-//! bash asks a function what to do about a command that it does not find. So it is given a PATH in which it finds none, and the
-//! function places the command with `fast`. That happens in the process that bash has forked for the command, behind its
-//! redirections: pipelines, `$!`, job control and exit codes are as ever.
+//! bash calls a handler function for any command that it cannot find. So it gets a PATH in which it finds none, and the handler
+//! runs the command through `fast`. The handler runs in the process that bash forked for the command, after its redirections, so
+//! pipelines, `$!`, job control and exit codes work as usual.
 
 use super::Outcome;
 use crate::Error;
@@ -14,7 +14,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::Command;
 
-/// What bash reads first; `@FD@` is the descriptor that it comes by.
+/// bash's start-up script. `@FD@` stands for the descriptor from which it is read.
 const START: &str = include_str!("bash_ll/start.sh");
 
 /// A bash whose commands run where the load is least.
@@ -31,7 +31,7 @@ pub struct BashLl {
 }
 
 impl BashLl {
-    /// Becomes the shell; comes back only with an error.
+    /// Executes bash; returns only on failure.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         if !Place::find(dir)?.in_view {
             return Err(Error::Said("bash-ll runs only inside the cluster: `ssi shell -- bash-ll`".into()));

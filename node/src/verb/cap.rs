@@ -1,4 +1,4 @@
-//! `ssi cap`: what a process may do beyond its node, and a command that may do less.
+//! `ssi cap`: shows a process's cluster rights, or runs a command with fewer.
 
 use super::{Outcome, print_json};
 use crate::{Error, say};
@@ -7,7 +7,7 @@ use pm::rights::{Right, Rights};
 use std::ffi::OsString;
 use std::process::Command;
 
-/// A right, by its name.
+/// The values of `--drop`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Named {
     /// Migrate to another node.
@@ -42,7 +42,7 @@ pub struct Cap {
 }
 
 impl Cap {
-    /// Shows, or becomes the command.
+    /// Prints the rights, or executes the command.
     pub fn run(self) -> Outcome {
         if self.command.is_empty() {
             return self.show();
@@ -57,7 +57,7 @@ impl Cap {
             own().without(right).take_on().map_err(Error::step("drop a right"))?;
         }
         if matches!(right, Some(Right::Cluster)) {
-            // /proc belongs to what it may no longer see.
+            // The cluster-wide /proc would still show it remote processes.
             command.insert(0, "localview".into());
         }
         let error = crate::sys::become_command(Command::new(&command[0]).args(&command[1..]));

@@ -1,4 +1,4 @@
-//! `ssi cluster`: make a cluster, start and end a local one, change its key, see and choose who decides.
+//! `ssi cluster`: creates a cluster, starts and stops a local one, and shows or changes its key, voters and timeouts.
 
 mod recover;
 mod rekey;
@@ -17,7 +17,7 @@ use membership::Timeouts;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-/// Make, start and end clusters; see how this one is.
+/// Show, create, start or stop a cluster.
 #[derive(Debug, Args)]
 pub struct Cluster {
     /// What to do [default: status].
@@ -25,14 +25,14 @@ pub struct Cluster {
     verb: Option<Verb>,
 }
 
-/// Clusters.
+/// The subcommands of `ssi cluster`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Show the cluster's name, epoch, master, voters and quorum.
     Status(status::Status),
     /// Show the Raft voters, set their number, or replace one.
     Voters(status::Voters),
-    /// Show up to how many nodes the master hears all of them itself, or have another number.
+    /// Show or set the cluster size above which nodes monitor one another instead of the master.
     Watching(status::Watching),
     /// Show or change the failure timeout, the lease and the I/O timeout.
     Timeouts(timeouts::TimeoutsCommand),
@@ -52,7 +52,7 @@ pub enum Verb {
     Recover(recover::Recover),
 }
 
-/// How this machine takes part in a cluster.
+/// The options that configure this machine's node, for `cluster init` and `node join`.
 #[derive(Clone, Debug, Args)]
 pub struct Machine {
     /// The address at which other nodes reach this machine.
@@ -91,7 +91,7 @@ pub struct Machine {
     pub watchdog: Option<PathBuf>,
 }
 
-/// A new cluster.
+/// Arguments of `ssi cluster init`.
 #[derive(Debug, Args)]
 pub struct Init {
     /// The cluster's name.
@@ -106,7 +106,7 @@ pub struct Init {
     timeouts: TimeoutFlags,
 }
 
-/// A local cluster.
+/// Arguments of `ssi cluster up`.
 #[derive(Debug, Args)]
 pub struct Up {
     /// Number of nodes.
@@ -181,7 +181,7 @@ impl Machine {
     }
 }
 
-/// Says how a watchdog device is used that is there and not used: it resets machines, so nobody takes it unasked.
+/// Points out an unused watchdog device. It is never enabled by default, because it resets the machine.
 ///
 /// # Errors
 /// Standard output cannot be written.
@@ -208,7 +208,7 @@ pub(super) fn note_unused_rdma(machine: &Machine) -> Result<(), Error> {
     )
 }
 
-/// Makes a new cluster in `state` with this machine as its only node: a key, the configuration, the first view.
+/// Creates a new cluster in `state` with this machine as its only node: the key, the configuration and the first membership view.
 ///
 /// # Errors
 /// Bad values, a state directory that holds a node already, a file that cannot be written.
@@ -218,12 +218,12 @@ pub fn make(state: &StateDir, config: &NodeConfig, timeouts: Timeouts) -> Result
     let key = fabric::ClusterKey::generate().map_err(Error::said)?;
     crate::daemon::membership::first_table(state, config, timeouts)?;
     state.store(config)?;
-    // The key comes last: who waits for it (a local cluster's other nodes) finds the rest in place.
+    // The key comes last: a local cluster's other nodes wait for it, and then expect the rest to exist.
     state.store_key(&key)
 }
 
 impl Cluster {
-    /// Does it.
+    /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         match self.verb.unwrap_or_else(|| Verb::Status(status::Status::default())) {
             Verb::Status(status) => status.run(dir),
@@ -302,7 +302,7 @@ impl Up {
         }
         wait_for_the_end()?;
         drop(lifeline);
-        // The lifeline is cut: ssi-local ends everything by itself. Wait until it has.
+        // Dropping the guard makes ssi-local shut down by itself. Wait until it has.
         if !local::is_kept(&dir) {
             let _ = lab::down(&dir);
         }

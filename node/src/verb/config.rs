@@ -6,7 +6,7 @@ use crate::say;
 use clap::Subcommand;
 use std::path::PathBuf;
 
-/// Configuration.
+/// The subcommands of `ssi config`.
 #[derive(Debug, Subcommand)]
 pub enum Config {
     /// Validate the `node.toml` in a state directory.
@@ -17,7 +17,7 @@ pub enum Config {
 }
 
 impl Config {
-    /// Reads and judges.
+    /// Loads and validates the configuration.
     pub fn run(self) -> Outcome {
         let Config::Check { mut directory } = self;
         if directory.ends_with("node.toml") && directory.is_file() {

@@ -1,4 +1,4 @@
-//! The internal verbs: the processes of a node.
+//! Internal subcommands that run a node's processes.
 
 use super::Outcome;
 use crate::Error;
@@ -18,13 +18,13 @@ pub struct Daemon {
     harmless_ms: u64,
 }
 
-/// A node of a local cluster, from its network on.
+/// Arguments of `ssi local-node`.
 #[derive(Debug, Args)]
 pub struct LocalNode {
     /// Its number.
     #[arg(long)]
     index: u32,
-    /// The plan, JSON.
+    /// The local cluster's settings, as JSON.
     #[arg(long)]
     plan: String,
 }

@@ -1,7 +1,7 @@
-//! `dlm_tool` of the view: the distribution's own program, which finds what it looks for.
+//! The node view's `dlm_tool`: a wrapper that makes the distribution's program work with SSI's lock manager.
 //!
-//! Its verbs `join`, `leave` and `joinleave` are calls of libdlm, and that is ours where it is installed. `lockdump` reads a file that the kernel's lock
-//! manager would have in debugfs. So it is made, in a mount namespace that only the program sees:
+//! Its subcommands `join`, `leave` and `joinleave` call libdlm, so the wrapper selects SSI's where it is installed. `lockdump`
+//! reads a debugfs file of the kernel's lock manager, so the wrapper creates that file in a private mount namespace:
 //!
 //! ```text
 //!  /sys/kernel/debug/dlm/films_locks
@@ -9,7 +9,7 @@
 //!  1 0 0 16400 0 0 0 2 5 -1 1200 0 5 "table"
 //! ```
 //!
-//! (Linux, fs/dlm/debug_fs.c: its format 2.) The master of a resource is not told: 0.
+//! This is format 2 of Linux's fs/dlm/debug_fs.c. A resource's master is always given as 0.
 
 use super::tracer::next_program;
 use super::{Outcome, view};
@@ -24,18 +24,18 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Its name.
+/// The `argv[0]` that selects the wrapper.
 pub const NAME: &str = "dlm_tool";
 /// Where `cargo xtask install` puts our libdlm.
 const LIBRARIES: &str = "/usr/local/lib/ssi";
 const DEBUGFS: &str = "/sys/kernel/debug";
 
-/// True for the program that the first argument names.
+/// True if the binary was invoked as `dlm_tool`.
 pub fn is_called(arguments: &[OsString]) -> bool {
     arguments.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == NAME)
 }
 
-/// Becomes the distribution's program.
+/// Executes the distribution's program.
 pub fn run(arguments: Vec<OsString>) -> Outcome {
     let arguments = arguments.get(1..).unwrap_or_default();
     if let Some(space) = dumped(arguments)

@@ -26,16 +26,16 @@ pub struct Doctor {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Print only what keeps a starting node from its peers.
+    /// Print only the problems that keep a starting node from reaching its peers.
     #[arg(long, hide = true)]
     startup: bool,
 }
 
-/// Prints what keeps the node in `state` from the nodes that are running.
+/// Prints the problems that keep the node in `state` from reaching the running nodes.
 pub(super) fn warn_of_network(state: &StateDir, local: u32) {
     let peers = Peer::saved(&state.0, local).into_iter().take(STARTUP_PEERS_MAX).collect();
     let mut reports = network::probe(peers).unwrap_or_default();
-    // That some nodes are off is normal.
+    // It is normal for some nodes to be off.
     if reports.iter().any(Report::is_running) {
         reports.retain(Report::is_running);
     }

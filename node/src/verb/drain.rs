@@ -13,7 +13,7 @@ use std::path::Path;
 /// Nodes that are tried for one process.
 const TARGETS_MAX: usize = 8;
 
-/// A node to drain.
+/// Arguments of `ssi node drain`.
 #[derive(Debug, Args)]
 pub struct Drain {
     #[command(flatten)]
@@ -26,16 +26,16 @@ pub struct Drain {
     json: bool,
 }
 
-/// A node that takes work.
+/// A node that processes can move to.
 struct Target {
     node: u32,
     cost: u64,
-    /// What one more process adds to that.
+    /// How much one more process adds to `cost`.
     step: u64,
 }
 
 impl Drain {
-    /// Does it.
+    /// Drains the node and, with `--migrate`, moves its processes away.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         if !self.migrate {
             return drain(&self.named, true, dir);
@@ -106,7 +106,7 @@ fn evacuate(place: &Place, pid: u32, targets: &mut [Target]) -> Result<u32, Vec<
             return Ok(target.node);
         }
         reasons = done.reasons;
-        // Another node may do only if this one was the obstacle.
+        // Try another node only if the obstacle was on the target.
         if !reasons.iter().all(|reason| reason.starts_with("on node")) {
             break;
         }

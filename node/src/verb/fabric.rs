@@ -1,4 +1,4 @@
-//! `ssi fabric`: what the links between the nodes do.
+//! `ssi fabric`: shows the links between nodes, and decodes captures.
 
 mod dump;
 mod status;
@@ -7,7 +7,7 @@ use super::Outcome;
 use clap::Subcommand;
 use std::path::Path;
 
-/// The fabric.
+/// The subcommands of `ssi fabric`.
 #[derive(Debug, Subcommand)]
 pub enum Fabric {
     /// Show this node's links: rails, rates, credits and refused connections.
@@ -17,7 +17,7 @@ pub enum Fabric {
 }
 
 impl Fabric {
-    /// Does it.
+    /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         match self {
             Fabric::Status(status) => status.run(dir),

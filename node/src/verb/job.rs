@@ -58,7 +58,7 @@ pub enum Job {
     },
 }
 
-/// A job.
+/// One job argument.
 #[derive(Debug, Args)]
 pub struct Target {
     /// Its id in `ssi jobs`, or that of the batch job it belongs to.
@@ -68,7 +68,7 @@ pub struct Target {
     json: bool,
 }
 
-/// Jobs.
+/// Several job arguments.
 #[derive(Debug, Args)]
 pub struct Targets {
     /// Their ids in `ssi jobs`, or those of the batch jobs they belong to.
@@ -79,7 +79,7 @@ pub struct Targets {
     json: bool,
 }
 
-/// Jobs of the queue.
+/// Job arguments that must name batch jobs.
 #[derive(Debug, Args)]
 pub struct Ids {
     /// Jobs, arrays or subjobs: 7, 8[], 8[3], 8[3-5].
@@ -104,7 +104,7 @@ fn no_such_job(id: &str) -> Error {
     Error::Said(format!("you have no job {id:?} (ssi jobs lists yours)"))
 }
 
-/// Goes on after a failure, and then ends with 1.
+/// Runs `action` for each id, continuing after failures. Returns exit code 1 if any failed.
 fn for_each(ids: &[String], mut action: impl FnMut(&str) -> Result<(), Error>) -> u8 {
     let failures = ids.iter().filter_map(|id| action(id).err()).inspect(|error| note!("ssi: {error}"));
     u8::from(failures.count() > 0)
@@ -130,7 +130,7 @@ fn signal(text: &str) -> Result<i32, &'static str> {
     (1..32).find(is_meant).ok_or("expected a name such as USR1, or a number from 1 to 31")
 }
 
-/// The two places that know of jobs: the registry of `ssirun`'s launches, and the batch queue.
+/// The two sources of job information: the registry of `ssirun`'s launches, and the batch queue.
 struct Sources {
     table: View,
     registry: registry::Client,
@@ -204,7 +204,7 @@ impl Sources {
     }
 }
 
-/// The caller's jobs, and the error if those of the queue are missing.
+/// The caller's jobs, and the error if the queue could not be listed.
 fn list(place: &Place, filter: batch::Filter) -> Result<(Vec<Row>, Option<rpc::Error>), Error> {
     let mut sources = Sources::open(place)?;
     let launches = sources.launches(None, None).map_err(Error::said)?;

@@ -1,4 +1,4 @@
-//! `ssi limit`: what a user may have in the whole cluster.
+//! `ssi limit`: users' cluster-wide process limits.
 
 use super::{Outcome, change, print_json, print_table, view};
 use crate::Error;
@@ -29,7 +29,7 @@ pub struct Limit {
     json: bool,
 }
 
-/// A limit; 0 is none.
+/// Parses a limit; `none` becomes 0.
 pub(super) fn count(text: &str) -> Result<u32, String> {
     match text.parse() {
         _ if text == "none" => Ok(0),
@@ -39,7 +39,7 @@ pub(super) fn count(text: &str) -> Result<u32, String> {
 }
 
 impl Limit {
-    /// Has it changed, and shows it.
+    /// Sets the limit if one is given, and prints the limits.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let known =
             |name: &String| user_id(name).ok_or_else(|| Error::Said(format!("there is no user {name}")));

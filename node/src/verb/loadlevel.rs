@@ -42,7 +42,7 @@ pub struct Loadlevel {
 }
 
 impl Loadlevel {
-    /// Does it.
+    /// Shows or changes the settings, or executes the command.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let has_subject = self.all || self.node.is_some() || self.pid.is_some() || self.programs.is_some();

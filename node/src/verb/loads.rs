@@ -1,4 +1,4 @@
-//! `loads` and `fastnode`: what the nodes do, and which one does least.
+//! `loads` and `fastnode`: the load of each node, and the least loaded one.
 
 use super::{Outcome, human, print_json, print_table};
 use crate::say;
@@ -28,7 +28,7 @@ pub struct Fastnode {
 }
 
 impl Loads {
-    /// Asks and prints.
+    /// Prints the load table.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let answer = Place::find(dir)?.ask(Ask::Loads(()))?;
         if self.json {
@@ -62,7 +62,7 @@ fn as_json(load: &Load) -> serde_json::Value {
 }
 
 impl Fastnode {
-    /// Asks and prints.
+    /// Prints the least loaded node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let node = fastest(&Place::find(dir)?)?;
         if self.json {

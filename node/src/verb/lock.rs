@@ -1,6 +1,6 @@
-//! `ssi lock`: a lock of the cluster around a command, with the habits of flock(1).
+//! `ssi lock`: holds a cluster-wide lock around a command, with the interface of flock(1).
 //!
-//! Invariant: the command runs only while the lock is held, and its exit code is ours.
+//! Invariant: the command runs only while the lock is held, and `ssi lock` exits with its exit code.
 
 mod failure;
 mod left;
@@ -23,10 +23,10 @@ use std::process::{Command, ExitStatus};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use talk::Talk;
 
-/// Names the transaction of the locks around us, so that a deadlock between two commands with several locks is seen.
+/// Passes the transaction to nested `ssi lock` commands, so that deadlocks between commands with several locks are detected.
 const TRANSACTION_VARIABLE: &str = "SSI_LOCK_TRANSACTION";
 
-/// Tells the command the fencing token of its lock.
+/// Passes the lock's fencing token to the command.
 const TOKEN_VARIABLE: &str = "SSI_LOCK_TOKEN";
 
 /// Hold a lock of the cluster around a command, as flock(1) does.
@@ -111,7 +111,7 @@ fn seconds(text: &str) -> Result<Duration, String> {
 }
 
 impl Lock {
-    /// Takes the lock, runs the command, drops the lock.
+    /// Takes the lock, runs the command, and releases the lock.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         self.attempt(dir).or_else(|Failure { code, words }| {
             eprintln!("ssi lock: {words}");
@@ -127,7 +127,7 @@ impl Lock {
         }
         let command = self.what_to_run()?;
         let place = Place::find(dir).map_err(|error| Failure::new(UNAVAILABLE, error))?;
-        // Who drops a lock needs no room on the node's disk.
+        // Unlocking needs no recoverable connection, and so no space on the node's disk.
         let mut talk = Talk::open(&place, self.space(), &self.name, !self.unlock)?;
         if self.unlock {
             return self.let_go(talk);
@@ -157,14 +157,14 @@ impl Lock {
             command,
             [(TRANSACTION_VARIABLE, transaction), (TOKEN_VARIABLE, end.token)],
         );
-        // A holder that lets go is not one that dies: what the value block says stays valid.
+        // Unlock explicitly: closing the connection would count as the holder's death and invalidate the value block.
         let end = talk.end_of(What::Unlock(Unlock { lkid: end.lkid, ..Unlock::default() }));
         talk.connection.close();
         let is_had = end.is_ok_and(|end| end.status == status::UNLOCKED);
         code.and_then(|code| if is_had { Ok(code) } else { Err(self.lost(code)) })
     }
 
-    /// The lock manager does not know the lock any more, of which the command has made use.
+    /// The failure for a lock that was lost while the command ran.
     fn lost(&self, code: u8) -> Failure {
         let name = self.name.to_string_lossy();
         let words = format!(
@@ -195,7 +195,7 @@ impl Lock {
         }
     }
 
-    /// The command: words, or a line for the shell, which flock(1) also allows behind the name.
+    /// The command as an argument list. flock(1) also accepts `-c LINE` after the lock's name.
     fn what_to_run(&self) -> Result<Option<Vec<OsString>>, Failure> {
         let line = match (&self.command_line, self.command.split_first()) {
             (Some(line), None) => line,
@@ -211,7 +211,7 @@ impl Lock {
         Ok(Some(vec![shell.unwrap_or_else(|| "/bin/sh".into()), "-c".into(), line.clone()]))
     }
 
-    /// Asks for the lock and waits for the answer.
+    /// Requests the lock and waits for the completion.
     fn take(
         &self,
         talk: &mut Talk,
@@ -232,7 +232,8 @@ impl Lock {
         talk.end_of(What::Lock(lock))
     }
 
-    /// Runs the command. Unless `-o` forbids it, it inherits the connection: if we are killed, it still has the lock, so lists show it.
+    /// Runs the command. Without `-o` it inherits the connection, so it keeps the lock if we are killed, and listings show its
+    /// pid.
     fn run_command(
         &self,
         talk: &mut Talk,
@@ -255,7 +256,7 @@ impl Lock {
             }
         };
         if !self.close {
-            // For lists only: the lock does not depend on it.
+            // The pid is only for listings; the lock does not depend on it.
             let _ = talk.call(What::Process(child.id()));
         }
         child.wait().map(exit_code).map_err(|error| failed("wait for the command", &error))
@@ -267,7 +268,7 @@ fn exit_code(status: ExitStatus) -> u8 {
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 
-/// The transaction that we are part of, or a new one: later ones are larger, and the largest gives way in a deadlock.
+/// The inherited transaction id, or a new one. Later ids are larger, and the largest is the victim in a deadlock.
 fn transaction() -> u64 {
     let named = std::env::var(TRANSACTION_VARIABLE).ok().and_then(|text| text.parse().ok());
     named.filter(|transaction| *transaction != 0).unwrap_or_else(|| {

@@ -1,4 +1,4 @@
-//! `ssi locks`: who holds what, who waits, who waits in a circle.
+//! `ssi locks`: lists lock holders, waiters and deadlock cycles.
 
 use super::{Outcome, print_json, print_table};
 use crate::{Error, say};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// List locks: who holds them, who waits, who waits in a circle.
+/// List lock holders, waiters and deadlocks.
 #[derive(Debug, Args)]
 #[command(
     after_help = "PID is the cluster pid; (host) marks a process outside the node view. STATE is granted, converting \
@@ -38,7 +38,7 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// Asks and prints.
+    /// Prints the locks or the deadlocks.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let mut connection = Connection::connect(&place.lock_socket()).map_err(Error::said)?;
@@ -82,7 +82,7 @@ fn state(row: &Row) -> &'static str {
     }
 }
 
-/// A length of time as people read it: `850ms`, `12.3s`, `4m05s`, `2h10m`.
+/// Formats a duration: `850ms`, `12.3s`, `4m05s`, `2h10m`.
 fn length(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
@@ -93,7 +93,7 @@ fn length(ms: u64) -> String {
     }
 }
 
-/// The process: one of the host has a number there, which in the view is another one's.
+/// The owner's pid. A host process is marked, because its pid means another process in the node view.
 fn process(row: &Row) -> String {
     if row.on_host { format!("{} (host)", row.pid) } else { row.pid.to_string() }
 }
@@ -120,7 +120,7 @@ fn as_json(row: &Row) -> Value {
     })
 }
 
-/// Circle by circle; exit code 1 if there is one.
+/// Prints each deadlock cycle. Returns exit code 1 if there is any.
 fn print_circles(waits: &[Wait], as_values: bool) -> Outcome {
     let mut circles: BTreeMap<u32, Vec<&Wait>> = BTreeMap::new();
     for wait in waits {
@@ -145,7 +145,7 @@ fn print_circles(waits: &[Wait], as_values: bool) -> Outcome {
     Ok(code)
 }
 
-/// One wait of a circle. What is not a program's is a daemon's own.
+/// Describes one edge of a cycle. A lock without a row belongs to a daemon.
 fn sentence(Wait { waiter, blocker, .. }: &Wait) -> String {
     let who = |row: &Option<Row>| match row {
         Some(row) => format!("process {} on node {}", process(row), row.node),

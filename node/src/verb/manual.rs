@@ -1,4 +1,4 @@
-//! The manual's pages that no definition of a command line gives: those of libssi.
+//! The man pages of libssi, which cannot be generated from the command line's definition.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ const PAGES: [(&str, &str); 18] = pages! {
     "clusternode_num.3" "clusternode_setinfo.3" "libssi.7" "migrate.3" "node_pid.3" "rexec.3" "rfork.3" "where_pid.3"
 };
 
-/// Writes them into a directory.
+/// Writes the pages into a directory.
 ///
 /// # Errors
 /// As write(2).

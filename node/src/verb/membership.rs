@@ -1,4 +1,4 @@
-//! `ssi addnode`, `ssi rmnode`, and what is changed about a node: drained, named, described.
+//! `ssi rmnode`, and the `ssi node` subcommands that drain, rename or describe a node.
 
 use super::{Outcome, change, find_node, onnode, view};
 use crate::{Error, say};
@@ -9,9 +9,9 @@ use pm::client::Ending;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long a node that is stopped by force may take.
+/// Timeout for stopping a node with `--force`.
 const GONE_WITHIN: Duration = Duration::from_secs(30);
-/// Changes looked at at once while waiting for that.
+/// Changes fetched at once while waiting for it to stop.
 const PAGE: usize = 64;
 
 /// Take a node out of the cluster for good.
@@ -37,7 +37,7 @@ pub struct Named {
     pub node: String,
 }
 
-/// Another name.
+/// Arguments of `ssi node rename`.
 #[derive(Debug, Args)]
 pub struct Rename {
     /// Name or number of the node.
@@ -46,7 +46,7 @@ pub struct Rename {
     name: String,
 }
 
-/// Something to be written down.
+/// Arguments of `ssi node describe`.
 #[derive(Debug, Args)]
 #[command(after_help = "KEY= removes the property. `ssi nodes --json` shows the properties.")]
 pub struct Describe {
@@ -91,7 +91,7 @@ impl Rmnode {
         )))
     }
 
-    /// Has the cluster forget it.
+    /// Removes the node from the cluster table.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, local) = view(&place)?;
@@ -124,7 +124,7 @@ impl Rmnode {
     }
 }
 
-/// Refuses a removal that the cluster would refuse, or could not agree on, once the node is stopped.
+/// Fails early if the remaining voters would have no quorum to commit the removal.
 fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> {
     let refuse = |why: &str| Err(Error::Said(format!("node {} ({}) {why}", node.id, node.name)));
     let voters = table.nodes.iter().filter(|row| row.voter);
@@ -139,16 +139,16 @@ fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> 
     Ok(())
 }
 
-/// Has another node stop, and waits until the cluster knows it.
+/// Stops another node, and waits until the cluster declares it DOWN.
 ///
 /// # Errors
-/// It says no there (and why), or does not stop within half a minute.
+/// That node refuses, or does not stop within 30 s.
 pub fn stop(place: &Place, table: &View, node: u32) -> Result<(), Error> {
     let cluster = Cluster::at(place.clone());
     let mut position = cluster.membership()?.transition;
     let command = ["clusternode_setinfo", &node.to_string(), "GOINGDOWN"].map(Into::into).to_vec();
     let ran = onnode::try_on(place, table, node, command);
-    // It ends under the command that stops it: only a command that outlived its order has something to tell.
+    // Stopping the node kills the remote command too, so only a nonzero exit code means failure.
     if let Ok(Ending::Exited(code)) = ran
         && code != 0
     {
@@ -173,7 +173,7 @@ pub fn stop(place: &Place, table: &View, node: u32) -> Result<(), Error> {
     }
 }
 
-/// Gives a node no new work, or work again.
+/// Drains or undrains a node.
 pub fn drain(named: &Named, drain: bool, dir: Option<&Path>) -> Outcome {
     let place = Place::find(dir)?;
     let (table, _) = view(&place)?;
@@ -185,7 +185,7 @@ pub fn drain(named: &Named, drain: bool, dir: Option<&Path>) -> Outcome {
 }
 
 impl Rename {
-    /// Gives a node another name.
+    /// Renames the node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, _) = view(&place)?;
@@ -197,7 +197,7 @@ impl Rename {
 }
 
 impl Describe {
-    /// Writes it down.
+    /// Sets the properties.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, _) = view(&place)?;

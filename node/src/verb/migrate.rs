@@ -10,7 +10,7 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// How long a daemon may be away during a move.
+/// How long to keep reconnecting to a restarting daemon during a move.
 const RESTART_WITHIN: Duration = Duration::from_secs(20);
 /// A move shows progress after this time, and without a terminal repeats it this often.
 const PROGRESS_AFTER: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ pub struct Migrate {
 }
 
 impl Migrate {
-    /// Does it.
+    /// Moves, checks or pins the process, or prints the history.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let Some(pid) = self.pid else { return history(&place, self.json) };
@@ -99,7 +99,7 @@ pub fn warn(done: &Move) {
     }
 }
 
-/// Marks a process; 0 is this one.
+/// Sets a process's placement policy; pid 0 means this process.
 pub fn set_placement(place: &Place, pid: u32, placement: Placement) -> Outcome {
     if !place.in_view {
         return Err(Error::Said("this works only inside the cluster: run it in `ssi shell`".into()));
@@ -131,7 +131,7 @@ pub fn carry_out(place: &Place, request: MoveRequest) -> Result<Move, Error> {
         };
         match news {
             Ok(news) => (known, silent_since) = (news, None),
-            // The move ended between two daemons, so that neither can report it.
+            // The move ended while the daemon restarted, so neither instance can report it.
             Err(ClientError::Declined { errno: libc::ESTALE, .. })
                 if runs_on(place, pid) == Some(known.target) =>
             {
@@ -200,7 +200,7 @@ fn state(known: &Move) -> String {
     format!("{:?}", known.state()).to_lowercase()
 }
 
-/// Why it moved, and why not.
+/// The move's cause, with any refusal reasons and warnings.
 fn reason(known: &Move) -> String {
     [&known.cause]
         .into_iter()

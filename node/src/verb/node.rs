@@ -1,4 +1,4 @@
-//! `ssi node`: a machine becomes a node, starts, stops.
+//! `ssi node`: joins a machine to a cluster, and starts, stops and administers its node.
 
 use super::Outcome;
 use super::cluster::Machine;
@@ -20,16 +20,16 @@ use std::time::Duration;
 /// How long joining may take.
 const JOIN_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long joining with a token may take: it names several members, of which some may be away.
+/// Timeout for joining with a token, which lists several members, of which some may be down.
 const ENTER_WITHIN: Duration = Duration::from_secs(20);
 
-/// So much of standard input is read for a token.
+/// Maximum bytes of standard input that are read for a token.
 const INPUT_BYTES_MAX: u64 = 4_096;
 
 /// How long a node's processes may take to end.
 const STOP_WITHIN: Duration = Duration::from_secs(60);
 
-/// Nodes.
+/// The subcommands of `ssi node`.
 #[derive(Debug, Subcommand)]
 pub enum Node {
     /// Make this machine a member of a cluster (start it with `ssi node start`).
@@ -56,7 +56,7 @@ pub enum Node {
     Describe(Describe),
 }
 
-/// A machine that joins.
+/// Arguments of `ssi node join`.
 #[derive(Debug, Args)]
 pub struct Join {
     /// Address and port of a node that is UP; not used with --token.
@@ -75,10 +75,10 @@ pub struct Join {
     machine: Machine,
 }
 
-/// Makes the state directory; it must not hold a node yet.
+/// Creates the state directory, which must not hold a node yet.
 ///
 /// # Errors
-/// It does, or it cannot be made.
+/// It holds one, or cannot be created.
 pub fn claim(state: &StateDir) -> Result<(), Error> {
     if state.config_file().exists() {
         return Err(Error::Said(format!(
@@ -133,7 +133,7 @@ fn enter(state: &StateDir, config: NodeConfig, token: &Token, limit: Duration) -
     store_member(state, &config, &key)
 }
 
-/// The token that was given, or (`-`) that standard input holds.
+/// Parses the token, reading it from standard input for `-`.
 fn token(given: &str) -> Result<Token, Error> {
     let mut text = given.to_owned();
     if given == "-" {
@@ -145,7 +145,7 @@ fn token(given: &str) -> Result<Token, Error> {
 }
 
 impl Join {
-    /// Makes this machine a member; its number.
+    /// Joins the cluster and returns the node's number.
     fn run(self, state: &StateDir) -> Result<u32, Error> {
         let config = |cluster: &str| self.machine.config(cluster, 1, crate::config::PID_REGION);
         if let Some(given) = &self.token {
@@ -159,7 +159,7 @@ impl Join {
     }
 }
 
-/// Runs the node, and reports what `ssi doctor` would find in its way.
+/// Prints the problems that `ssi doctor` would find, and runs the node.
 fn start(state: StateDir) -> Result<(), Error> {
     if !state.config_file().exists() {
         return Err(Error::Said(format!(
@@ -187,7 +187,7 @@ fn start(state: StateDir) -> Result<(), Error> {
 }
 
 impl Node {
-    /// Does it.
+    /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let state = StateDir::chosen(dir)?;
         match self {
@@ -206,9 +206,9 @@ impl Node {
                 let place = Place { run_dir: state.run_dir(), in_view: false };
                 super::fs::check_stop(&place, force)?;
                 match place.ask(Ask::Stop(())) {
-                    // ssid ends with its node, now and then before its answer is written. Whether the node has ended is seen below.
+                    // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
                     Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
-                    // One that fails at each start answers nobody.
+                    // An ssid that fails at every start never replies, so signal the supervisor.
                     Err(admin::Error::NoDaemon { .. }) if crate::keeper::tell_to_stop(&state) => {}
                     Err(error) => return Err(error.into()),
                 }

@@ -8,10 +8,10 @@ use admin::wire::{Answer, Ask, FenceResult, IdRange, Node, NodeState, View};
 use clap::Args;
 use std::path::Path;
 
-/// The state of a node that is not heard while there is no quorum to declare it DOWN.
+/// The state of a silent node while there is no quorum to declare it DOWN.
 const UNKNOWN: &str = "UNKNOWN";
 
-/// A longer lease is one of a node that need ask nobody.
+/// A longer lease is a sole voter's, which never expires.
 const LEASE_MS_MAX: u64 = 86_400_000;
 
 /// List the nodes.
@@ -29,7 +29,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Asks and prints.
+    /// Prints the cluster table.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let answer = Place::find(dir)?.ask(Ask::Nodes(()))?;
         let view = answer.view.clone().unwrap_or_default();
@@ -53,7 +53,7 @@ impl Nodes {
     }
 }
 
-/// Whether the node that was asked may serve, in words.
+/// Describes the queried node's lease, or its lack of quorum.
 pub fn leave_to_serve(answer: &Answer) -> String {
     match answer.quorum {
         false => "NO QUORUM: nothing can change until a majority is back".into(),
@@ -62,7 +62,7 @@ pub fn leave_to_serve(answer: &Answer) -> String {
     }
 }
 
-/// The state of a node for people.
+/// A node's state for display.
 pub fn state(node: &Node) -> String {
     format!("{}{}", node.state_name(), if node.draining { " drained" } else { "" })
 }
@@ -78,7 +78,7 @@ fn role(node: &Node, view: &View, local: u32) -> String {
     if words.is_empty() { "-".into() } else { words.join(",") }
 }
 
-/// What fencing has come to, in a line.
+/// A one-line description of a fencing result.
 fn in_words(result: &FenceResult) -> String {
     let (when, by) = (utc(result.at_ms), &result.by);
     let status = result.status.map_or_else(String::new, |status| format!(" (exit code {status})"));

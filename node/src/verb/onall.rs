@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::Path;
 
-/// What `ssi node describe` writes down for a node's classes.
+/// The node property that lists a node's classes, set with `ssi node describe`.
 const CLASS_KEY: &str = "class";
 
 /// Run a command on every node that is UP.
@@ -38,7 +38,7 @@ pub struct Onclass {
     what: What,
 }
 
-/// The command.
+/// Arguments shared by `onall` and `onclass`.
 #[derive(Debug, Args)]
 struct What {
     /// Prefix each line with the node's name.
@@ -50,7 +50,7 @@ struct What {
 }
 
 impl Onall {
-    /// Runs it everywhere.
+    /// Runs the command on every node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, _) = view(&place)?;
@@ -59,7 +59,7 @@ impl Onall {
 }
 
 impl Onclass {
-    /// Runs it on the nodes of the class.
+    /// Runs the command on the nodes of the class.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, _) = view(&place)?;

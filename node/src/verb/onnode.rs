@@ -1,4 +1,4 @@
-//! `onnode`, `fast`, `localview`: a command somewhere else, as if it ran here.
+//! `onnode`, `fast` and `localview`: run a command on a chosen node as if it were local.
 
 use super::{Outcome, find_node, loads, view};
 use crate::{Error, note};
@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
-/// Set for what `onnode --pin` runs, and inherited: `fast` leaves it where it is.
+/// Set by `onnode --pin` and inherited by children. `fast` then runs commands locally.
 const PINNED: &str = "SSI_PINNED";
 
 /// Run a command on one node. It keeps this command's pid: `onnode 2 sleep 9 &` is `$!` on node 2.
@@ -62,13 +62,13 @@ pub struct Localview {
 }
 
 impl Onnode {
-    /// From arguments without options, inside a view; `None` if they are anything else.
+    /// Parses a command line without options, bypassing clap; `None` for any other.
     pub fn plain(arguments: &[OsString]) -> Option<Onnode> {
         let line = arguments.to_vec();
         (line.len() > 1 && is_plain(&line)).then_some(Onnode { pin: false, no_input: false, pid: None, line })
     }
 
-    /// Runs it.
+    /// Runs the command on the chosen node.
     pub fn run(mut self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         if self.no_input {
@@ -89,13 +89,13 @@ impl Onnode {
 /// The node where a process runs.
 ///
 /// # Errors
-/// There is none.
+/// There is no such process.
 fn runs_on(place: &Place, pid: u32) -> Result<u32, Error> {
     let node = place.ask(Ask::WherePid(pid))?.nodes.first().copied();
     node.ok_or_else(|| Error::Said(format!("{pid}: no such process")))
 }
 
-/// True if the first argument is no option, and no other cluster is named.
+/// True if the first argument is not an option and `SSI_DIR` is unset.
 fn is_plain(arguments: &[OsString]) -> bool {
     let elsewhere = std::env::var_os("SSI_DIR").is_some_and(|dir| !dir.is_empty());
     !elsewhere && arguments.first().is_some_and(|first| !first.as_bytes().starts_with(b"-"))
@@ -107,7 +107,7 @@ impl Fast {
         is_plain(arguments).then(|| Fast { arch: None, command: arguments.to_vec() })
     }
 
-    /// Runs it.
+    /// Runs the command on the least loaded node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let pinned = place.in_view && std::env::var_os(PINNED).is_some();
@@ -129,7 +129,7 @@ impl Fast {
 }
 
 impl Localview {
-    /// Runs it.
+    /// Runs the command with this node's real /proc.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let there = There::here(&place)?;
@@ -138,7 +138,7 @@ impl Localview {
     }
 }
 
-/// Where a command is to run.
+/// The node on which a command is to run.
 struct There {
     node: u32,
     /// For messages.
@@ -147,7 +147,7 @@ struct There {
 }
 
 impl There {
-    /// The node that the user means by a name or number.
+    /// Resolves a node name or number.
     fn named(place: &Place, word: &str) -> Result<There, Error> {
         match word.parse() {
             Ok(node) => There::of_number(place, node),
@@ -155,7 +155,7 @@ impl There {
         }
     }
 
-    /// In a view nobody need be asked about a number: the daemon will say if there is no such node.
+    /// Inside a node view a number needs no lookup: the daemon reports an unknown node when the task starts.
     fn of_number(place: &Place, node: u32) -> Result<There, Error> {
         match place.node() {
             Some(local) => Ok(There { node, name: format!("node {node}"), is_here: node == local }),
@@ -163,7 +163,7 @@ impl There {
         }
     }
 
-    /// The node that we ask.
+    /// The local node.
     fn here(place: &Place) -> Result<There, Error> {
         match place.node() {
             Some(local) => There::of_number(place, local),
@@ -180,7 +180,7 @@ impl There {
         Ok(There { node, name: table.name_of(node), is_here: place.in_view && node == local })
     }
 
-    /// Its architecture, if that can be found out.
+    /// The node's architecture, if it can be determined.
     fn arch(&self, place: &Place) -> Option<String> {
         if self.is_here {
             return Some(std::env::consts::ARCH.into());
@@ -188,7 +188,8 @@ impl There {
         Some(view(place).ok()?.0.node(base::NodeId(self.node))?.arch.clone())
     }
 
-    /// On another node a command of the view becomes the shadow of its task; on this one it becomes the command.
+    /// Runs the command: by exec on this node, otherwise as a remote task, whose shadow this process becomes if it is in a node
+    /// view.
     fn go(&self, own_name: &str, place: &Place, mut command: Vec<OsString>, pin: bool) -> Outcome {
         if let Some(builds) = Builds::find(&command[0], Path::new(""))
             && let Some(arch) = self.arch(place)
@@ -206,7 +207,7 @@ impl There {
     }
 }
 
-/// exec(3); only returns when it fails, with the exit codes of a shell.
+/// Executes the command. On failure, exits with a shell's codes, 126 or 127.
 fn become_command(name: &str, command: Vec<OsString>, pin: bool) -> Error {
     let mut process = std::process::Command::new(&command[0]);
     if pin {
@@ -222,7 +223,8 @@ pub fn run_shadowed(name: &str, place: &Place, table: &View, node: u32, command:
     run_spec(name, tasks(place)?, (node, &table.name_of(node)), spec(place, command)?, place.in_view)
 }
 
-/// Runs a task on a node, given with its name, with our streams, terminal and signals, and ends as it ended; with `shadow` we bear its pid meanwhile.
+/// Runs a task on a node (number and name) with our streams, terminal and signals, and exits the same way. With `shadow`, the
+/// task shares our pid.
 pub fn run_spec(name: &str, tasks: Tasks, there: (u32, &str), spec: TaskSpec, shadow: bool) -> Outcome {
     let (node, node_name) = there;
     let ending =
@@ -234,7 +236,7 @@ pub fn run_spec(name: &str, tasks: Tasks, there: (u32, &str), spec: TaskSpec, sh
     ending.imitate()
 }
 
-/// Runs one command on `node` with our streams; how it ended.
+/// Runs a command on `node` with our streams, and returns how it ended.
 ///
 /// # Errors
 /// It cannot be run there.
@@ -251,15 +253,16 @@ pub fn try_on(place: &Place, table: &View, node: u32, command: Vec<OsString>) ->
     foreground(options).map_err(Error::said)
 }
 
-/// The `ssid` that starts it, or has it started.
+/// Connects to the `tasks` service of `ssid`.
 ///
 /// # Errors
-/// It does not answer.
+/// The daemon does not respond.
 pub fn tasks(place: &Place) -> Result<Tasks, Error> {
     Tasks::open(&place.admin_socket()).map_err(Error::said)
 }
 
-/// What the command inherits from us. From the host, the cluster's commands come first in its PATH.
+/// The task specification for `command`, inheriting from this process. From the host, the cluster's commands are put first in
+/// PATH.
 ///
 /// # Errors
 /// The working directory is gone.

@@ -13,7 +13,7 @@ use forest::forest;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// List the processes of all nodes: who started whom, also where they run on different nodes.
+/// List the processes of all nodes as a tree.
 #[derive(Debug, Args)]
 #[command(
     after_help = "S: R running, S sleeping, D uninterruptible, T stopped, Z zombie. %CPU: of one core, since the \
@@ -38,7 +38,7 @@ pub struct Ps {
 }
 
 impl Ps {
-    /// Asks and prints.
+    /// Prints the selected processes.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, _) = view(&place)?;
@@ -76,7 +76,7 @@ impl Ps {
     }
 }
 
-/// The processes, their children, the children of these, ...
+/// `pids` and all their descendants.
 fn family(rows: &[Process], pids: &[u32]) -> BTreeSet<u32> {
     let mut family: BTreeSet<u32> = pids.iter().copied().collect();
     loop {
@@ -100,7 +100,7 @@ fn print(rows: &[Process], table: &View, users: &mut Users) -> Result<(), Error>
     let widths: [usize; 7] = std::array::from_fn(width);
     let line = |cells: [&str; 7], command: &str| {
         let aligned = cells.iter().zip(widths).enumerate().map(|(column, (cell, width))| match column {
-            // Words from the left, numbers from the right.
+            // Text is left-aligned, numbers are right-aligned.
             0 | 2 | 3 => format!("{cell:<width$} "),
             _ => format!("{cell:>width$} "),
         });
@@ -127,12 +127,12 @@ fn cells(row: &Process, table: &View, user: &str) -> [String; 7] {
     ]
 }
 
-/// Of one core.
+/// CPU use as a percentage of one core.
 pub fn percent(cpu_ms: u64, age_ms: u64) -> f64 {
     100.0 * cpu_ms as f64 / age_ms.max(1) as f64
 }
 
-/// `0:07`, `1:02:03`, `4-01:02:03`.
+/// Formats a duration: `0:07`, `1:02:03`, `4-01:02:03`.
 pub fn duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     let (days, hours, minutes, seconds) =
@@ -144,7 +144,7 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-/// Characters of a line on the terminal; `None` if the output is none: then nothing is cut.
+/// The terminal's width; `None` if standard output is not a terminal, in which case lines are not truncated.
 fn screen_width() -> Option<usize> {
     let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
     Some(usize::from(size.ws_col)).filter(|columns| *columns > 0)

@@ -29,7 +29,7 @@ pub struct Rsh {
 }
 
 impl Rsh {
-    /// Runs it.
+    /// Runs the command line with /bin/sh on the node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let (table, local) = view(&Place::find(dir)?)?;
         let node =

@@ -1,4 +1,4 @@
-//! `ssi shell`: into the cluster, from the host or from one node to another.
+//! `ssi shell`: enters a node view, from the host or from another node.
 
 use super::onnode::{run_spec, spec, tasks};
 use super::{Outcome, command_or_shell, node_or, view};
@@ -22,9 +22,9 @@ pub struct Shell {
 }
 
 impl Shell {
-    /// Runs it with this terminal, or these pipes, as its own.
+    /// Runs the command with our terminal or pipes.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        // Who is asked himself needs no other node to be well.
+        // In a local cluster, contact the target node directly, so that no other node needs to be up.
         let number = self.node.as_ref().and_then(|node| node.parse().ok());
         let near = number.and_then(|number| Place::of_node(dir, number));
         let near = near.and_then(|place| view(&place).ok().map(|known| (place, known)));

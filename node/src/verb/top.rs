@@ -1,8 +1,8 @@
-//! `ssi top`: the nodes and their processes on a full screen, anew every few seconds.
+//! `ssi top`: a full-screen display of the nodes and their processes, refreshed every few seconds.
 //!
 //! ```text
-//!  Feed (a thread that asks ssid) --Snapshot--> Screen (pure: what is shown and chosen) --> draw
-//!                       keys of the terminal --Key--^      '--> Wish: end, kill
+//!  Poller (a thread that queries ssid) --Snapshot--> Screen (display state, no I/O) --> draw
+//!                              terminal input --Key--^      '--> Action: quit, suspend, kill
 //! ```
 
 mod draw;
@@ -45,10 +45,10 @@ fn seconds(text: &str) -> Result<f64, String> {
 }
 
 impl Top {
-    /// Shows it until the user has seen enough.
+    /// Runs until the user quits.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
-        // Whoever cannot be answered is told so on an ordinary screen.
+        // Report an unreachable daemon before switching to the full screen.
         view(&place)?;
         if !isatty(std::io::stdin()) || !isatty(std::io::stdout()) {
             return Err(Error::Said(
@@ -65,7 +65,7 @@ impl Top {
     }
 }
 
-/// A terminal must be left as it was found: also by those that would end us.
+/// Includes the termination signals, so that the terminal is restored before exit.
 const CAUGHT: [i32; 5] = [libc::SIGWINCH, libc::SIGCONT, libc::SIGTERM, libc::SIGHUP, libc::SIGINT];
 
 struct Shown {
@@ -94,7 +94,7 @@ impl Shown {
         }
     }
 
-    /// Waits for a key, for news, or for a signal.
+    /// Waits for a key, a snapshot or a signal.
     fn wait(&self) -> Result<[bool; 3], Error> {
         let stdin = std::io::stdin();
         let mut fds = [stdin.as_fd(), self.feed.as_fd(), self.signals.as_fd()]
@@ -105,7 +105,7 @@ impl Shown {
         }
     }
 
-    /// False when the user has seen enough, or is gone.
+    /// Handles pending keys. False if the user quits or the terminal is closed.
     fn listen(&mut self, terminal: &mut DefaultTerminal) -> Result<bool, Error> {
         let mut bytes = [0; 64];
         let length = rustix::io::read(std::io::stdin(), &mut bytes).unwrap_or(0);
@@ -140,7 +140,7 @@ fn pause(terminal: &mut DefaultTerminal) -> Result<(), Error> {
     Ok(())
 }
 
-/// Sends a signal, and says what came of it. On the host the number means something else: kill(1) is run in the cluster.
+/// Sends a signal and returns a status message. On the host the pid means another process, so kill(1) is run inside the cluster.
 fn send(place: &Place, pid: u32, signal: Signal) -> String {
     let number = signal.as_raw();
     let done = format!("signal {number} sent to {pid}");

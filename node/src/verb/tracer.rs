@@ -1,9 +1,9 @@
-//! `gdb`, `strace`, `ltrace`, `gcore` of the view: for a process of another node they run there.
+//! The node view's wrappers for `gdb`, `strace`, `ltrace` and `gcore`, which run the tool on the traced process's node.
 //!
-//! ptrace(2) needs both processes on one node. So in a view these names lead here first: who names a process that runs elsewhere gets what
-//! `onnode -P PID ...` does; everybody else gets the tool itself, with all arguments as they were.
+//! ptrace(2) needs both processes on one node. If the arguments name a remote process, the wrapper acts like `onnode -P PID ...`.
+//! Otherwise it executes the tool with its arguments unchanged.
 //!
-//! Invariant: what we do not understand is the tool's, here.
+//! Invariant: a command line that the wrapper does not understand goes to the local tool.
 
 use super::onnode::run_shadowed;
 use super::{Outcome, view};
@@ -15,13 +15,13 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Where a view has our own commands.
+/// The directory of SSI's commands in a node view.
 const OWN_COMMANDS: &str = "/run/ssi/bin";
 
-/// How a tool is told which process it shall look into.
+/// A tracing tool, and the syntax by which its command line names processes.
 #[derive(Debug)]
 pub struct Tool {
-    /// Its name.
+    /// The program's name.
     pub name: &'static str,
     /// Short options that take a value; one of them may be -p.
     short: &'static str,
@@ -30,18 +30,18 @@ pub struct Tool {
     style: Style,
 }
 
-/// What the words that are no options mean.
+/// The meaning of a tool's positional arguments.
 #[derive(Debug, PartialEq, Eq)]
 enum Style {
-    /// The first begins a command, which is traced here.
+    /// The first starts a command, which is traced locally.
     Command,
-    /// All are processes.
+    /// All are pids.
     Processes,
-    /// A program and one of its processes; long options may have one dash.
+    /// A program and then a pid; long options may have one dash.
     Debugger,
 }
 
-/// The tools.
+/// The wrapped tools.
 pub const TOOLS: [Tool; 4] = [
     Tool { name: "strace", short: "abeEIoOpPsSuUX", long: &["attach", "output"], style: Style::Command },
     Tool { name: "ltrace", short: "aDeFlnopsuwxX", long: &["output"], style: Style::Command },
@@ -89,7 +89,7 @@ impl Tool {
         TOOLS.iter().find(|tool| name == tool.name)
     }
 
-    /// Becomes the tool, here or where the process runs.
+    /// Executes the tool, locally or on the traced process's node.
     pub fn run(&self, arguments: Vec<OsString>) -> Outcome {
         let pids = self.processes(&arguments[1..]);
         if !pids.is_empty()
@@ -102,7 +102,7 @@ impl Tool {
                     let line = std::iter::once(self.name.into()).chain(arguments.into_iter().skip(1));
                     return run_shadowed(self.name, &place, &table, node, line.collect());
                 }
-                // Nobody can say where it is: then the tool says what it finds.
+                // If the process cannot be located, let the local tool report what it finds.
                 Ok(None) | Err(Error::Admin(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -110,7 +110,7 @@ impl Tool {
         self.become_it(&arguments[1..])
     }
 
-    /// exec(3) of the next program of that name in PATH.
+    /// Executes the next program of this name in PATH.
     fn become_it(&self, arguments: &[OsString]) -> Outcome {
         let Some(program) = next_program(self.name) else {
             let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -177,14 +177,14 @@ impl Tool {
     }
 }
 
-/// The program that PATH would lead to if the view had no command of that name.
+/// The program that PATH would select without the node view's own commands.
 pub fn next_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let others = std::env::split_paths(&path).filter(|directory| directory != Path::new(OWN_COMMANDS));
     others.map(|directory| directory.join(name)).find(|file| file.is_file())
 }
 
-/// What a word of the command line is.
+/// The kind of a command-line word.
 #[derive(Debug, PartialEq, Eq)]
 enum Found<'a> {
     Word,
@@ -193,12 +193,12 @@ enum Found<'a> {
     End,
 }
 
-/// `12`, and of strace also `12,13` and `12 13`.
+/// Parses `12`, or strace's `12,13` and `12 13`.
 fn numbers(text: &str) -> impl Iterator<Item = u32> {
     text.split([',', ' ', '\n']).filter_map(|number| number.parse().ok())
 }
 
-/// The other node where all of them run; `None`: they run here.
+/// The remote node on which all of `pids` run; `None` if they are local.
 fn abroad(place: &Place, pids: &[u32], local: u32, table: &View) -> Result<Option<u32>, Error> {
     let mut found: Option<(u32, u32)> = None;
     for pid in pids {

@@ -1,4 +1,4 @@
-//! `ssi transitions`: what changed in the cluster, as every node saw it.
+//! `ssi transitions`: lists or follows the agreed changes of the cluster table.
 
 use super::{Outcome, print_json, view};
 use crate::{Error, say};
@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-/// Changes that are asked for at once.
+/// Changes fetched per request.
 const PAGE: usize = 256;
 
-/// One wait for the next change.
+/// Length of one long poll with `--follow`.
 const WAIT: Duration = Duration::from_secs(1);
 
 /// List the transitions of the cluster table.
@@ -38,7 +38,7 @@ pub struct Transitions {
 }
 
 impl Transitions {
-    /// Asks and prints.
+    /// Prints the transitions, and with `--follow` waits for more.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, _) = view(&place)?;
@@ -58,7 +58,7 @@ impl Transitions {
         if !self.follow {
             return Ok(0);
         }
-        // A reader that has gone (`| head`) is noticed between two waits, not only by the next line.
+        // Check for a closed pipe (`| head`) between polls, rather than only at the next write.
         while !crate::say::is_unheard() {
             for change in cluster.wait(position, false, PAGE, Some(WAIT))? {
                 self.show(&change, &table)?;
@@ -78,7 +78,7 @@ impl Transitions {
     }
 }
 
-/// Everything after a change, up to now.
+/// All changes after `id`, up to now.
 fn all_after(cluster: &Cluster, id: TransId) -> Result<Vec<Change>, Error> {
     let mut all: Vec<Change> = Vec::new();
     loop {
@@ -91,7 +91,7 @@ fn all_after(cluster: &Cluster, id: TransId) -> Result<Vec<Change>, Error> {
     }
 }
 
-/// A change in a line, for people.
+/// A change as one line of text.
 pub fn line(change: &Change, table: &View) -> String {
     let subject = match change.node {
         0 => "cluster".to_owned(),
@@ -112,7 +112,7 @@ pub fn line(change: &Change, table: &View) -> String {
     line.trim_end().to_owned()
 }
 
-/// A change for programs.
+/// A change as JSON.
 pub fn as_json(change: &Change) -> Value {
     json!({
         "transition": change.id.number(), "id": change.id.to_string(), "transid": change.id.0, "at_ms": change.at_ms,

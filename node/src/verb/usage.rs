@@ -1,4 +1,4 @@
-//! `ssi usage`: what finished commands have used, as time(1) tells it of one and sa(8) of all.
+//! `ssi usage`: resource usage of finished commands, per command like time(1) or summed like sa(8).
 
 use super::transitions::utc;
 use super::{Outcome, human, print_json, print_table};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Records that are summed up.
+/// Records fetched for `--summary`.
 const ALL: u32 = 10_000;
 /// Characters of a command in the table.
 const COMMAND_SHOWN: usize = 40;
@@ -40,7 +40,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Asks and prints.
+    /// Prints the records or their summary.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let known =
             |name: &String| user_id(name).ok_or_else(|| Error::Said(format!("there is no user {name}")));
@@ -136,7 +136,7 @@ fn row(one: &FinishedCommand) -> Vec<String> {
     ]
 }
 
-/// Microseconds as time(1) has them: `0.01`, `1:05.20`, `2:03:04`.
+/// Formats microseconds like time(1): `0.01`, `1:05.20`, `2:03:04`.
 fn time(us: u64) -> String {
     let (hundredths, seconds) = (us / 10_000 % 100, us / 1_000_000);
     let (hours, minutes, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
@@ -147,7 +147,7 @@ fn time(us: u64) -> String {
     }
 }
 
-/// How the command ended: an exit code, a signal, or that nobody knows.
+/// How the command ended: an exit code, a signal, or `lost`.
 fn exit(one: &FinishedCommand) -> String {
     match (one.wait_status & 0x7f, one.wait_status >> 8 & 0xff) {
         (0, 0) if one.lost > 0 => "lost".to_owned(),

@@ -1,4 +1,4 @@
-//! `ssi view`: how much of the cluster a command takes for its machine.
+//! `ssi view`: runs a command that sees the CPUs and memory of the whole cluster, or of one node.
 
 use super::onnode::{run_spec, spec, tasks};
 use super::{Outcome, command_or_shell, node_or, view};
@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use std::ffi::OsString;
 use std::path::Path;
 
-/// Open a shell, or run a command, that takes the whole cluster for its machine.
+/// Open a shell, or run a command, that sees the cluster as one machine.
 #[derive(Debug, Args)]
 #[command(
     after_help = "With `cluster`, programs that read /proc/stat, meminfo, loadavg, cpuinfo or uptime (free, top, \
@@ -28,7 +28,7 @@ pub struct View {
     command: Vec<OsString>,
 }
 
-/// Whose resources.
+/// The values of `--resources`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Resources {
     /// Totals over all nodes.
@@ -41,7 +41,7 @@ enum Resources {
 const THREADS: &[u8] = b"OMP_NUM_THREADS=";
 
 impl View {
-    /// Runs it with this terminal, or these pipes, as its own.
+    /// Runs the command with our terminal or pipes.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, local) = view(&place)?;
@@ -51,7 +51,7 @@ impl View {
         let cpus: u32 = up.map(|node| node.cpus).sum();
         let threads = [THREADS, cpus.to_string().as_bytes()].concat();
         if self.resources == Resources::Node {
-            // Of a view of the cluster that we were started in.
+            // Drop the value that an enclosing `ssi view` has set.
             spec.env.retain(|variable| *variable != threads);
         } else {
             spec.cluster_resources = true;

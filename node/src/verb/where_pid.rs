@@ -22,7 +22,7 @@ pub struct WherePid {
 }
 
 impl WherePid {
-    /// Asks for each and prints, as the command called `name`. Exit code 1 if one of them is no process.
+    /// Prints each process's node, as the command called `name`. Exit code 1 if one of them does not exist.
     pub fn run(self, name: &str, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, _) = view(&place)?;

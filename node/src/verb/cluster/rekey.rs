@@ -1,4 +1,4 @@
-//! `ssi cluster rekey`: another key for the cluster, while everything runs.
+//! `ssi cluster rekey`: rotates the cluster key while the cluster runs.
 
 use crate::config::read_key;
 use crate::verb::Outcome;
@@ -9,10 +9,10 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long the whole change may take.
+/// Timeout for the whole rotation.
 const CHANGED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Another key.
+/// Arguments of `ssi cluster rekey`.
 #[derive(Debug, Args)]
 pub struct Rekey {
     /// File with the new key, 64 hexadecimal digits [default: generate one].
@@ -21,7 +21,7 @@ pub struct Rekey {
 }
 
 impl Rekey {
-    /// Asks, and says who has the new key and who has not.
+    /// Rotates the key, and reports the nodes that did not get it.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let key = self.key_file.as_deref().map(read_key).transpose()?;
         let key = key.map(|key| key.as_bytes().to_vec()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `ssi cluster status`, `ssi cluster voters` and `ssi cluster watching`: who decides, who watches, and whether anything can be decided.
+//! `ssi cluster status`, `ssi cluster voters` and `ssi cluster watching`: quorum, Raft voters and the failure detection mode.
 
 use crate::verb::nodes::leave_to_serve;
 use crate::verb::{Outcome, change, find_node, fs, print_json, view};
@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 use std::path::Path;
 
-/// The cluster in a few lines.
+/// Arguments of `ssi cluster status`.
 #[derive(Debug, Args, Default)]
 #[command(after_help = "Exit code: 0 if there is a quorum, 1 if there is none.")]
 pub struct Status {
@@ -18,7 +18,7 @@ pub struct Status {
     json: bool,
 }
 
-/// Voters.
+/// Arguments of `ssi cluster voters`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Voters replicate the cluster table with Raft; every change needs a majority of them. The cluster \
@@ -37,7 +37,7 @@ pub struct Voters {
     json: bool,
 }
 
-/// Who watches the nodes.
+/// Arguments of `ssi cluster watching`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "In a small cluster (by default up to 32 nodes) the master monitors every node and detects a failure \
@@ -63,7 +63,7 @@ fn named(view: &View, ids: &[u32]) -> String {
 }
 
 impl Status {
-    /// Asks and prints.
+    /// Prints the cluster's status.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let answer = Place::find(dir)?.ask(Ask::Nodes(()))?;
         let view =
@@ -110,7 +110,7 @@ impl Status {
 }
 
 impl Watching {
-    /// Shows it, or has it changed.
+    /// Sets the threshold if one is given, and prints the mode.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         if let Some(most) = self.above {
@@ -125,13 +125,13 @@ impl Watching {
     }
 }
 
-/// Who watches the nodes of this view.
+/// Describes the failure detection mode.
 fn watched_by(view: &View) -> &'static str {
     if view.watched { "the nodes watch one another" } else { "the master watches the nodes" }
 }
 
 impl Voters {
-    /// Shows them, or has them changed.
+    /// Changes the voters if requested, and prints them.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let (table, _) = view(&place)?;
@@ -145,7 +145,7 @@ impl Voters {
         }
         let have_changed = |table: &View| match (replaced, self.count) {
             (Some(old), _) => !voters(table).contains(&old),
-            // More voters come only as nodes are UP.
+            // Do not wait for more voters: they are added only as nodes come UP.
             (None, count) => count.is_none_or(|count| voters(table).len() <= count as usize),
         };
         if (replaced.is_some() || self.count.is_some()) && !fs::await_metadata(&place, have_changed) {
@@ -161,7 +161,7 @@ impl Voters {
         }
         let under_way = self.count.is_some_and(|count| count as usize != voters.len());
         let still = match replaced {
-            // It was the master: the next one writes the table.
+            // The replaced voter was the master, so its successor commits the change.
             Some(old) if voters.contains(&old) => format!(", node {old} leaves them in a moment"),
             _ if under_way => ", changed one by one as nodes that are UP allow".to_owned(),
             _ => String::new(),

@@ -54,7 +54,7 @@ pub struct TimeoutsCommand {
     json: bool,
 }
 
-/// The settings in a table.
+/// The timeouts in a cluster table.
 pub fn of(view: &View) -> Timeouts {
     match view.lease_ms {
         0 => Timeouts::FAST,

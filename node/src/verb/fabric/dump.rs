@@ -1,4 +1,4 @@
-//! `ssi fabric dump`: the fabric's frames in a capture of tcpdump's, one line each.
+//! `ssi fabric dump`: prints the fabric's frames in a tcpdump capture, one line each.
 
 use crate::Error;
 use crate::capture::conversation::{Conversations, Happened, What};
@@ -25,7 +25,7 @@ pub struct Dump {
 }
 
 impl Dump {
-    /// Reads to the end and prints.
+    /// Prints the whole capture.
     pub fn run(self) -> Outcome {
         let failed = |source| Error::File { path: self.file.clone(), source };
         let source: Box<dyn Read> = if self.file == Path::new("-") {
@@ -44,7 +44,7 @@ impl Dump {
     }
 }
 
-/// Prints what is in a capture. How many directions of connections were not understood.
+/// Prints a capture. Returns the number of streams that could not be decoded.
 fn dump(source: impl Read, out: &mut impl Write, as_json: bool) -> io::Result<u64> {
     let mut capture = Capture::open(source)?;
     let mut conversations = Conversations::default();
@@ -52,7 +52,7 @@ fn dump(source: impl Read, out: &mut impl Write, as_json: bool) -> io::Result<u6
         for one in happened {
             if as_json { writeln!(out, "{}", object(&one))? } else { writeln!(out, "{}", line(&one))? }
         }
-        // Whoever watches a live capture wants to see what has come.
+        // Flush, so that a live capture is shown at once.
         out.flush()
     };
     let mut time_ns = 0;

@@ -1,4 +1,4 @@
-//! A capture is made of what two real endpoints say to each other through a relay that writes it down, and read again.
+//! Records the traffic of two real endpoints through a TCP relay, and decodes that capture.
 
 use super::dump;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 const SERVICE: ServiceId = ServiceId(77);
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A pcap file of raw IPv4 packets, as it grows. Each connection has ports of its own.
+/// An in-memory pcap file of raw IPv4 packets. Each connection has its own ports.
 #[derive(Clone)]
 struct Tape(Arc<Mutex<Vec<u8>>>);
 
@@ -47,7 +47,7 @@ impl Tape {
     }
 }
 
-/// Passes one direction on and writes it down first.
+/// Records and then forwards one direction.
 async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, tape: Tape, ports: (u16, u16)) {
     let (mut buffer, mut sequence) = (vec![0; 30_000], u32::MAX - 100);
     tape.packet(ports, sequence, if ports.0 > ports.1 { 2 } else { 18 }, b"");
@@ -85,7 +85,7 @@ impl Service for Echo {
     }
 }
 
-/// What passes between two endpoints that call and write: the capture.
+/// A capture of one RPC and one remote write between two endpoints.
 async fn captured(security: Security) -> Vec<u8> {
     let endpoint = |node| {
         let local = Peer { node: base::NodeId(node), role: Role::Control };

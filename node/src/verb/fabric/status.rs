@@ -1,6 +1,6 @@
 //! `ssi fabric status`: the endpoints of a node's two daemons.
 //!
-//! Counters come from the daemons; rates are made here, from one answer (since the daemon's start) or from two.
+//! The daemons report counters. Rates are computed here, from two samples or from one since the daemon's start.
 
 use crate::verb::{Outcome, human, print_json, print_table};
 use crate::{Error, say};
@@ -22,14 +22,14 @@ pub struct Status {
     interval: Option<u16>,
 }
 
-/// One daemon: now, and when the rates' time began.
+/// One daemon's counters at the end and the start of the measured interval.
 struct Sample {
     now: Fabric,
     before: Fabric,
 }
 
 impl Status {
-    /// Asks and prints.
+    /// Samples the daemons and prints their status.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let place = Place::find(dir)?;
         let former = match self.interval {
@@ -58,7 +58,7 @@ impl Status {
     }
 }
 
-/// What the two daemons answer; and why one does not.
+/// The status of each daemon that responds, and the errors of those that do not.
 fn ask(place: &Place) -> Result<(Vec<Fabric>, Vec<String>), Error> {
     let (mut daemons, mut silent) = (Vec::new(), Vec::new());
     let answers = [place.ask(Ask::Fabric(())), place.ask_data(Ask::Fabric(()))];
@@ -85,7 +85,7 @@ fn rate(now: u64, before: u64, us: u64) -> u64 {
 }
 
 impl Sample {
-    /// A daemon and its former answer; one that has begun anew since, or of which there is none, is measured from its start on.
+    /// Pairs a daemon's status with its earlier one. Without one, or after a restart, rates count from the daemon's start.
     fn new(now: Fabric, former: &[Fabric]) -> Sample {
         let same = |before: &&Fabric| before.daemon == now.daemon && before.age_us <= now.age_us;
         let before = former.iter().find(same).cloned().unwrap_or_default();
@@ -169,7 +169,7 @@ impl Sample {
                 .iter()
                 .map(|channel| format!("{} + {}", channel.slots, human(u64::from(channel.credit_kib) << 10))),
         );
-        // Of each of the four channels there is a column, whatever an older daemon knows.
+        // Keep a column for each of the four channels, even if an older daemon reports fewer.
         row.resize(13, String::new());
         row
     }

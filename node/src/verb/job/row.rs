@@ -52,7 +52,7 @@ pub fn user(uid: u32) -> String {
     crate::sys::user_name(uid).unwrap_or_else(|| uid.to_string())
 }
 
-/// Another user's text must not steer the reader's terminal.
+/// Replaces control characters, so that another user's text cannot control the reader's terminal.
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

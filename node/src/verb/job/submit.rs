@@ -116,7 +116,8 @@ fn script_of(command: &[OsString]) -> Vec<u8> {
 }
 
 impl Submit {
-    /// As `ssi job submit`, which needs a script, takes a single word after `--` for one, and prints help for a lone `-h`.
+    /// The entry point of `ssi job submit`. Unlike qsub it requires a script, treats a single word after `--` as the script, and
+    /// prints help for a lone `-h`.
     pub fn run_with_script(mut self, dir: Option<&Path>) -> Outcome {
         if self.script.is_none() && self.command.len() == 1 {
             self.script = self.command.pop().map(PathBuf::from);

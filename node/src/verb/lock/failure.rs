@@ -1,40 +1,38 @@
-//! Why `ssi lock` could not do its work, and the exit code that says so: sysexits(3), as flock(1) has them.
+//! Failures of `ssi lock` and their exit codes, from sysexits(3) as in flock(1).
 //!
-//! Invariant: none of them is 1 or what `-E` is for: a lock that somebody else has is no failure.
+//! Invariant: none of them uses 1, the default of `-E`: a lock conflict is not a failure.
 
 use dlm::client::status;
 
-/// The command line makes no sense (EX_USAGE).
+/// Invalid command line (EX_USAGE).
 pub const USAGE: u8 = 64;
-/// What is named is not there (EX_NOINPUT).
+/// The named lock or lockspace does not exist (EX_NOINPUT).
 pub const NOT_THERE: u8 = 66;
-/// The command cannot be run, or the lock manager is away (EX_UNAVAILABLE).
+/// The command cannot be run, or the lock manager is unavailable (EX_UNAVAILABLE).
 pub const UNAVAILABLE: u8 = 69;
-/// What cannot be (EX_SOFTWARE).
+/// Any other error (EX_SOFTWARE).
 const SOFTWARE: u8 = 70;
-/// The system, or a limit, is in the way (EX_OSERR).
+/// A system error, or a limit is reached (EX_OSERR).
 pub const SYSTEM: u8 = 71;
 /// The lock was lost while its command ran (EX_IOERR).
 pub const LOST: u8 = 74;
-/// The user may not (EX_NOPERM).
+/// Permission denied (EX_NOPERM).
 const NOT_PERMITTED: u8 = 77;
 
-/// What is told, and the exit code.
+/// An error message with its exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The exit code.
     pub code: u8,
     /// What failed, why, what to do.
     pub words: String,
 }
 
 impl Failure {
-    /// With this code.
     pub fn new(code: u8, words: impl std::fmt::Display) -> Failure {
         Failure { code, words: words.to_string() }
     }
 
-    /// The lock manager has refused what was asked about `what`.
+    /// The lock manager refused a request about `what` with `status`.
     pub fn of_status(what: &str, status: u32) -> Failure {
         let code = match status {
             status::NOT_THERE => NOT_THERE,

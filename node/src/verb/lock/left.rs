@@ -1,6 +1,6 @@
-//! `ssi lock -u`: a lock that was taken without a command is dropped, on whichever node it was left behind.
+//! `ssi lock -u`: releases a persistent lock, on whichever node it was taken.
 //!
-//! Invariant: nothing else goes with it.
+//! Invariant: no other lock is released with it.
 
 use super::Lock;
 use super::failure::{Failure, NOT_THERE};
@@ -11,7 +11,7 @@ use dlm::{Flags, Mode};
 use std::os::unix::ffi::OsStrExt;
 
 impl Lock {
-    /// Finds the lock and drops it.
+    /// Finds the orphan lock, adopts it and releases it.
     pub(super) fn let_go(&self, mut talk: Talk) -> Result<u8, Failure> {
         let mut rows = talk.call(What::List(()))?.rows;
         rows.retain(|row| row.orphan && row.space == self.space().as_bytes());
@@ -39,7 +39,8 @@ impl Lock {
         }
     }
 
-    /// Another node has it, and drops all that this process has left there.
+    /// Releases a lock held on another node. That purges all orphans of the owning process there, so it is refused if there are
+    /// several.
     fn let_go_there(&self, talk: &mut Talk, left: &Row, rows: &[Row]) -> Result<u8, Failure> {
         let Row { node, pid, .. } = *left;
         if rows.iter().filter(|row| (row.node, row.pid) == (node, pid)).count() > 1 {

@@ -1,6 +1,6 @@
-//! `ssi lock`'s conversation with the lock manager of its node.
+//! `ssi lock`'s connection to its node's lock manager.
 //!
-//! Invariant: whoever waits and cannot be granted anything, because the node has no quorum or the cluster is being upgraded, is told so once.
+//! Invariant: a waiter that cannot be granted anything, for lack of quorum or during an upgrade, gets one warning.
 
 use super::failure::{Failure, SYSTEM, UNAVAILABLE};
 use admin::Place;
@@ -11,18 +11,18 @@ use rustix::fs::Mode as FileMode;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// After so long without an answer it is looked why.
+/// After waiting this long, check whether the lock manager can grant locks at all.
 const PATIENCE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
-/// A connection that is in a lockspace.
+/// A connection with an open lockspace.
 pub struct Talk {
     pub connection: Connection,
-    /// What it is about, for messages.
+    /// The lock's name, for messages.
     what: String,
     has_told: bool,
 }
 
-/// What a file that this process makes would have: who may read and write, may use the lockspace.
+/// The mode of a new file under our umask. Read and write permission allows the use of a lockspace.
 fn mode_of_new_files() -> u32 {
     let mask = rustix::process::umask(FileMode::empty());
     rustix::process::umask(mask);
@@ -30,7 +30,8 @@ fn mode_of_new_files() -> u32 {
 }
 
 impl Talk {
-    /// Opens a lockspace; makes it, if it is not there. `name`: the lock that it is for; `keeps`: it is to outlive the lock manager.
+    /// Opens a lockspace, creating it if needed. `name` is the lock's name. With `keeps`, the connection survives a restart of
+    /// the lock manager.
     pub fn open(place: &Place, space: &OsStr, name: &OsStr, keeps: bool) -> Result<Talk, Failure> {
         let connect = if keeps { Connection::keep } else { Connection::connect };
         let connected = connect(&place.lock_socket());
@@ -61,7 +62,7 @@ impl Talk {
         self.connection.calls.call(tag, what)
     }
 
-    /// What the lock manager says of itself; nothing, if it is away.
+    /// The lock manager's status; `None` if it is unavailable.
     fn about(&mut self) -> Option<About> {
         self.ask(What::About(())).ok()?.about
     }
@@ -71,12 +72,12 @@ impl Talk {
         self.about().map_or_else(|| "this node".to_owned(), |about| format!("node {}", about.node))
     }
 
-    /// Calls, and waits for the reply, which comes at once.
+    /// Sends a request and waits for its immediate reply.
     pub fn call(&mut self, what: What) -> Result<Reply, Failure> {
         self.ask(what).map_err(|error| Failure::of_call(&self.what, error))
     }
 
-    /// Calls, and waits for the completion.
+    /// Sends a request and waits for its asynchronous completion.
     pub fn end_of(&mut self, what: What) -> Result<Completion, Failure> {
         let tag = self.connection.calls.next_tag();
         let called = self.connection.calls.call(tag, what);
@@ -101,7 +102,7 @@ impl Talk {
         Failure::of_status(&self.what, status::GONE)
     }
 
-    /// Says once that nothing is granted, if that is so; `how` the lock fares.
+    /// Warns, once, if the lock manager cannot grant locks. `how` describes the lock's state in the message.
     pub fn tell_why(&mut self, how: &str) {
         if self.has_told {
             return;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 pub const SERVER: &str = "ssi";
 pub const QUEUE: &str = "batch";
 
-/// In order. A dot in a name nests it in JSON, and a null is left out.
+/// An ordered attribute list. A dot in a name nests it in JSON, and a null is left out.
 pub type Attributes = Vec<(&'static str, Value)>;
 
 pub fn print_list(title: &str, indent: &str, attributes: &Attributes) -> Result<(), Error> {
@@ -41,7 +41,7 @@ pub fn cut(text: &str, width: usize) -> String {
     if text.chars().count() <= width { text } else { text.chars().take(width - 1).chain(['*']).collect() }
 }
 
-/// In the largest unit that divides it.
+/// Formats a size in the largest unit that divides it.
 pub fn size(bytes: u64) -> String {
     let unit = [(40, "tb"), (30, "gb"), (20, "mb")]
         .into_iter()
@@ -93,7 +93,7 @@ pub fn comment(job: &Job) -> Option<String> {
     reason.or_else(|| Some(job.message.clone()).filter(|message| !message.is_empty()))
 }
 
-/// None for no parts.
+/// Joins the parts; `None` if there are none.
 pub fn joined(parts: impl Iterator<Item = String>, separator: &str) -> Option<String> {
     Some(parts.collect::<Vec<_>>().join(separator)).filter(|text| !text.is_empty())
 }

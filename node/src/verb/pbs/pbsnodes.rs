@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::json;
 use std::path::Path;
 
-/// What to show.
+/// Arguments of `pbsnodes`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "A drained node is offline; `ssi node drain` changes that. The totals include all users' jobs, but \
@@ -41,7 +41,7 @@ pub struct Pbsnodes {
 struct Row<'a> {
     node: &'a Node,
     usage: NodeUsage,
-    /// With their cores here.
+    /// The jobs on this node, with the cores that each has here.
     jobs: Vec<(&'a Job, u32)>,
 }
 

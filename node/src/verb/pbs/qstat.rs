@@ -11,7 +11,7 @@ use batch::{Filter, Job};
 use clap::Args;
 use std::path::Path;
 
-/// What to show.
+/// Arguments of `qstat`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "States: Q queued, H held or dependent, W waiting for its time, R running, B array begun, S suspended, \

@@ -1,4 +1,4 @@
-//! All processes of the cluster, asked for page by page; and the names of their users.
+//! Fetches the cluster's process list page by page, and caches user names.
 
 use crate::Error;
 use crate::sys::user_name;
@@ -6,7 +6,7 @@ use admin::Place;
 use admin::wire::{Ask, Process, ProcessesWanted};
 use std::collections::{BTreeSet, HashMap};
 
-/// Everybody, in the order of their pids.
+/// All processes of the cluster, ordered by pid.
 #[derive(Debug, Default)]
 pub struct Census {
     /// The processes.
@@ -15,10 +15,10 @@ pub struct Census {
     pub silent: BTreeSet<u32>,
 }
 
-/// Asks the node of `place`.
+/// Fetches the whole list.
 ///
 /// # Errors
-/// No daemon answers, or it is older than the question.
+/// No daemon responds, or it is too old for this request.
 pub fn take(place: &Place, jobs: bool) -> Result<Census, Error> {
     let (mut census, mut after) = (Census::default(), 0);
     loop {
@@ -46,7 +46,7 @@ impl Users {
         self.known.entry(uid).or_insert_with(|| user_name(uid).unwrap_or_else(|| uid.to_string()))
     }
 
-    /// True if somebody means this user by a name or number.
+    /// True if the name or number denotes the user `uid`.
     pub fn is(&mut self, uid: u32, said: &str) -> bool {
         uid.to_string() == said || self.name(uid) == said
     }

@@ -1,11 +1,11 @@
-//! Processes as trees: who comes after whom, and the lines that show it.
+//! Lays processes out as trees, in the style of `ps --forest`.
 //!
-//! Invariant: every row has its place once, whatever its parent is said to be.
+//! Invariant: every row appears exactly once, even if the parent links are inconsistent.
 
 use admin::wire::Process;
 use std::collections::HashMap;
 
-/// The places of `rows` in the order in which they are shown, each with what stands in front of its command.
+/// The indices of `rows` in display order, each with the tree prefix for its command.
 pub fn forest(rows: &[Process]) -> Vec<(usize, String)> {
     let places: HashMap<u32, usize> = rows.iter().enumerate().map(|(place, row)| (row.pid, place)).collect();
     let mut children: Vec<Vec<usize>> = vec![Vec::new(); rows.len()];
@@ -21,7 +21,7 @@ pub fn forest(rows: &[Process]) -> Vec<(usize, String)> {
     for root in roots {
         show(root, &children, &mut shown, &mut order);
     }
-    // Told at different moments, two may seem to be each other's parent.
+    // Rows read at different times can form a parent cycle.
     for place in 0..rows.len() {
         if !shown[place] {
             show(place, &children, &mut shown, &mut order);
@@ -30,10 +30,10 @@ pub fn forest(rows: &[Process]) -> Vec<(usize, String)> {
     order
 }
 
-/// Deeper ones stand below each other.
+/// The longest prefix. Deeper processes are not indented further.
 const STEM_MAX: usize = 90;
 
-/// One tree, without recursion: a chain may be as long as there are processes.
+/// Lays out one tree. Iterative, because a chain may be as long as the process list.
 fn show(root: usize, children: &[Vec<usize>], shown: &mut [bool], order: &mut Vec<(usize, String)>) {
     let mut waiting = vec![(root, String::new(), String::new())];
     while let Some((place, stem, below)) = waiting.pop() {

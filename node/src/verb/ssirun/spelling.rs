@@ -1,4 +1,4 @@
-//! What mpiexec's command lines have and clap lacks: long options with one dash, and programs separated by colons.
+//! The mpiexec syntax that clap lacks: long options with one dash, and programs separated by colons.
 
 use super::options::{Program, Ssirun};
 use clap::{Arg, Args, Command, FromArgMatches};

@@ -1,4 +1,4 @@
-//! How `ssi top` looks: a line on the cluster, one for each node, the processes, and the keys.
+//! Renders `ssi top`: a cluster line, a line for each node, the processes, and the key help.
 //!
 //! ```text
 //!  cluster demo: 3 nodes, 42 processes          by processor
@@ -19,14 +19,14 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::Paragraph;
 
-/// The nodes have at most this part of the screen.
+/// The node table gets at most the screen's height divided by this.
 const NODES_PART: u16 = 3;
 /// Characters of the bar that shows how busy a node is.
 const BAR: usize = 10;
 
 const KEYS: &str = "q quit  arrows choose  k kill  P M T N sort  n node";
 
-/// Draws it all.
+/// Renders one frame.
 pub fn draw(frame: &mut Frame, screen: &mut Screen) {
     let area = frame.area();
     let most = (area.height / NODES_PART).max(2);
@@ -59,7 +59,7 @@ fn node_lines(screen: &Screen, room: usize) -> Vec<Line<'static>> {
     let head = format!("{:<widest$}  {:<8} {:<15} {:<16}  RUNNABLE", "NODE", "STATE", "CPU", "MEMORY");
     let mut lines = vec![Line::styled(head, Modifier::UNDERLINED)];
     let left = screen.nodes.len().saturating_sub(room.saturating_sub(1));
-    // The last line says how many have none.
+    // If not all nodes fit, the last line counts the omitted ones.
     let whole = if left > 0 { room.saturating_sub(2) } else { screen.nodes.len() };
     lines.extend(screen.nodes.iter().take(whole).map(|(node, load)| node_line(node, load.as_ref(), widest)));
     if left > 0 {
@@ -88,7 +88,7 @@ fn processes(frame: &mut Frame, area: Rect, screen: &mut Screen) {
         "PID", "NODE", "USER", "%CPU", "MEM", "TIME"
     );
     let mut lines = vec![Line::styled(head, Modifier::REVERSED)];
-    // The names of users are looked up meanwhile.
+    // Take the name cache out, so that it can be updated while `screen` is borrowed.
     let mut users = std::mem::take(&mut screen.users);
     for row in screen.shown().skip(screen.top).take(screen.height) {
         let node = screen.name_of(row.process.node);

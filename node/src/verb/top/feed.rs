@@ -1,4 +1,4 @@
-//! What `ssi top` shows, asked for by a thread of its own: keys are answered while a node is silent.
+//! Polls the data for `ssi top` on a separate thread, so that keys still work while a node is unresponsive.
 
 use crate::Error;
 use crate::verb::ps::census::{Census, take};
@@ -28,7 +28,7 @@ pub struct Snapshot {
 /// A snapshot, or why there is none.
 pub type News = Result<Box<Snapshot>, String>;
 
-/// The thread, as the screen has it. It ends when this is dropped.
+/// A handle to the polling thread, which ends when this is dropped.
 pub struct Feed {
     news: Receiver<News>,
     hurry: Sender<()>,
@@ -36,10 +36,10 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// Begins to ask, at once and then after each `delay`.
+    /// Starts polling, at once and then every `delay`.
     ///
     /// # Errors
-    /// No thread or no descriptors.
+    /// The thread or its socket pair cannot be created.
     pub fn start(place: Place, delay: Duration) -> Result<Feed, Error> {
         let (news_in, news) = channel();
         let (hurry, hurried) = channel();
@@ -60,17 +60,17 @@ impl Feed {
         Ok(Feed { news, hurry, bell })
     }
 
-    /// What has come.
+    /// The results that have arrived.
     pub fn take(&self) -> Vec<News> {
         let mut rung = [0; 16];
-        // Only a bell: nothing to read is as good.
+        // The socket only signals readiness, so an empty read is fine.
         let _ = (&self.bell).read(&mut rung);
         self.news.try_iter().collect()
     }
 
-    /// Look again now.
+    /// Polls again immediately.
     pub fn hurry(&self) {
-        // It has ended only if we have.
+        // The thread ends only when this handle is dropped.
         let _ = self.hurry.send(());
     }
 }
@@ -84,7 +84,7 @@ impl AsFd for Feed {
 fn look(place: &Place) -> Result<Box<Snapshot>, Error> {
     let (table, _) = view(place)?;
     let loads = place.ask(Ask::Loads(()))?.loads;
-    // An older daemon knows of none.
+    // An older daemon has no migration history.
     let moves =
         Client::connect(&place.admin_socket()).and_then(|mut client| client.history()).unwrap_or_default();
     Ok(Box::new(Snapshot { table, loads, moves, census: take(place, false)? }))

@@ -1,23 +1,19 @@
-//! What the terminal sends when keys are pressed.
+//! Decodes terminal input into keys.
 
-/// A key that means something here.
+/// A key that `ssi top` recognises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     /// A letter, digit or control character.
     Char(char),
-    /// An arrow up.
     Up,
-    /// An arrow down.
     Down,
-    /// A screen up.
     PageUp,
-    /// A screen down.
     PageDown,
     /// Escape alone.
     Escape,
 }
 
-/// The keys in what was read at once. Sequences that we do not know are skipped.
+/// Decodes the bytes of one read. Unknown escape sequences are skipped.
 pub fn keys(mut bytes: &[u8]) -> Vec<Key> {
     let mut keys = Vec::new();
     while let Some((&first, rest)) = bytes.split_first() {

@@ -1,6 +1,6 @@
-//! What `ssi top` shows and what is chosen on it: pure.
+//! The display state of `ssi top` and its key handling, without I/O.
 //!
-//! Invariant: the chosen process stays chosen while it lives, wherever its line moves; nothing is killed that the user has not read.
+//! Invariant: the selection follows its process wherever its line moves, and no process is killed without confirmation.
 
 use super::feed::{News, Snapshot};
 use super::keys::Key;
@@ -12,32 +12,29 @@ use std::collections::HashMap;
 
 const MOVES_SHOWN: usize = 3;
 
-/// By what processes are sorted.
+/// The sort key of the process list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Order {
-    /// Processor use between the last two looks.
+    /// CPU use between the last two snapshots.
     #[default]
     Cpu,
-    /// Memory.
+    /// Resident memory.
     Memory,
-    /// Processor time since they began.
+    /// Total CPU time.
     Time,
-    /// Pid.
     Pid,
 }
 
-/// What the user wants that the screen cannot do itself.
+/// An action that the caller must perform for a key press.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// To go.
+    /// Quit.
     End,
-    /// To go for a while (^Z).
+    /// Suspend (^Z).
     Pause,
-    /// A signal for a process.
+    /// Send a signal to a process.
     Kill {
-        /// The process.
         pid: u32,
-        /// The signal.
         signal: Signal,
     },
 }
@@ -45,13 +42,12 @@ pub enum Wish {
 /// One process, and how busy it is.
 #[derive(Debug)]
 pub struct Row {
-    /// The process.
     pub process: Process,
-    /// Of one core.
+    /// CPU use as a percentage of one core.
     pub percent: f64,
 }
 
-/// See the module.
+/// The latest snapshot, with the sort order, filter and selection.
 #[derive(Debug, Default)]
 pub struct Screen {
     /// The nodes and their loads.
@@ -62,26 +58,25 @@ pub struct Screen {
     pub cluster: String,
     /// All processes, sorted.
     rows: Vec<Row>,
-    /// By what.
     pub order: Order,
     /// Only the processes of this node are shown.
     pub node: Option<u32>,
-    /// The chosen process.
+    /// The selected process.
     pub chosen: Option<u32>,
     /// The first line of the list that is on the screen.
     pub top: usize,
-    /// Lines that the list has on the screen; told by the drawing.
+    /// The list's visible height, set by `draw`.
     pub height: usize,
-    /// "Really?" is asked about this process.
+    /// The pid and command of a process whose kill awaits confirmation.
     pub doomed: Option<(u32, String)>,
-    /// The last thing to be told.
+    /// The status line.
     pub message: String,
     /// Names of users.
     pub users: Users,
 }
 
 impl Screen {
-    /// Takes in what the feed tells.
+    /// Applies a poll result.
     pub fn hear(&mut self, news: News) {
         match news {
             Ok(snapshot) => self.update(*snapshot),
@@ -143,7 +138,7 @@ impl Screen {
         self.rows.iter().filter(|row| self.node.is_none_or(|node| row.process.node == node))
     }
 
-    /// The line of the chosen process in the whole list.
+    /// The selected process's index in the shown list.
     pub fn place(&self) -> Option<usize> {
         let chosen = self.chosen?;
         self.shown().position(|row| row.process.pid == chosen)
@@ -155,12 +150,12 @@ impl Screen {
         node.map_or_else(|| id.to_string(), |(node, _)| node.name.clone())
     }
 
-    /// Tells the user something.
+    /// Sets the status line.
     pub fn say(&mut self, message: String) {
         self.message = message;
     }
 
-    /// A key was pressed.
+    /// Handles a key press.
     pub fn press(&mut self, key: Key) -> Option<Wish> {
         if let Some((pid, _)) = self.doomed.take() {
             let signal = match key {
@@ -208,7 +203,7 @@ impl Screen {
         }
     }
 
-    /// Chooses another line; the first step chooses the first one on the screen.
+    /// Moves the selection. With none yet, selects the first visible line.
     fn go(&mut self, by: isize) {
         let last = self.shown().count().saturating_sub(1);
         let place = match self.place() {
@@ -226,7 +221,7 @@ impl Screen {
     }
 }
 
-/// What tells a process from a later one with its pid, and what it has used.
+/// A process's identity (node, pid), and its CPU time and age.
 fn used(process: &Process) -> ((u32, u32), (u64, u64)) {
     ((process.node, process.pid), (process.cpu_ms, process.age_ms))
 }
