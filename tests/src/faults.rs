@@ -1,4 +1,4 @@
-//! What befalls nodes: pauses, one-way cuts, a full disk, a lost one; and starting a node again whose processes have all ended.
+//! Fault injection: pauses, one-way partitions, full or lost disks; and restarting a killed node.
 
 use crate::{Cluster, DAEMONS, Ran, all_processes, run, ssi_binary, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -9,18 +9,18 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// The network of a node, held: it would be gone with the node's last process.
+/// A handle to a node's network namespace, which would otherwise vanish with the node's last process.
 pub struct Network {
-    /// Whose it is.
+    /// The node's number.
     pub node: u32,
     file: File,
 }
 
-/// Processes of the host that keep every core busy for as long as this lives.
+/// Busy loops on the host that load every core until this is dropped.
 pub struct Load(Vec<Child>);
 
 impl Load {
-    /// So many for each core.
+    /// Starts `per_core` loops for each core.
     ///
     /// # Panics
     /// If there is no shell.
@@ -40,14 +40,14 @@ impl Drop for Load {
     }
 }
 
-/// Sends a signal to processes of the host; one that is gone is none.
+/// Sends a signal to host processes, ignoring those that have exited.
 pub fn signal(pids: &[i32], signal: Signal) {
     for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
         let _ = kill_process(pid, signal);
     }
 }
 
-/// A node whose keeper is paused: a daemon of it that dies stays away until this goes.
+/// A paused supervisor: a daemon that dies is not restarted until this is dropped.
 pub struct Unkept {
     keeper: Vec<i32>,
 }
@@ -59,7 +59,7 @@ impl Drop for Unkept {
 }
 
 impl Cluster {
-    /// Pauses the keeper of node `k`.
+    /// Pauses the supervisor of node `k`.
     pub fn unkept(&self, k: u32) -> Unkept {
         let keeper = self.process(k, "ssi-keeper");
         signal(&keeper, Signal::STOP);
@@ -71,7 +71,7 @@ impl Cluster {
         self.processes(k).into_iter().map(|(pid, _)| pid).collect()
     }
 
-    /// Holds the network of node `k`.
+    /// Opens the network namespace of node `k`.
     ///
     /// # Panics
     /// If the node has no processes.
@@ -80,7 +80,7 @@ impl Cluster {
         Network { node: k, file: File::open(format!("/proc/{pid}/ns/net")).expect("its network") }
     }
 
-    /// A command on the machine that the cluster is: with ssi-local's mounts, and if given in the network of a node.
+    /// A command in ssi-local's namespaces (the cluster's "host"), optionally in a node's network namespace.
     pub fn inside(&self, network: Option<&Network>) -> Command {
         use std::os::fd::AsRawFd;
         let mut enter = Command::new("nsenter");
@@ -95,14 +95,14 @@ impl Cluster {
             }
         }
         if !rustix::process::geteuid().is_root() {
-            // We are root there already, and nobody may set groups there.
+            // We are already root in that user namespace, and setgroups(2) is denied there.
             enter.args(["-U", "--preserve-credentials"]);
         }
         enter.arg("--").stdin(Stdio::null());
         enter
     }
 
-    /// As [`Cluster::inside`], a shell script that must exit 0; what it printed.
+    /// Runs a shell script as [`Cluster::inside`] and returns its output.
     ///
     /// # Panics
     /// If it fails.
@@ -119,10 +119,11 @@ impl Cluster {
         run(command)
     }
 
-    /// One more machine at the cluster's bridge, with the address of node `k` and nothing on it; it goes when its last process ends.
+    /// Adds an empty network namespace to the cluster's bridge, with the address of node `k`. It lasts as long as the handle or a
+    /// process in it.
     ///
     /// # Panics
-    /// If unshare(1) or ip(8) refuse.
+    /// If unshare(1) or ip(8) fails.
     pub fn plug_in(&self, k: u32) -> Network {
         let mut command = self.inside(None);
         command.args(["unshare", "-n", "sh", "-c", "echo $$; exec cat"]);
@@ -151,7 +152,7 @@ impl Cluster {
         network
     }
 
-    /// Starts a node again whose processes have all ended, as `ssi node start` on its machine would.
+    /// Restarts a node whose processes have all ended, as `ssi node start` on its machine would.
     ///
     /// # Panics
     /// If it cannot be started.
@@ -177,26 +178,27 @@ impl Cluster {
         let log = File::options().create(true).append(true).open(dir.join("keeper.log"));
         command.stdout(Stdio::null()).stderr(log.map_or(Stdio::null(), Stdio::from));
         let mut child = command.spawn().expect("nsenter starts");
-        // It opens the network by our descriptor: the caller may close that only then.
+        // nsenter opens the namespace through our descriptor, so the caller must not close that before.
         wait_until("the node is in its network", Duration::from_secs(60), || {
             is_inside(child.id().cast_signed()) || matches!(child.try_wait(), Ok(Some(_)))
         });
         self.restarted.lock().expect("no panic").push(child);
     }
 
-    /// What node `k` sends to `to` (an address or a network) is lost on the way, or is not any more; what comes to it arrives.
+    /// Adds or removes a blackhole route: the node's packets to `to` (an address or a network) are dropped, while incoming ones
+    /// arrive.
     ///
     /// # Panics
-    /// If ip(8) refuses.
+    /// If ip(8) fails.
     pub fn set_deaf(&self, network: &Network, to: &str, deaf: bool) {
         let verb = if deaf { "add" } else { "del" };
         self.inside_ok(Some(network), &format!("ip route {verb} blackhole {to}"));
     }
 
-    /// Ends the node of a network, gives its state directory a filesystem of its own of so many KiB, and starts it again.
+    /// Kills a node, moves its state directory to a tmpfs of `kib` KiB, and restarts it.
     ///
     /// # Panics
-    /// If it has not ended within `limit`, or mount(8) refuses.
+    /// If it has not ended within `limit`, or mount(8) fails.
     pub fn onto_small_disk(&self, network: &Network, kib: u32, limit: Duration) {
         let k = network.node;
         self.kill_node(k);
@@ -209,13 +211,13 @@ impl Cluster {
         self.start_node(network);
     }
 
-    /// Leaves nothing of the small disk of node `k`, not even what a file that is being appended to has over.
+    /// Fills node `k`'s small disk completely, including the filler file's last block.
     ///
     /// # Panics
-    /// If something is left.
+    /// If space remains.
     pub fn fill_disk(&self, k: u32) {
         let filler = self.node_dir(k).join("filler").display().to_string();
-        // The metadata store would give its reserve back.
+        // Otherwise the metadata store would free its reserve.
         let store = self.node_dir(k).join("mdt").display().to_string();
         self.inside_ok(None, &format!("test ! -d {store} || ln -sf /dev/null {store}/reserve"));
         let fill = format!(
@@ -224,7 +226,7 @@ impl Cluster {
         assert_eq!(self.inside_ok(None, &fill).trim(), "0");
     }
 
-    /// Takes away what [`Cluster::fill_disk`] has put there.
+    /// Removes the file that [`Cluster::fill_disk`] wrote.
     ///
     /// # Panics
     /// If it is not there.
@@ -232,14 +234,14 @@ impl Cluster {
         self.inside_ok(None, &format!("rm {}", self.node_dir(k).join("filler").display()));
     }
 
-    /// The disk of a node that has ended is lost: its machine joins anew, under its name, through node `seed`, and is started.
+    /// Wipes a dead node's state directory, joins it again under its name through node `seed`, and starts it.
     ///
     /// # Panics
-    /// If it is not let in.
+    /// If the join is refused.
     pub fn join_without_disk(&self, network: &Network, seed: u32) {
         let (k, dir) = (network.node, self.node_dir(network.node));
         let key = self.node_dir(seed).join("key").display().to_string();
-        // (It may be a filesystem of its own.)
+        // The directory may be a mount point.
         self.inside_ok(None, &format!("umount {0} 2>/dev/null; rm -rf {0} && mkdir {0}", dir.display()));
         let mut join = self.inside(Some(network));
         join.arg(ssi_binary()).arg("--dir").arg(&dir);

@@ -1,7 +1,7 @@
-//! A real local cluster for tests: real daemons, namespaces, mounts; nothing of it outlives the test.
+//! A real local cluster for tests, with real daemons, namespaces and mounts. Nothing of it outlives the test.
 //!
-//! The cluster runs in the foreground with a pipe as its lifeline: when the test ends, passes, panics or is killed,
-//! the pipe closes and ssi-local takes everything away.
+//! The cluster runs in the foreground, tied to a pipe. When the test passes, panics or is killed, the pipe closes and ssi-local
+//! removes everything.
 
 pub mod faults;
 pub mod program;
@@ -32,11 +32,11 @@ pub struct Cluster {
     pub dir: PathBuf,
     foreground: Child,
     lifeline: Option<ChildStdin>,
-    /// What holds nodes that were started again.
+    /// The nsenter processes of restarted nodes.
     restarted: Mutex<Vec<Child>>,
 }
 
-/// What a command printed and how it ended.
+/// A command's output and exit code.
 #[derive(Debug)]
 pub struct Ran {
     /// Exit code as a shell gives it: 128 + n for death by signal n.
@@ -55,7 +55,7 @@ pub fn ssi_binary() -> PathBuf {
     beside.find(|path| path.exists()).expect("`ssi` is built first: cargo build -p node")
 }
 
-/// `Some(why)` if this machine cannot run a local cluster; the test then prints it and passes as skipped.
+/// The reason why this machine cannot run a local cluster, if any. The test then prints it and is skipped.
 pub fn cannot_run() -> Option<String> {
     let fuse = std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse");
     if let Err(error) = fuse {
@@ -111,7 +111,7 @@ impl Cluster {
         let dir = tempfile::Builder::new().prefix("ssi-t").tempdir().expect("a temporary directory").keep();
         let mut command = Command::new(binary);
         command.args(["cluster", "up", "--foreground", "--nodes", &nodes.to_string()]).args(flags);
-        // The same tests with and without memory shared between the nodes.
+        // SSI_TEST_SHM=off runs the same tests without shared memory between the nodes.
         let off = std::env::var_os("SSI_TEST_SHM").is_some_and(|choice| choice == "off");
         if off && !flags.contains(&"--no-shm") {
             command.arg("--no-shm");
@@ -141,14 +141,14 @@ impl Cluster {
         self.on(k, &["bash", "-c", script])
     }
 
-    /// As [`Cluster::sh`]; the script must exit 0. Gives what it printed, without the last newline.
+    /// As [`Cluster::sh`]; the script must exit 0. Returns its output without trailing newlines.
     pub fn ok(&self, k: u32, script: &str) -> String {
         let ran = self.sh(k, script);
         assert_eq!(ran.code, 0, "on node {k}: {script}\n{}{}", ran.out, ran.err);
         ran.out.trim_end_matches('\n').to_owned()
     }
 
-    /// The command that runs `command` in the view of node `k`, for a test that wants to hold it.
+    /// Builds the command that runs `command` in node `k`'s node view, for a test that spawns it itself.
     pub fn command<S: AsRef<OsStr>>(&self, k: u32, command: &[S]) -> Command {
         let mut ssi = self.ssi();
         ssi.args(["shell", "--node", &k.to_string(), "--"]).args(command).stdin(Stdio::null());
@@ -162,7 +162,7 @@ impl Cluster {
         ssi
     }
 
-    /// `ssi`, asking node `k`.
+    /// `ssi`, pointed at node `k`.
     pub fn ssi_on(&self, k: u32) -> Command {
         let mut ssi = Command::new(ssi_binary());
         ssi.env("SSI_DIR", self.node_dir(k));
@@ -179,7 +179,7 @@ impl Cluster {
         self.row(asked, k)["state"].as_str().unwrap_or("unknown").to_owned()
     }
 
-    /// The life (incarnation) of node `k` as node `asked` sees it; 0 if it does not.
+    /// The incarnation of node `k` as node `asked` sees it; 0 if unknown.
     pub fn life(&self, asked: u32, k: u32) -> u64 {
         self.row(asked, k)["incarnation"].as_u64().unwrap_or(0)
     }
@@ -193,7 +193,7 @@ impl Cluster {
         nodes.into_iter().find(|row| row["id"] == k).unwrap_or_default()
     }
 
-    /// Waits until node `asked` sees node `k` in `state`; gives how long it took.
+    /// Waits until node `asked` sees node `k` in `state`, and returns how long that took.
     pub fn wait_state(&self, asked: u32, k: u32, state: &str, limit: Duration) -> Duration {
         let start = Instant::now();
         wait_until(&format!("node {asked} sees node {k} {state}"), limit, || self.state(asked, k) == state);
@@ -207,7 +207,7 @@ impl Cluster {
         json["pid"].as_u64().expect("a pid") as u32
     }
 
-    /// Host pids of every process of node `k`: keeper, daemons, and all of its view. They share its network namespace.
+    /// Host pids of every process of node `k`: supervisor, daemons and node view. They share its network namespace.
     pub fn processes(&self, k: u32) -> Vec<(i32, String)> {
         let keeper = all_processes().into_iter().find(|(pid, name)| {
             if name != "ssi-keeper" {
@@ -216,7 +216,7 @@ impl Cluster {
             let line = command_line(*pid);
             let of_this =
                 line.contains(&self.dir.display().to_string()) && line.contains(&format!("--index {k} "));
-            // One that was started again names its own directory.
+            // A restarted supervisor has its own state directory on its command line.
             let again = line.trim_end().ends_with(&self.node_dir(k).display().to_string());
             of_this || again
         });
@@ -243,18 +243,18 @@ impl Cluster {
         }
     }
 
-    /// Cuts (`up` false) or mends the cable of node `k`. Who cuts it again within a second may have it cut for a second: so long the kernel
-    /// leaves a cable alone that comes and goes.
+    /// Takes node `k`'s link down or up. The kernel rate-limits link changes, so a second cut within a second may last a full
+    /// second.
     pub fn set_link(&self, k: u32, up: bool) {
         self.set_port(k, &[if up { "up" } else { "down" }]);
     }
 
-    /// Has the switch lose all that goes to node `k` and comes from it, for so long.
+    /// Drops all packets to and from node `k` at the bridge, for `length`.
     pub fn lose_packets(&self, k: u32, length: Duration) {
         self.lose_packets_while(k, || let_pass(length));
     }
 
-    /// The same until `work` returns.
+    /// Drops all packets to and from node `k` until `work` returns.
     pub fn lose_packets_while(&self, k: u32, work: impl FnOnce()) {
         // The node keeps its carrier. A port that is merely set to "disabled" does not stay so.
         self.set_port(k, &["nomaster"]);
@@ -267,7 +267,7 @@ impl Cluster {
             let mut enter = Command::new("nsenter");
             enter.args(["-t", &self.local_pid().to_string(), "-n"]);
             if !rustix::process::geteuid().is_root() {
-                // We are root there already, and nobody may set groups there.
+                // We are already root in that user namespace, and setgroups(2) is denied there.
                 enter.args(["-U", "--preserve-credentials"]);
             }
             enter.args(["ip", "link", "set", &format!("v{k}")]).args(words);
@@ -287,7 +287,7 @@ impl Drop for Cluster {
         let holders: Vec<i32> =
             restarted.iter().flat_map(|all| all.iter()).map(|child| child.id().cast_signed()).collect();
         while let Ok(None) = self.foreground.try_wait() {
-            // nsenter(1) stops itself when its node is paused and does not go on with it: then nobody would take in the node's end.
+            // nsenter(1) stops itself when its node is paused and is not resumed with it, so it would never reap the node.
             faults::signal(&holders, rustix::process::Signal::CONT);
             let_pass(Duration::from_millis(5));
         }
@@ -313,7 +313,7 @@ impl Cluster {
     }
 }
 
-/// Runs a command to its end, with a bound.
+/// Runs a command to completion, killing it after a timeout.
 pub fn run(mut command: Command) -> Ran {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().expect("the command starts");
@@ -333,7 +333,7 @@ pub fn run(mut command: Command) -> Ran {
 }
 
 impl Ran {
-    /// From what the standard library gives.
+    /// Converts std's `Output`.
     pub fn of(output: &Output) -> Ran {
         use std::os::unix::process::ExitStatusExt;
         let code = output.status.code().unwrap_or_else(|| 128 + output.status.signal().unwrap_or(0));

@@ -1,4 +1,4 @@
-//! A program that holds locks on a node: a connection to its lock manager, as libdlm's programs have one.
+//! A test client of a node's lock manager, with the same connection as libdlm's programs have.
 
 use crate::Cluster;
 use dlm::client::Connection;
@@ -7,25 +7,25 @@ use dlm::server::OPEN_SPACE;
 use dlm::{Flags, Mode};
 use std::collections::VecDeque;
 
-/// Its connection. Its locks go with it.
+/// A connection to a lock manager. Dropping it releases its locks.
 pub struct Program {
     connection: Connection,
-    /// Heard, and not asked for yet.
+    /// Notifications that were received but not consumed yet.
     told: VecDeque<Told>,
 }
 
 impl Program {
-    /// A program on this node.
+    /// Connects to a node and opens the default lockspace.
     pub fn open(cluster: &Cluster, node: u32) -> Program {
         Program::try_open(cluster, node).expect("the node's lock manager answers")
     }
 
-    /// The same, if the node's lock manager answers.
+    /// As `open`; `None` if the node's lock manager does not respond.
     pub fn try_open(cluster: &Cluster, node: u32) -> Option<Program> {
         Program::enter(cluster, node, Open { name: OPEN_SPACE.into(), ..Open::default() })
     }
 
-    /// A program that makes this lockspace.
+    /// Connects and creates the lockspace `space`.
     pub fn make(cluster: &Cluster, node: u32, space: &str, mode: u32) -> Program {
         let open = Open { name: space.into(), create: true, exclusive: true, mode, ..Open::default() };
         Program::enter(cluster, node, open).expect("the lockspace is not there yet")
@@ -45,25 +45,25 @@ impl Program {
         tag
     }
 
-    /// Asks for a lock; the answer comes later.
+    /// Requests a lock without waiting, and returns the request's tag.
     pub fn ask(&mut self, name: &str, mode: Mode, flags: Flags) -> u64 {
         let (name, mode) = (name.into(), mode as u32);
         self.call(What::Lock(Lock { name, mode, flags: flags.0, ..Lock::default() }))
     }
 
-    /// Asks for a lock, and waits for the answer.
+    /// Requests a lock and waits for the completion.
     pub fn lock(&mut self, name: &str, mode: Mode, flags: Flags) -> Completion {
         let tag = self.ask(name, mode, flags);
         self.end_of(tag)
     }
 
-    /// As [`Program::lock`]; `None` if the lock manager goes.
+    /// As `lock`; `None` if the lock manager disconnects.
     pub fn try_lock(&mut self, name: &str, mode: Mode) -> Option<Completion> {
         let (name, mode) = (name.into(), mode as u32);
         self.try_call(What::Lock(Lock { name, mode, ..Lock::default() }))
     }
 
-    /// As [`Program::unlock`]; `None` if the lock manager goes.
+    /// As `unlock`; `None` if the lock manager disconnects.
     pub fn try_unlock(&mut self, lkid: u32) -> Option<Completion> {
         self.try_call(What::Unlock(Unlock { lkid, ..Unlock::default() }))
     }
@@ -80,7 +80,7 @@ impl Program {
         }
     }
 
-    /// Another mode, and the value block with it.
+    /// Converts a lock to another mode, passing the value block.
     pub fn convert(&mut self, lkid: u32, mode: Mode, value: &[u8]) -> Completion {
         let mut block = value.to_vec();
         block.resize(32, 0);
@@ -89,13 +89,13 @@ impl Program {
         self.end_of(tag)
     }
 
-    /// Lets go of a lock.
+    /// Releases a lock.
     pub fn unlock(&mut self, lkid: u32) -> Completion {
         let tag = self.call(What::Unlock(Unlock { lkid, ..Unlock::default() }));
         self.end_of(tag)
     }
 
-    /// The end of a call.
+    /// Waits for the completion of request `tag`.
     pub fn end_of(&mut self, tag: u64) -> Completion {
         let is_it = |told: &Told| match told {
             Told::Completion(end) if end.tag == tag => Some(end.clone()),
@@ -104,7 +104,7 @@ impl Program {
         self.hear(is_it)
     }
 
-    /// True if a call has not come to its end yet, as far as the program has been told.
+    /// True if no completion for `tag` has arrived yet.
     pub fn waits(&mut self, tag: u64) -> bool {
         while let Ok(Some(Notice { told: Some(told) })) = self.connection.notices.poll() {
             self.told.push_back(told);
@@ -112,7 +112,7 @@ impl Program {
         !self.told.iter().any(|told| matches!(told, Told::Completion(end) if end.tag == tag))
     }
 
-    /// Which lock is in somebody's way.
+    /// Waits for a blocking notification, and returns the id of the lock that blocks another request.
     pub fn blocking(&mut self) -> u32 {
         self.hear(|told| match told {
             Told::Blocking(blocking) => Some(blocking.lkid),
@@ -134,7 +134,7 @@ impl Program {
         }
     }
 
-    /// Waits for the end of the lock manager; true if it is said.
+    /// Waits until the lock manager disconnects, and returns true.
     pub fn is_gone(&mut self) -> bool {
         loop {
             match self.connection.notices.wait() {

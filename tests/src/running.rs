@@ -1,9 +1,9 @@
-//! Which commands run in a cluster, by their command lines.
+//! Waits for processes in a cluster, identified by their command lines.
 
 use crate::{Cluster, wait_until};
 use std::time::Duration;
 
-/// How long a busy machine may take.
+/// Generous, for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How many processes of the cluster have exactly this command line.
@@ -11,7 +11,7 @@ fn count(cluster: &Cluster, line: &str) -> usize {
     cluster.sh(2, &format!("ps -eo args | grep -cx '{line}'")).out.trim().parse().unwrap()
 }
 
-/// Waits until so many processes have this command line.
+/// Waits until exactly this many processes have this command line.
 pub fn wait_count(cluster: &Cluster, line: &str, wanted: usize) {
     wait_until(&format!("{wanted} of {line:?}"), PATIENCE, || count(cluster, line) == wanted);
 }

@@ -14,7 +14,7 @@ pub struct Slurm<'a> {
 }
 
 impl<'a> Slurm<'a> {
-    /// Starts it from the packages that xtask has unpacked; otherwise says what is missing.
+    /// Starts Slurm from the packages that xtask has unpacked. The error names what is missing.
     pub fn start(cluster: &'a Cluster) -> Result<Slurm<'a>, &'static str> {
         let ssi = ssi_binary();
         let usr = ssi.ancestors().nth(2).expect("ssi is in target/PROFILE").join("slurm/usr");

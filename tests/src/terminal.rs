@@ -1,6 +1,6 @@
-//! A terminal with a program on it, driven as a user does: keys go in, what the screen shows comes out.
+//! Drives a program on a pseudo-terminal as a user would: types keys and reads the screen.
 //!
-//! Invariant: what was waited for is not found a second time; each wait looks at what came after the one before.
+//! Invariant: each wait consumes the output up to its match, so the next wait sees only later output.
 
 use crate::{Cluster, let_pass};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -13,9 +13,9 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How long a screen may take to show what is waited for, on a busy machine.
+/// Timeout for expected output, generous for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// What a shell of [`Terminal::shell`] prompts with, before and after the status of the last command.
+/// The prompt of [`Terminal::shell`]: the parts before and after the last command's status.
 const PROMPT: [&str; 2] = ["@<", ">@ "];
 
 /// ^C.
@@ -25,7 +25,7 @@ pub const END: &str = "\u{4}";
 /// ^Z.
 pub const SUSPEND: &str = "\u{1a}";
 
-/// What the screen has shown and nobody has waited for yet; `true`: it shows no more.
+/// Output not consumed yet, and whether it has ended.
 type Screen = Arc<(Mutex<(String, bool)>, Condvar)>;
 
 /// A terminal, and the program whose controlling terminal it is.
@@ -33,7 +33,7 @@ pub struct Terminal {
     master: Arc<OwnedFd>,
     child: Child,
     screen: Screen,
-    /// Reads the screen until its end of the pair is closed.
+    /// The thread that reads the output, and the socket whose closing stops it.
     reader: Option<(UnixStream, JoinHandle<()>)>,
 }
 
@@ -63,7 +63,7 @@ impl Terminal {
         Terminal::shell(cluster, k, "$?", &["bash", "--norc", "--noprofile", "--noediting", "-i"])
     }
 
-    /// An interactive shell on node `k`, at its first prompt, in which `status` stands for that of the last command.
+    /// An interactive shell on node `k`, at its first prompt. `status` is its prompt syntax for the last exit status.
     pub fn shell(cluster: &Cluster, k: u32, status: &str, command: &[&str]) -> Terminal {
         let prompt = format!("PS1={}{status}{}", PROMPT[0], PROMPT[1]);
         let mut terminal = Terminal::start(cluster, k, &[&["env", &prompt], command].concat());
@@ -81,7 +81,7 @@ impl Terminal {
         self.keys(&format!("{line}\r"));
     }
 
-    /// Waits until the screen shows `text`; gives what it has shown before.
+    /// Waits until the screen shows `text`, and returns the output before it.
     pub fn shows(&mut self, text: &str) -> String {
         let (screen, changed) = &*self.screen;
         let mut seen = screen.lock().expect("nobody panics with it");
@@ -98,14 +98,14 @@ impl Terminal {
         }
     }
 
-    /// Waits for the next prompt of the shell; gives what was shown before it, and the status of the last command.
+    /// Waits for the shell's next prompt. Returns the output before it, and the last command's status.
     pub fn prompt(&mut self) -> (String, i32) {
         let shown = self.shows(PROMPT[0]);
         let status = self.shows(PROMPT[1]);
         (shown, status.parse().expect("a status"))
     }
 
-    /// Types a line and waits for the next prompt; gives what the command showed, and its status.
+    /// Types a line and waits for the next prompt. Returns the command's output and status.
     pub fn run(&mut self, line: &str) -> (String, i32) {
         self.line(line);
         self.shows("\n");
@@ -113,18 +113,18 @@ impl Terminal {
         (shown.replace('\r', "").trim().to_owned(), status)
     }
 
-    /// Gives the terminal this size.
+    /// Resizes the terminal.
     pub fn resize(&self, rows: u16, columns: u16) {
         set_size(&self.master, rows, columns);
     }
 
-    /// Has the shell exit; then the terminal's window is closed, with nobody of its session there to hear of that but jobs.
+    /// Exits the shell and then closes the terminal, so that only background jobs are left in its session.
     pub fn exit(mut self) {
         self.line("exit");
         assert!(self.ends(), "the shell did not end within {PATIENCE:?}");
     }
 
-    /// Closes the terminal's window: the kernel hangs up, and the program ends of it.
+    /// Closes the terminal, and waits for the program to exit on the hang-up.
     pub fn hang_up(mut self) {
         assert!(self.close(), "the program did not end within {PATIENCE:?} of the hang-up");
     }
@@ -135,7 +135,7 @@ impl Terminal {
             drop(ours);
             let _ = thread.join();
         }
-        // The last descriptor of the master.
+        // Close the last descriptor of the master.
         if let Ok(null) = std::fs::File::open("/dev/null") {
             self.master = Arc::new(null.into());
         }
@@ -147,7 +147,7 @@ impl Terminal {
         false
     }
 
-    /// Waits for the program's end; false if that does not come.
+    /// Waits for the program to exit; false on timeout.
     fn ends(&mut self) -> bool {
         let start = Instant::now();
         while let Ok(None) = self.child.try_wait() {
@@ -179,7 +179,7 @@ fn show(master: &OwnedFd, until: &UnixStream, screen: &Screen) {
         if !waited || !watched[1].revents().is_empty() {
             return;
         }
-        // EIO: nobody has the other side any more.
+        // EIO: the slave side is closed.
         let length = rustix::io::read(master, &mut buffer).unwrap_or(0);
         let mut seen = screen.0.lock().expect("nobody panics with it");
         seen.0.push_str(&String::from_utf8_lossy(&buffer[..length]));

@@ -50,7 +50,7 @@ pub fn let_pass(length: Duration) {
     }
 }
 
-/// Polls until `is_so`, less and less often, since most checks start processes.
+/// Polls until the condition holds, less and less often, since most checks start processes.
 ///
 /// # Panics
 /// If a check that began after the deadline fails. That is `limit` in the long run, and three times as much otherwise.

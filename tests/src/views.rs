@@ -1,7 +1,7 @@
-//! What nodes say of the cluster, followed: one blocking connection a node, so that whoever waits is woken by the change
-//! itself and takes nothing from the machine meanwhile.
+//! Follows nodes' membership views over one blocking connection each, so that a waiting test is woken by the change itself and
+//! uses no CPU meanwhile.
 //!
-//! Invariant: every view that a node told is kept, in the order in which it came, with the moment.
+//! Invariant: every view that a node sends is kept, in order and with its arrival time.
 
 use crate::{Cluster, is_long, timing};
 use admin::wire::{Answer, VERSION};
@@ -14,30 +14,30 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The views of one node.
+/// The stream of one node's membership views.
 pub struct Views {
-    /// The node that tells them.
+    /// The sending node.
     pub node: u32,
-    /// What it has told, and when.
+    /// The views received, with their arrival times.
     pub seen: Vec<(Instant, View)>,
     stream: UnixStream,
     reader: FrameReader,
 }
 
-/// Why there is no next view.
+/// Why no further view was received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Silence {
-    /// None came in time.
+    /// The wait timed out.
     Late,
-    /// The daemon closed the connection, or says something else.
+    /// The daemon closed the connection, or sent something other than a view.
     Gone(String),
 }
 
 impl Views {
-    /// Follows the node whose admin socket this is; its present view is the first that is seen.
+    /// Connects to a node's admin socket and waits for its current view.
     ///
     /// # Errors
-    /// Nobody answers there.
+    /// The daemon does not respond.
     pub fn of(node: u32, socket: &Path, limit: Duration) -> Result<Views, Silence> {
         let gone = |error: std::io::Error| Silence::Gone(format!("{}: {error}", socket.display()));
         let mut stream = UnixStream::connect(socket).map_err(gone)?;
@@ -57,7 +57,7 @@ impl Views {
     /// Waits for the next view.
     ///
     /// # Errors
-    /// [`Silence`].
+    /// A timeout, or the connection ended.
     pub fn next(&mut self, deadline: Instant) -> Result<&View, Silence> {
         let mut buffer = [0; 16 << 10];
         loop {
@@ -67,7 +67,7 @@ impl Views {
                 self.seen.push((Instant::now(), view));
                 return Ok(self.last());
             }
-            // A timeout of zero would mean none.
+            // A zero timeout would mean no timeout.
             let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
             if Instant::now() >= deadline {
                 return Err(Silence::Late);
@@ -86,10 +86,10 @@ impl Views {
         }
     }
 
-    /// Waits until a view is so; gives the moment at which it was seen.
+    /// Waits for a view that satisfies the condition, and returns its arrival time.
     ///
     /// # Errors
-    /// [`Silence`].
+    /// A timeout, or the connection ended.
     pub fn until(&mut self, deadline: Instant, is_so: &dyn Fn(&View) -> bool) -> Result<Instant, Silence> {
         if is_so(self.last()) {
             return Ok(self.seen.last().expect("there is one").0);
@@ -98,7 +98,7 @@ impl Views {
         Ok(self.seen.last().expect("there is one").0)
     }
 
-    /// All states that this node has told of node `k`, without repetitions.
+    /// The states that this node has reported for node `k`, without consecutive repeats.
     pub fn states_of(&self, k: u32) -> Vec<String> {
         let mut states: Vec<String> = self.seen.iter().map(|(_, view)| state_in(view, k)).collect();
         states.dedup();
@@ -106,9 +106,9 @@ impl Views {
     }
 }
 
-/// Several nodes, followed at once.
+/// Follows the membership views of several nodes.
 pub struct Watch {
-    /// Those that are followed.
+    /// One stream per node.
     pub nodes: Vec<Views>,
 }
 
@@ -131,11 +131,11 @@ impl Watch {
         Watch { nodes: nodes.into_iter().map(views).collect() }
     }
 
-    /// Does something and waits until all these nodes have a view that is so; from just before the deed to the moment
-    /// at which the last of them told it. Everybody listens before the deed is done.
+    /// Runs `action` and waits until all these nodes have a view that satisfies the condition. Returns the time from just before
+    /// the action to the last such view. The readers start before the action.
     ///
     /// # Panics
-    /// If one of them does not within `limit`; it says what that one saw.
+    /// If a node has no such view within `limit`; the message lists its views.
     pub fn time(
         &mut self,
         what: &str,
@@ -165,10 +165,10 @@ impl Watch {
         last.saturating_duration_since(begin)
     }
 
-    /// Waits until all these nodes have a view that is so.
+    /// Waits until all these nodes have a view that satisfies the condition.
     ///
     /// # Panics
-    /// As [`Watch::time`].
+    /// As `time`.
     pub fn wait(&mut self, what: &str, limit: Duration, is_so: impl Fn(&View) -> bool + Sync) -> Duration {
         self.time(what, limit, || {}, is_so)
     }
@@ -180,7 +180,7 @@ impl Watch {
         }
     }
 
-    /// Listens for a length of time, whatever comes.
+    /// Records views for `span`.
     pub fn listen(&mut self, span: Duration) {
         let deadline = Instant::now() + span;
         std::thread::scope(|scope| {
@@ -190,10 +190,10 @@ impl Watch {
         });
     }
 
-    /// Checks what every node promises: epochs only grow on a node, and one epoch is one table everywhere.
+    /// Checks that epochs only grow on each node, and that an epoch has the same table on all nodes.
     ///
     /// # Panics
-    /// If that is not so.
+    /// If either is violated.
     pub fn check_agreement(&self) {
         let mut tables: HashMap<u64, &View> = HashMap::new();
         for views in &self.nodes {
@@ -206,8 +206,8 @@ impl Watch {
         }
     }
 
-    /// Reads the views that have arrived, and checks that nodes left the state UP only as `is_expected` allows.
-    /// A starved node is rightly STALLED, so that state is held against a node only in the long run.
+    /// Reads the views that have arrived, and checks that nodes left the state UP only as `is_expected` allows. A starved node is
+    /// rightly STALLED, so that state fails the check only in the long run.
     ///
     /// # Panics
     /// If a node was in another state.
@@ -219,7 +219,7 @@ impl Watch {
         assert_eq!(troubles, [], "nodes in unexpected states");
     }
 
-    /// Every (node, state) that any of them told and that is not UP.
+    /// Every (node, state) other than UP in any recorded view.
     pub fn troubles(&self) -> Vec<(u32, String)> {
         let views = self.nodes.iter().flat_map(|views| &views.seen);
         let rows = views.flat_map(|(_, view)| &view.nodes).filter(|row| row.state() != NodeState::Up);
@@ -247,7 +247,7 @@ pub fn all_up(view: &View) -> bool {
     view.nodes.iter().all(|row| row.state() == NodeState::Up)
 }
 
-/// What a node has told, in one line: for the message of a failed test.
+/// A node's recorded views on one line, for a failure message.
 fn told(views: &Views) -> String {
     let view = |(_, view): &(Instant, View)| {
         let rows: Vec<String> =

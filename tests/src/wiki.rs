@@ -35,7 +35,7 @@ impl Wikid {
         self.send(&format!("{:08}\n{body}", body.len()))
     }
 
-    /// The same with any bytes.
+    /// Sends a raw frame, and returns the body of the reply.
     pub fn send(&self, frame: &str) -> String {
         let mut stream = TcpStream::connect(self.address).expect("wikid accepts");
         stream.write_all(frame.as_bytes()).expect("wikid reads");

@@ -26,7 +26,7 @@ fn wait_for(cluster: &Cluster, id: &str, state: &str) -> Value {
     show(cluster, id)
 }
 
-/// A file in the cluster's directory, or nothing.
+/// The contents of a file in the cluster's directory; empty if it is missing.
 fn read(cluster: &Cluster, name: &str) -> String {
     std::fs::read_to_string(cluster.dir.join(name)).unwrap_or_default()
 }

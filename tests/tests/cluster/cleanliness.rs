@@ -1,4 +1,4 @@
-//! Nothing outlives a cluster.
+//! A local cluster leaves no process, mount or file behind.
 
 use ssi_tests::{cannot_run, kill, run, ssi_binary, wait_until};
 use std::path::Path;
@@ -30,7 +30,7 @@ fn mentions(dir: &Path) -> Vec<String> {
     found
 }
 
-/// Ends a cluster that nothing else holds, if the test has not come so far.
+/// Runs `ssi cluster down` on drop, in case the test fails with a detached cluster running.
 struct Down<'a>(&'a Path);
 
 impl Drop for Down<'_> {
@@ -61,7 +61,7 @@ fn cluster_down_leaves_nothing() {
     wait_until("nothing is left", PATIENCE, || mentions(dir.path()).is_empty());
     assert!(!dir.path().exists());
     assert_eq!(ssi(&["cluster", "down"]).code, 1, "there is none any more");
-    // What one leaves that was killed is taken away as well.
+    // `cluster down` also removes what a killed cluster has left.
     assert_eq!(ssi(&["cluster", "up", "--nodes", "1"]).code, 0);
     let running = std::fs::read_to_string(dir.path().join("cluster.json")).unwrap();
     let running: serde_json::Value = serde_json::from_str(&running).unwrap();

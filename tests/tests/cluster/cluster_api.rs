@@ -1,4 +1,4 @@
-//! The cluster API on real nodes: libssi's values, waiters that miss nothing, and the commands that change the table.
+//! The cluster API on real nodes: libssi's results, lossless waiting for transitions, and the commands that change the table.
 
 use serde_json::Value;
 use ssi_tests::{Cluster, Ran, cluster, kill, run, wait_until};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The directory of the compiled program and of the library; `None`, with the reason said, if there is no compiler.
+/// Compiles `look.c` into a directory with libssi; `None`, with the reason printed, if there is no compiler.
 fn program() -> Option<tempfile::TempDir> {
     if Command::new("gcc").arg("--version").output().is_err() {
         println!("skipped: gcc is not there");
@@ -30,7 +30,7 @@ fn program() -> Option<tempfile::TempDir> {
     Some(dir)
 }
 
-/// The program, in a view of node `k` or (0) on the host.
+/// A command that runs the test program in node `k`'s node view, or on the host for 0.
 fn look(cluster: &Cluster, k: u32, dir: &Path, arguments: &[&str]) -> Command {
     let path: PathBuf = dir.join("look");
     let mut line = vec![path.display().to_string()];
@@ -64,7 +64,7 @@ fn json(cluster: &Cluster, k: u32, line: &str) -> Value {
     serde_json::from_str(&ok(cluster, k, line)).unwrap()
 }
 
-/// The changes after a transition, as `ssi transitions` of node `k` tells them, in the words of the program.
+/// The changes after transition `since` from node `k`'s `ssi transitions`, in the test program's format.
 fn transitions(cluster: &Cluster, k: u32, since: u64) -> Vec<String> {
     let all = json(cluster, k, &format!("transitions --json --since {since}"));
     let number = |row: &Value, key: &str| match row[key].as_str().unwrap() {
@@ -102,7 +102,7 @@ fn transitions(cluster: &Cluster, k: u32, since: u64) -> Vec<String> {
     all.as_array().unwrap().iter().map(line).collect()
 }
 
-/// A program that follows the changes, and goes with the test.
+/// A running program that prints each change; killed on drop.
 struct Follower {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -118,7 +118,7 @@ impl Follower {
         Follower { child, lines, since }
     }
 
-    /// What it tells, up to the change with this id.
+    /// Reads its lines up to the change with the id of `last`.
     fn up_to(&mut self, last: &str) -> Vec<String> {
         let id = last.split(' ').next().unwrap().to_owned();
         let mut told = Vec::new();
@@ -164,7 +164,7 @@ fn a_program_sees_the_table_in_a_view_and_from_the_host() {
         }
         assert_eq!(ran.out, expected, "on node {k}");
     }
-    // The same for shells.
+    // The shell commands give the same results.
     assert_eq!(cluster.ok(3, "cluster_name; clusternode_num; cluster_membership"), "local\n3\n1 2 3");
     assert_eq!(cluster.ok(3, "clusternode_avail node2"), "1");
     assert_eq!(cluster.sh(3, "clusternode_avail 9").code, 2);
@@ -185,7 +185,7 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
     wait_until("node 3 has a new life", PATIENCE, || {
         cluster.life(1, 3) > life && cluster.state(1, 3) == "UP"
     });
-    // The daemon of the waiter's own node goes, and comes back.
+    // Restart the daemon on the waiter's own node.
     let unkept = cluster.unkept(2);
     cluster.process(2, "ssid").into_iter().for_each(kill);
     cluster.wait_state(1, 2, "STALLED", PATIENCE);
@@ -202,7 +202,7 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
     let text = all.join("\n") + "\n";
     assert!(text.contains(" 3 3 8 4\n") || text.contains(" 3 9 8 4\n"), "node 3 was DOWN: {text}");
     assert!(text.contains(" 3 8 3 2\n"), "node 3 came back: {text}");
-    // Every node tells the same; a new life of a node begins with the view that it was told first.
+    // Every node reports the same changes, though a new incarnation's history starts at its first view.
     for k in [2, 3] {
         wait_until(&format!("node {k} knows the last one"), PATIENCE, || {
             transitions(&cluster, k, 0).last() == Some(last)
@@ -212,7 +212,7 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
         assert!(common > 0 && (k == 3 || common == all.len()), "node {k} tells {told:?}");
         assert_eq!(told[told.len() - common..], all[all.len() - common..], "as node {k} tells it");
     }
-    // And so does a shell that follows.
+    // `ssi transitions --follow` reports the same too.
     let mut shell = cluster.ssi_on(1);
     shell.args(["transitions", "--follow", "--json", "--since", &inside.since.to_string()]);
     let mut shell = shell.stdout(Stdio::piped()).spawn().unwrap();
@@ -236,7 +236,7 @@ fn a_node_is_drained_named_and_described() {
     wait_until("node 3 knows it", PATIENCE, || {
         cluster.sh(3, "clusternode_info node2 | grep -q SHUTDOWN").code == 0
     });
-    // It works, gets no job, and whoever names it still gets there.
+    // A drained node gets no jobs, but `onnode` still reaches it.
     assert_eq!(cluster.ok(3, "onnode 2 echo here"), "here");
     let nodes = cluster.ok(3, "ssirun -n 8 /bin/sh -c 'clusternode_num' | sort -u | tr '\\n' ' '");
     assert_eq!(nodes, "1 3 ");
@@ -249,7 +249,7 @@ fn a_node_is_drained_named_and_described() {
     wait_until("node 1 knows the name", PATIENCE, || cluster.sh(1, "onnode drei true").code == 0);
     let refused = ssi(&cluster, 1, "node rename node2 drei");
     assert!(refused.code == 1 && refused.err.contains("drei"), "{}", refused.err);
-    // The name outlives the life.
+    // The name survives a new incarnation.
     let life = cluster.life(1, 3);
     kill(cluster.process(3, "ssi-init")[0]);
     wait_until("node 3 has a new life", PATIENCE, || {
@@ -295,7 +295,7 @@ fn a_node_is_removed_and_the_voters_are_chosen() {
     });
     let status = ok(&cluster, 1, "cluster");
     assert!(status.contains("quorum    yes") && status.contains("2 UP"), "{status}");
-    // One is put in the place of the other while all goes on, and back.
+    // Replace the only voter while the cluster runs, and then switch back.
     for (old, new) in [("node1", "node2"), ("2", "1")] {
         ok(&cluster, 1, &format!("cluster voters --replace {old} {new}"));
         let voters = json(&cluster, 1, "cluster status --json")["voters"].to_string();
@@ -304,7 +304,7 @@ fn a_node_is_removed_and_the_voters_are_chosen() {
         let leader = servers["nodes"].as_array().unwrap().iter().find(|node| node["metadata"] == "leader");
         assert_eq!(leader.unwrap()["node"].to_string(), new.trim_start_matches("node"));
     }
-    // With one voter, the other may go without a trace of its will.
+    // With a single voter, the other node can be removed after a crash.
     cluster.kill_node(2);
     cluster.wait_state(1, 2, "DOWN", PATIENCE);
     ok(&cluster, 1, "rmnode 2");

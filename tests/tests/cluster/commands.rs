@@ -38,7 +38,7 @@ fn a_command_goes_where_it_is_sent() {
     assert!(missing.code != 0 && missing.err.contains("no such process"), "{missing:?}");
     let nowhere = cluster.sh(1, "d=$(mktemp -d); cd $d; rmdir $d; onnode 2 true");
     assert!(nowhere.code == 255 && nowhere.err.contains("change to another"), "{nowhere:?}");
-    // What is pinned starts nothing elsewhere, however busy its node is.
+    // Under `onnode -p`, `fast` stays on that node whatever its load.
     for node in 1..=3 {
         assert_eq!(cluster.ok(1, &format!("onnode -p {node} fast hostname")), format!("node{node}"));
     }
@@ -53,7 +53,8 @@ fn a_command_goes_where_it_is_sent() {
     child.wait().unwrap();
 }
 
-/// A shell becomes the last command of its line: that bears the number under which the others had their parent on that node.
+/// A shell execs the last command of its line, which so has the pid that the earlier commands had as their parent on the remote
+/// node.
 #[test]
 fn the_last_command_of_a_line_goes_like_the_others() {
     let cluster = cluster!(2);
@@ -77,7 +78,7 @@ fn every_command_has_help_a_page_and_completion() {
 #[test]
 fn bash_ll_places_what_it_runs() {
     let cluster = cluster!(2);
-    // Its place is that of `fast`, its words, pipes and exit code are bash's.
+    // `fast` chooses the node, while quoting, pipes and exit codes are bash's.
     let script = r#"
         set -e
         bash-ll -c 'hostname; printf "%s|" "a b" c; /bin/hostname; cd /usr; pwd; no-such-command; echo $?' 2>/dev/null
@@ -88,7 +89,7 @@ fn bash_ll_places_what_it_runs() {
     let lines: Vec<&str> = out.lines().collect();
     assert!(["node1", "node2"].contains(&lines[0]), "{out}");
     assert_eq!(lines[1..], ["a b|c|node1", "/usr", "127", "7", "5", "143", "1", "0"], "{out}");
-    // On a busy node 1 they go to node 2.
+    // With node 1 busy, commands go to node 2.
     let busy = "for i in 1 2 3 4; do (exec -a busy sh -c 'while :; do :; done') & done; trap 'kill $(jobs -p)' EXIT; \
                 until bash-ll -c hostname | grep node2; do :; done";
     assert_eq!(cluster.ok(1, busy), "node2");
@@ -180,11 +181,11 @@ for child in children:
     assert_eq!(run("1G").out, "314572800\n");
     let killed = run("100M");
     assert!(killed.code == 137 && killed.out.is_empty(), "{killed:?}");
-    // What it starts on another node is bounded as well.
+    // The limit also applies to what the job starts on another node.
     let there = format!("ssirun --memory 100M onnode 2 /usr/bin/python3 -c '{hungry}'");
     let killed = cluster.sh(1, &there);
     assert!(killed.code == 137 && killed.out.is_empty(), "{killed:?}");
-    // Nothing of it is left when the commands have ended.
+    // The cgroups are removed when the commands have ended.
     let tree = pm::cgroup::Tree::of(&cluster.node_dir(2));
     wait_until("the groups are gone", PATIENCE, || {
         ["memory", "pids"].iter().all(|controller| {
@@ -214,7 +215,7 @@ impl Screen {
         Screen { master: File::from(master), child, seen: String::new() }
     }
 
-    /// Reads until `text` was written behind what was waited for last.
+    /// Reads until `text` appears after the previous match.
     fn until(&mut self, text: &str) {
         let mut buffer = [0; 4096];
         while !self.seen.contains(text) {
@@ -242,7 +243,7 @@ fn top_shows_nodes_and_processes_and_ends_one() {
         screen.until("cluster ");
         screen.until("doomed");
         if host {
-            // Sorted by pid, the one of node 2 is the last; choose, ask, confirm.
+            // Sorted by pid, node 2's process is last: select it, press k, and confirm.
             screen.press("N\x1b[6~\x1b[6~\x1b[6~\x1b[6~k");
             screen.until(&format!("End {pid} (doomed"));
             screen.press("y");
@@ -250,7 +251,7 @@ fn top_shows_nodes_and_processes_and_ends_one() {
         }
         screen.press("q");
         let mut rest = Vec::new();
-        // EIO: nobody has the terminal any more.
+        // EIO: the slave side is closed.
         let _ = screen.master.read_to_end(&mut rest);
         assert!(screen.child.wait().unwrap().success());
     }
@@ -271,7 +272,7 @@ fn a_debugger_reaches_a_process_of_another_node() {
         let out = cluster.ok(node, &gdb);
         assert!(out.contains("node2") && out.contains(&format!("process {pid}")), "{out}");
     }
-    // strace says nothing of a sleeping process but that it waits; its own process is traced as ever.
+    // For a sleeping process strace prints only that it attached and detached. A command that strace starts is traced locally.
     let trace = format!(
         "cd {}; timeout 150 strace -p {pid} 2> trace & until grep -qs attached trace; do sleep 0.05; done; kill -INT $!; wait; cat trace",
         cluster.dir.display()

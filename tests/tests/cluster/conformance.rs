@@ -1,5 +1,5 @@
-//! What a process can do to another, call by call: a C program with one case a call and the same expectations wherever
-//! the other process runs: on this node, on another one, on another one under a number of this node or of a third.
+//! System calls from one process on another. A C program has one case per call, with the same expectations wherever the target
+//! runs: locally, on another node, or on another node under a pid of this node or of a third.
 
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
@@ -12,7 +12,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Where the subjects run, the node of those who call, and the words that start a program there.
+/// A name, the caller's node, and the command prefix that starts the target process.
 type Place = (&'static str, u32, &'static [&'static str]);
 
 const PLACES: [Place; 4] = [
@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Stands for the path of the program.
 const PROGRAM: &str = "PROGRAM";
 
-/// Where the compiled program is, for every user; `None`, with the reason said, if there is no compiler.
+/// Compiles the program into a world-readable directory; `None`, with the reason printed, if there is no compiler.
 fn program() -> Option<(TempDir, PathBuf)> {
     linked(&[])
 }
@@ -48,7 +48,7 @@ fn linked(flags: &[&str]) -> Option<(TempDir, PathBuf)> {
     Some((dir, path))
 }
 
-/// The cases of one place that failed, with what they say; and how many there were.
+/// Parses one placement's TAP output into the failed cases with their diagnostics, and the number of cases.
 fn failures(place: &str, out: &str) -> (Vec<String>, usize) {
     let (mut failed, mut count) = (Vec::new(), 0);
     for line in out.lines() {
@@ -65,9 +65,9 @@ fn failures(place: &str, out: &str) -> (Vec<String>, usize) {
     (failed, count)
 }
 
-/// Every case of `family` gives the same in every place.
+/// Runs every case of `family` in every placement.
 fn family(family: &str) {
-    // The local place checks the expectations themselves, against the kernel.
+    // The local placement checks the expectations themselves against the kernel; only the long run includes it.
     in_places(family, &[], &PLACES[scaled(1, 0)..]);
 }
 
@@ -127,7 +127,7 @@ fn a_static_program_gets_the_same_results() {
     }
 }
 
-/// A program that is asked and answers, line by line; it ends with the test.
+/// A child process that is driven line by line, and ends on drop.
 struct Talk {
     child: Child,
     to: Option<ChildStdin>,
@@ -135,7 +135,7 @@ struct Talk {
 }
 
 impl Talk {
-    /// Starts it on node 1; gives its first line too.
+    /// Starts a command on node 1, and also returns its first line.
     fn start(cluster: &Cluster, words: &[&str]) -> (Talk, String) {
         let mut command = cluster.command(1, words);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -164,7 +164,7 @@ impl Drop for Talk {
     }
 }
 
-/// Kills the control daemon of node `k` and waits until there is another one.
+/// Kills the control daemon of node `k` and waits for its successor.
 fn renew_daemon(cluster: &Cluster, k: u32) {
     let old = cluster.process(k, "ssid");
     kill(old[0]);
@@ -191,12 +191,12 @@ fn a_pidfd_outlives_the_daemons_of_both_nodes() {
         let got = subject.ask("await");
         assert!(got.starts_with("10 "), "after ssid of node {node} was killed: {got}");
     }
-    // A number that a watch shadow bears is still that of the process.
+    // The pid still reaches the remote process while a watch shadow holds it locally.
     assert_eq!(cluster.ok(1, &format!("kill -USR2 {pid} && cat /proc/{pid}/comm")), "conformance");
     assert!(subject.ask("await").starts_with("12 "));
     drop(subject);
     assert_eq!(holder.ask("end"), "ended");
-    // And when the node is gone, so are its processes.
+    // When the node dies, the pidfd reports its process as ended.
     let (_subject, ids) = Talk::start(&cluster, &["onnode", "2", &program, "fork"]);
     let (mut holder, held) = Talk::start(&cluster, &[&program, "hold", ids.split(' ').next().unwrap()]);
     assert_eq!(held, "held");
@@ -218,12 +218,13 @@ fn a_watch_shadow_goes_when_nobody_holds_its_pidfd() {
     let shadows =
         || cluster.ok(1, "cd /run/ssi/localproc; grep -lsx ssi-watch [0-9]*/comm | tr -dc '0-9\\n'");
     assert_eq!(shadows().lines().count(), 2);
-    // It is looked for every ten seconds, and one that is new is left alone the first time.
+    // Unused shadows are collected every ten seconds, and a new one survives the first pass.
     wait_until("one shadow is left", Duration::from_secs(40), || shadows() == held);
     assert_eq!(holder.ask("send"), "sent");
 }
 
-/// A call is that of its caller: not of who has the caller's number, and root's rights, when it is looked at.
+/// A pending call keeps its caller's credentials, even if a set-user-id root program has the caller's pid by the time it is
+/// handled.
 #[test]
 fn nobody_inherits_a_call_that_waits_for_a_daemon() {
     let Some((dir, program)) = program() else { return };
@@ -246,7 +247,7 @@ fn nobody_inherits_a_call_that_waits_for_a_daemon() {
     assert_eq!(subject.ask("pending"), "0");
 }
 
-/// Signals queued while the control daemon of node 1 or 2 is killed, again and again: what `subject` says of them.
+/// Queues signals while the control daemons of nodes 1 and 2 are killed in turn. Returns `subject`'s report of them.
 fn flood(cluster: &Cluster, (program, way): (&str, &str), subject: &mut Talk, pid: &str) -> String {
     const EACH: usize = 1_000;
     let rounds = scaled(2, 4);
@@ -268,7 +269,8 @@ fn flood(cluster: &Cluster, (program, way): (&str, &str), subject: &mut Talk, pi
 
 const WHOLE: &str = "missing 0 doubled 0 disordered 0";
 
-/// A subject on node 2, started as `subject` says, gets each signal of a flood once and in order, sent in this `way` from node 1 while daemons die.
+/// Checks that a process on node 2, started in mode `subject`, gets each signal of a flood from node 1 once and in order while
+/// daemons are killed.
 fn arrive_once(subject: &str, way: &str) {
     let Some((_dir, program)) = program() else { return };
     let program = program.display().to_string();
@@ -281,7 +283,7 @@ fn arrive_once(subject: &str, way: &str) {
 #[test]
 #[ignore = "long"]
 fn signals_to_a_shadow_arrive_once_whichever_daemon_dies() {
-    // It bears the number of the command that started it: what it is sent on node 1 its shadow gets.
+    // The target shares its pid with the command that started it, so its shadow on node 1 gets the signals.
     arrive_once("subject", "flood");
 }
 

@@ -1,4 +1,4 @@
-//! The fabric of a running cluster, as its operator has to do with it: strangers at the door, what carries the links, another key.
+//! The fabric from an operator's side: refused connections, the choice of transport, and key rotation.
 
 use serde_json::Value;
 use ssi_tests::{Cluster, Ran, cluster, run, wait_until};
@@ -124,7 +124,7 @@ fn the_key_changes_under_load_and_only_the_new_one_opens() {
         let files = scope.spawn(|| {
             until(&over, |n| cluster.ok(2, &format!("head -c 300000 /dev/urandom > /ssi/f{0} && cmp /ssi/f{0} <(cat /ssi/f{0}) && rm /ssi/f{0}", n % 5)))
         });
-        // Whatever fails below, the load ends.
+        // Stop the load threads even if an assertion fails.
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for asked in [1, 3, 2] {
                 let before = key(2);
@@ -161,7 +161,7 @@ fn a_change_of_the_key_that_was_interrupted_is_completed_by_the_next() {
     let cluster = cluster!(2);
     let file = |k: u32| cluster.node_dir(k).join("key");
     let old = std::fs::read_to_string(file(1)).unwrap();
-    // As if the one that led the change had died when node 1 had taken the first step.
+    // Simulate a coordinator that died after node 1 took the first step.
     let next = "cd".repeat(32);
     std::fs::write(file(1), format!("{old}next {next}\n")).unwrap();
     cluster.process(1, "ssid").into_iter().for_each(ssi_tests::kill);
@@ -181,7 +181,7 @@ fn a_change_of_the_key_that_was_interrupted_is_completed_by_the_next() {
     assert_eq!(cluster.ok(1, "onnode 2 echo alive"), "alive");
 }
 
-/// Repeats something until it is over; how often.
+/// Repeats `round` until `over` is set, and returns the number of rounds.
 fn until<T>(over: &AtomicBool, mut round: impl FnMut(usize) -> T) -> usize {
     let mut rounds = 0;
     while !over.load(Ordering::Relaxed) {

@@ -1,7 +1,7 @@
-//! What befalls single nodes: daemons killed and paused, pauses of a whole node, one-way cuts, a full disk, a lost one.
+//! Faults of single nodes: killed and paused daemons, paused nodes, one-way partitions, full and lost disks.
 //!
-//! What is asserted is what users see: the states in the views, that all nodes tell one table an epoch, that commands run,
-//! and that a node which the others gave up begins anew by itself.
+//! The tests assert what users see: the node states, one table per epoch on all nodes, that commands run, and that a node
+//! declared DOWN restarts by itself.
 
 use admin::wire::{NodeState, View};
 use rustix::process::Signal;
@@ -14,10 +14,10 @@ use std::process::{Child, ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Nodes may be slow to start on a busy machine; what is timed is timed apart.
+/// Generous, for a busy machine. Latencies are checked separately.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A command that runs on one node for another: `onnode TO`, started on node `from`, that says its pid and goes on for long.
+/// Starts a long-running command on node `to` through `onnode` on node `from`, and waits until it runs.
 fn long_task(cluster: &Cluster, from: u32, to: u32) -> (Child, BufReader<ChildStdout>) {
     let script = format!("exec onnode {to} sh -c 'echo begun; exec sleep 1000'");
     let mut command = cluster.command(from, &["sh", "-c", &script]);
@@ -33,7 +33,7 @@ fn life(view: &View, k: u32) -> u64 {
     view.nodes.iter().find(|row| row.id == k).map_or(0, |row| row.incarnation)
 }
 
-/// Commands run from every node to every other one.
+/// Waits until commands run from each of `nodes` to all nodes.
 fn works(cluster: &Cluster, nodes: &[u32]) {
     wait_until("commands run everywhere", PATIENCE, || {
         nodes.iter().all(|k| cluster.sh(*k, "onall true").code == 0)
@@ -47,7 +47,7 @@ fn a_killed_data_daemon_is_stalled_and_files_go_on_where_they_were() {
     let writes = "for i in $(seq 60); do echo $i >> /ssi/log || exit 1; done; wc -l < /ssi/log";
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| cluster.ok(2, writes));
-        // It would be back before anybody could tell.
+        // Otherwise the daemon would be restarted before any node noticed.
         let unkept = cluster.unkept(2);
         let data = cluster.process(2, "ssid-data");
         let end = || signal(&data, Signal::KILL);
@@ -132,7 +132,7 @@ fn a_node_that_is_paused_as_a_whole_is_down_and_finds_that_its_life_has_ended() 
     watch.wait("node 3 is UP in a later life", PATIENCE, |view| {
         is(view, 3, NodeState::Up) && life(view, 3) > before
     });
-    // Two live processes of one number would be the worst that can be.
+    // A survivor could share its pid with a process of the new incarnation.
     wait_until("every process of the former life is gone", PATIENCE, || {
         let now = cluster.pids(3);
         old.iter().all(|(pid, _)| !now.contains(pid))
@@ -164,7 +164,7 @@ fn a_node_that_nobody_hears_is_down_though_it_hears_all_and_returns_in_a_later_l
     works(&cluster, &[1, 2, 3]);
 }
 
-/// Who only is not heard by one other is heard by all the rest, whoever the two are.
+/// A node that cannot reach the master is still reachable through the other nodes.
 #[test]
 #[ignore = "long"]
 fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
@@ -174,7 +174,7 @@ fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
     let silent = 1 + master % 4;
     let (network, to) = (cluster.network(silent), format!("10.77.0.{master}/32"));
     cluster.set_deaf(&network, &to, true);
-    // Longer than it takes until a supervisor that nobody hears is DOWN.
+    // Longer than it takes to declare a silent node DOWN.
     let until = Instant::now() + 4 * SECOND;
     while Instant::now() < until {
         assert_eq!(cluster.ok(silent, &format!("onnode {master} echo there")), "there");
@@ -189,7 +189,7 @@ fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
 
 #[test]
 fn a_voter_whose_disk_is_full_ends_nobodys_processes_and_heals_when_there_is_room() {
-    // One has a full disk and one is away: three are a majority of the voters, whether these are three or all.
+    // One node has a full disk and one is stalled. The other three are a majority, whether three nodes vote or all five.
     let cluster = cluster!(5);
     let (network, before) = (cluster.network(3), cluster.life(1, 3));
     cluster.onto_small_disk(&network, 4_096, PATIENCE);
@@ -199,7 +199,7 @@ fn a_voter_whose_disk_is_full_ends_nobodys_processes_and_heals_when_there_is_roo
     let (mut task, _out) = long_task(&cluster, 3, 3);
     let lives = watch.nodes[0].last().clone();
     cluster.fill_disk(3);
-    // Changes that node 3 cannot write down.
+    // Cause transitions that node 3 cannot persist.
     let unkept = cluster.unkept(4);
     let ssid = cluster.process(4, "ssid");
     let end = || signal(&ssid, Signal::KILL);
@@ -230,7 +230,7 @@ fn a_voter_that_lost_its_disk_joins_again_under_its_name_and_number() {
         is(view, 3, NodeState::Up) && life(view, 3) > before
     });
     works(&cluster, &[1, 2, 3]);
-    // Its vote counts again: with another node away there is still a majority.
+    // Its vote counts again: with another node stalled there is still a majority.
     watch.nodes.retain(|views| views.node == 1);
     let unkept = cluster.unkept(2);
     let ssid = cluster.process(2, "ssid");
@@ -241,7 +241,7 @@ fn a_voter_that_lost_its_disk_joins_again_under_its_name_and_number() {
     watch.check_agreement();
 }
 
-/// Cuts the link between two nodes, or mends it: neither finds the other's card any more.
+/// Cuts or restores the link between two nodes, by giving each a wrong MAC address for the other.
 fn set_cut(cluster: &Cluster, (one, other): (u32, u32), cut: bool) {
     for (k, other) in [(one, other), (other, one)] {
         let change = match cut {
@@ -280,7 +280,7 @@ fn a_link_that_is_cut_is_gone_round_by_commands_signals_and_files() {
     watch.check_troubles(|_, _| false);
 }
 
-/// The node between the two ends of a cut link loses its `ssid`, and with that the mastership: to one of the two.
+/// The master relays between the two ends of a cut link. Its `ssid` is killed, so one of the two becomes master.
 #[test]
 fn what_goes_round_arrives_whole_though_who_passes_it_on_is_restarted() {
     let cluster = cluster!(3, "--no-shm");

@@ -1,6 +1,6 @@
-//! Nodes that are cut off, hang or die: what guards the rest against them, and what the table says of it.
+//! Fencing of nodes that are partitioned, hung or dead, and its record in the cluster table.
 //!
-//! There is no watchdog device here that may reset the machine: a plain file takes its place and keeps what it was fed.
+//! A real watchdog would reset the machine, so a plain file stands in for it and records the keepalives.
 
 use admin::wire::NodeState;
 use rustix::process::Signal;
@@ -14,14 +14,14 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Nodes may be slow to start on a busy machine; what is timed is timed apart.
+/// Generous, for a busy machine. Latencies are checked separately.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Of the watchdog device in these tests.
+/// The watchdog's timeout in these tests.
 const TIMEOUT: Duration = SECOND.saturating_mul(2);
-/// So long without a lease is forgiven in them.
+/// The grace period without a lease in these tests.
 const GAP: Duration = SECOND;
 
-/// Ends node `k`, adds to its configuration, and starts it again; back when node `asked` sees it UP.
+/// Kills node `k`, appends to its configuration, restarts it, and waits until node `asked` sees it UP.
 fn configure(cluster: &Cluster, asked: u32, k: u32, text: &str) -> Network {
     let network = cluster.network(k);
     let before = cluster.life(asked, k);
@@ -33,12 +33,12 @@ fn configure(cluster: &Cluster, asked: u32, k: u32, text: &str) -> Network {
     wait_until("it is UP again", PATIENCE, || {
         cluster.life(asked, k) > before && cluster.state(asked, k) == "UP"
     });
-    // The others say so a moment before it has its first lease. Until then it serves nothing, and has nothing to end.
+    // Other nodes see it UP shortly before its first lease. Until then it serves nothing, and would have nothing to kill.
     wait_until("it may serve", PATIENCE, || lease_ms(cluster, k) > 0);
     network
 }
 
-/// For how long node `k` may serve, as it says itself.
+/// The time left of node `k`'s lease, as it reports it.
 fn lease_ms(cluster: &Cluster, k: u32) -> u64 {
     let mut ssi = cluster.ssi_on(k);
     ssi.args(["cluster", "status", "--json"]);
@@ -46,11 +46,11 @@ fn lease_ms(cluster: &Cluster, k: u32) -> u64 {
     status["lease_ms"].as_u64().unwrap_or(0)
 }
 
-/// A file in the place of a watchdog device.
+/// A file that stands in for a watchdog device.
 struct Recorder(PathBuf);
 
 impl Recorder {
-    /// Gives node `k` one, which tolerates `gap` without a lease.
+    /// Configures a fake watchdog on node `k`, with the grace period `gap`.
     fn on(cluster: &Cluster, asked: u32, k: u32, gap: Duration) -> Recorder {
         let path = cluster.dir.join("watchdog");
         std::fs::write(&path, "").unwrap();
@@ -66,14 +66,14 @@ impl Recorder {
         std::fs::read_to_string(&self.0).unwrap()
     }
 
-    /// Waits until it is fed so many times more.
+    /// Waits for `times` more keepalives.
     fn wait(&self, times: usize) {
         let before = self.fed().len();
         wait_until("the watchdog is fed", PATIENCE, || self.fed().len() >= before + times);
     }
 }
 
-/// Processes that are paused until this goes.
+/// Resumes these paused processes on drop.
 struct Paused(Vec<i32>);
 
 impl Drop for Paused {
@@ -82,7 +82,7 @@ impl Drop for Paused {
     }
 }
 
-/// The row of node `k` as node `asked` tells it.
+/// The row of node `k` in the table of node `asked`.
 fn row(cluster: &Cluster, asked: u32, k: u32) -> serde_json::Value {
     let mut ssi = cluster.ssi_on(asked);
     ssi.args(["nodes", "--json"]);
@@ -113,7 +113,7 @@ fn a_watchdog_is_fed_over_restarts_of_daemons_and_stood_down_by_an_orderly_stop(
     let life = cluster.life(1, 3);
     assert_eq!(row(&cluster, 1, 3)["harmless_ms"], 62_000, "all know how long it may be dangerous");
     watchdog.wait(2);
-    // STALLED for shorter than the gap, again and again: the machine is not reset, and no process ends.
+    // Repeated stalls shorter than the gap neither reset the machine nor kill any process.
     for _ in 0..scaled(1, 3) {
         cluster.process(3, "ssid").into_iter().for_each(kill);
         watchdog.wait(3);
@@ -139,7 +139,7 @@ fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced
     let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
     let cut = Instant::now();
     cluster.set_link(3, false);
-    // The last time at which the supervisor was seen to run.
+    // The last time at which init was seen running.
     let mut ended_ms = 0;
     wait_until("its view has ended", PATIENCE, || {
         let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
@@ -151,7 +151,7 @@ fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced
     println!("its view has ended after {ended:?}");
     assert!(ended > GAP, "a gap is forgiven: {ended:?}");
     assert!(ended < GAP + time_limit(SECOND + SECOND / 2), "{ended:?}");
-    // Its next life serves nothing yet: no danger.
+    // Its next incarnation serves nothing yet, so the watchdog is fed again.
     watchdog.wait(2);
     watch.wait("node 3 is FENCED", PATIENCE, |view| is(view, 3, NodeState::Fenced));
     let result = row(&cluster, 1, 3)["fencing"].clone();
@@ -190,7 +190,7 @@ fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_sure
     wait_until("node 2 lists the transition", PATIENCE, || {
         told(&cluster, 2).iter().any(|line| line.contains("DOWN -> FENCED") && line.contains("watchdog"))
     });
-    // There is no device: it goes on, finds that it has starved, and ends what it served.
+    // No real device has reset it, so it resumes, finds that it missed its keepalives, and kills its processes.
     drop(paused);
     wait_until("node 3 is UP in a later life", PATIENCE, || {
         cluster.life(1, 3) > before && cluster.state(1, 3) == "UP"
@@ -204,8 +204,8 @@ fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_sure
 fn a_mount_stands_still_before_its_node_is_declared_down_though_its_server_is_next_to_it() {
     let cluster = cluster!(3, "--no-shm");
     let (log, mut watch) = (cluster.dir.join("made"), Watch::on(&cluster, [2, 3], PATIENCE));
-    // Node 1 has the metadata server: names are made without the network.
-    // A stamp is taken before its call, so that a starved shell cannot make the call look late.
+    // Node 1 has the metadata server, so mkdir needs no network. The timestamp is taken before each call, so that a starved
+    // shell cannot make the call look late.
     let script = format!(
         "n=0; while t=$(date +%s%3N); mkdir /ssi/d$n; do echo $t >> {}; n=$((n+1)); sleep 0.01; done",
         log.display()
@@ -222,7 +222,7 @@ fn a_mount_stands_still_before_its_node_is_declared_down_though_its_server_is_ne
     );
     let proposed = proposed_ms(&cluster, 2, 1, "DOWN");
     cluster.set_link(1, true);
-    // It learns that its life is over: the view ends, and with it who made names.
+    // Node 1 learns that it was declared DOWN and ends its node view, including the script.
     maker.wait().unwrap();
     let last: u64 = made().lines().last().unwrap().parse().unwrap();
     println!(
@@ -233,7 +233,7 @@ fn a_mount_stands_still_before_its_node_is_declared_down_though_its_server_is_ne
     assert!(last < proposed, "made {} ms after DOWN was proposed", last - proposed);
 }
 
-/// An agent that writes down what it reads, and fails while the file `broken` is beside it.
+/// A fence agent that records its input, and fails while the file `broken` exists next to it.
 fn agent(dir: &Path) -> PathBuf {
     let path = dir.join("fence_test");
     let text = "#!/bin/sh\ncd \"$(dirname \"$0\")\"\ncat > request.new && mv request.new request\n\
@@ -293,7 +293,7 @@ fn a_fencing_that_fails_and_then_succeeds_is_in_the_table_with_agent_time_and_ex
     });
 }
 
-/// Debian's `fence_dummy`, unpacked below cargo's target: its switch is a file.
+/// Debian's `fence_dummy`, unpacked below cargo's target directory. Its power switch is a file.
 fn stock_agent(dir: &Path) -> Option<PathBuf> {
     let test = std::env::current_exe().unwrap();
     let target = test.ancestors().find(|path| path.join("CACHEDIR.TAG").exists())?;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A member and its child: each writes its name into `ready`, and again into `got` for every signal that it takes. A
-/// real-time one, which the kernel never merges with another.
+/// A group member and its child. Each appends its name to `ready`, and to `got` for every signal. The signal is a real-time one,
+/// which the kernel never merges.
 const MEMBER: &str = r#"
 import os, signal, sys
 directory, name = sys.argv[1:]
@@ -31,14 +31,14 @@ fn lines(directory: &Path, file: &str) -> Vec<String> {
     lines
 }
 
-/// Every member has got the signal `times` times, and none more often: one too many of the last round shows in the next.
+/// Checks that every member got the signal exactly `times` times. A late duplicate shows in the next round.
 fn each_got(directory: &Path, members: &[&str], times: usize) {
     let expected: Vec<&str> = members.iter().flat_map(|name| std::iter::repeat_n(*name, times)).collect();
     wait_until("everybody got it", PATIENCE, || lines(directory, "got").len() >= expected.len());
     assert_eq!(lines(directory, "got"), expected);
 }
 
-/// A bash with job control on node 1, which is told what to do line by line.
+/// A bash with job control on node 1, driven line by line.
 struct Shell {
     child: Child,
     out: BufReader<std::process::ChildStdout>,
@@ -50,7 +50,7 @@ impl Shell {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let out = BufReader::new(child.stdout.take().unwrap());
         let mut shell = Shell { child, out };
-        // Without a terminal only so.
+        // Without a terminal, job control must be enabled explicitly.
         assert_eq!(shell.ask("set -m; echo ready"), "ready");
         shell
     }
@@ -88,7 +88,7 @@ fn a_pipeline_over_three_nodes_is_signalled_as_one_group() {
         cluster.ok(node, &format!("kill -RTMIN+1 -- -{group}"));
         each_got(directory, &members, times);
     }
-    // By name, and by the group that each of them is in.
+    // Signal by process name (to the matches' groups), and by group id.
     for (times, by_name) in [(5, "killall -g -s 35 python3"), (6, &format!("pkill --signal 35 -g {group}"))] {
         cluster.ok(2, by_name);
         each_got(directory, &members, times);
@@ -98,7 +98,7 @@ fn a_pipeline_over_three_nodes_is_signalled_as_one_group() {
             cluster.sh(2, &format!("setpriv --reuid 61001 --clear-groups bash -c 'kill -0 -- -{group}'"));
         assert!(refused.code == 1 && refused.err.contains("not permitted"), "{refused:?}");
     }
-    // A priority is one of all as well.
+    // renice also reaches the whole group.
     assert_eq!(
         cluster
             .ok(2, &format!("renice -n 7 -g {group} >/dev/null; ps -eo ni,args | grep '[/]member' | wc -l")),
@@ -134,7 +134,7 @@ fn a_member_signals_its_own_group_and_a_session_of_its_own_is_left_out() {
     let own = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let members = ["one", "one-child", "three", "three-child", "two", "two-child"];
     each_got(directory, &members, 3);
-    // The group that one of them has made elsewhere is found by its number, which is that of a process of node 1.
+    // The group that `setsid` created on node 2 is found by its id, which is a pid of node 1.
     cluster.ok(1, &format!("kill -RTMIN+1 -- -{own}"));
     wait_until("both of it got it", PATIENCE, || lines(directory, "got").len() == 20);
     assert_eq!(lines(directory, "got")[..2], ["apart", "apart-child"]);
@@ -160,8 +160,8 @@ fn everybody_is_everybody_on_all_nodes_whom_the_caller_may_signal() {
     let member = |name: &str| format!("/usr/bin/python3 {0}/member {0} {name}", directory.display());
     let user = "setpriv --reuid 61001 --regid 61001 --clear-groups";
     let mut shell = Shell::start(&cluster);
-    // One with a shadow, one without, and one of another user. With job control each has the shell's own input, which
-    // onnode would read.
+    // One member with a shadow, one without, and one of another user. With job control each inherits the shell's input, which
+    // onnode would consume.
     let far = format!(
         "{user} onnode 2 {} </dev/null & {user} {} & {} &",
         member("far"),
@@ -180,7 +180,7 @@ fn everybody_is_everybody_on_all_nodes_whom_the_caller_may_signal() {
     shell.end();
 }
 
-/// Also if its leader was on that node.
+/// This holds even if the job's leader was on the dead node.
 #[test]
 fn what_a_dead_node_leaves_of_a_job_is_still_one_job() {
     let cluster = cluster!(3);
@@ -208,7 +208,7 @@ fn a_group_whose_command_begins_or_has_just_ended_is_there() {
     let cluster = cluster!(2);
     let begins = "set -m; for i in $(seq 40); do onnode 2 sleep 1047 & kill %% || echo failed; wait $!; done 2>&1 | grep -c failed";
     assert_eq!(cluster.sh(1, begins).out, "0\n");
-    // Its leader has ended, and nobody has waited for it.
+    // The group's leader has exited but is not reaped yet.
     let left = r#"
 import os, signal, subprocess, time
 for number in range(5):

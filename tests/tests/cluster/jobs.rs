@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// An MPI program that says where it is, adds up the ranks, and can wait for a signal.
+/// An MPI program that prints its node, sums the ranks, and optionally waits for a signal.
 const HELLO: &str = r#"
 #include <mpi.h>
 #include <stdio.h>
@@ -152,7 +152,7 @@ fn the_least_loaded_node_is_another_when_one_gets_work() {
     child.wait().unwrap();
 }
 
-/// What `ssi usage` tells, asked on node `k` behind `who`; nothing while a daemon is away.
+/// The records of `ssi usage` on node `k`, run with the command prefix `who`; empty while a daemon is down.
 fn usage(cluster: &Cluster, k: u32, who: &str) -> Vec<serde_json::Value> {
     serde_json::from_str(&cluster.sh(k, &format!("{who} ssi usage --json")).out).unwrap_or_default()
 }
@@ -199,7 +199,7 @@ fn a_command_that_gave_up_a_right_and_what_it_starts_cannot_use_it() {
         "ssi cap --drop cluster bash -c 'kill -0 {pid} || pgrep -x sleep || ssi ps || where_pid {pid} || loads || echo alone'"
     );
     assert_eq!(cluster.ok(1, &alone), "alone");
-    // It goes along to other nodes.
+    // The restriction is inherited on other nodes.
     assert_eq!(cluster.ok(1, "ssi cap --drop migrate onnode 2 ssi cap"), "cluster rfork");
     cluster.ok(1, &format!("kill {pid}"));
     far.wait().unwrap();

@@ -1,4 +1,4 @@
-//! Machines that join a running cluster with a token: once each, in time, and never after the key was changed.
+//! Joining a running cluster with a token: use limits, expiry, revocation and key rotation.
 
 use serde_json::Value;
 use ssi_tests::faults::Network;
@@ -13,14 +13,14 @@ fn ssi(cluster: &Cluster, k: u32, line: &str) -> Ran {
     run(ssi)
 }
 
-/// What `ssi addnode --json` says.
+/// The output of `ssi addnode --json`.
 fn addnode(cluster: &Cluster, k: u32, flags: &str) -> Value {
     let ran = ssi(cluster, k, &format!("addnode --json{flags}"));
     assert_eq!(ran.code, 0, "{}", ran.err);
     serde_json::from_str(&ran.out).unwrap()
 }
 
-/// A machine at the address of `network` becomes `name` by a token, with its state in the directory `dir`.
+/// Joins the machine in `network` as `name` with a token, with its state in the directory `dir`.
 fn join(cluster: &Cluster, network: &Network, token: &str, name: &str, dir: &str) -> Ran {
     let (ssi, dir, k) = (ssi_binary(), cluster.dir.join(dir), network.node);
     let line = format!(
@@ -44,7 +44,7 @@ fn key(cluster: &Cluster, node: &str) -> String {
 #[test]
 fn a_fourth_machine_joins_with_a_token_and_a_fifth_does_not() {
     let cluster = cluster!(3);
-    // Made on one node; any takes it.
+    // A token created on one node is accepted by any.
     let made = addnode(&cluster, 2, "");
     let token = made["token"].as_str().unwrap();
     assert_eq!(made["seeds"].as_array().unwrap().len(), 3, "{made}");
@@ -72,7 +72,7 @@ fn a_fourth_machine_joins_with_a_token_and_a_fifth_does_not() {
     let told = ssi(&cluster, 1, "transitions -n 100").out;
     assert!(told.contains("join token made") && told.contains("with a join token"), "{told}");
     assert!(!told.contains(token));
-    // One for two machines.
+    // A token for two machines.
     let made = addnode(&cluster, 4, " --uses 2");
     let token = made["token"].as_str().unwrap();
     for (name, port, code) in [("one", 7200, 0), ("two", 7300, 0), ("three", 7400, 1)] {
@@ -103,7 +103,7 @@ fn a_token_that_was_taken_back_is_listed_nowhere_and_lets_nobody_in() {
         addnode(&cluster, 1, " --ttl 1s"),
     );
     assert_eq!(join(&cluster, &third, used["token"].as_str().unwrap(), "node3", "node3").code, 0);
-    // One that has expired is gone by itself.
+    // An expired token drops out of the list.
     wait_until("node 2 lists the two that are good", PATIENCE, || list(2).len() == 2);
     let rows = list(2);
     assert_eq!((&rows[0]["ticket"], &rows[1]["ticket"]), (&kept["ticket"], &used["ticket"]));
@@ -123,7 +123,7 @@ fn a_token_that_was_taken_back_is_listed_nowhere_and_lets_nobody_in() {
     wait_until("node 2 lists none", PATIENCE, || list(2).is_empty());
     let ran = join(&cluster, &third, kept["token"].as_str().unwrap(), "node4", "node4");
     assert!(ran.code == 1 && ran.err.contains("revoked"), "{}", ran.err);
-    // Who came in with it stays.
+    // A node that joined with a revoked token stays a member.
     assert_eq!(names(&cluster, 1), ["node1", "node2", "node3"]);
     let told = ssi(&cluster, 2, "transitions -n 100").out;
     assert_eq!(told.matches("join token revoked").count(), 2, "{told}");

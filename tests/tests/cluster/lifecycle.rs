@@ -20,7 +20,7 @@ fn assert_refused(ran: Ran, reason: &str) {
     assert!(ran.code == 1 && ran.err.contains(reason), "{reason}: {ran:?}");
 }
 
-/// A restarted cluster no longer ends with the test's lifeline.
+/// Runs `ssi cluster down` on drop, since a restarted cluster is no longer tied to the test's pipe.
 struct Down<'a>(&'a Cluster);
 
 impl Drop for Down<'_> {

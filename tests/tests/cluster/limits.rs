@@ -1,8 +1,8 @@
-//! What `ssi shell` lets a session use holds for all that it starts, on every node.
+//! The resource limits of an `ssi shell` session apply to everything that it starts, on every node.
 
 use ssi_tests::{Cluster, Ran, cluster, run};
 
-/// Starts children until it is refused one, and says how many it has got.
+/// Forks until a fork fails, and prints the number of children.
 const GREEDY: &str = r#"import os, signal
 children = []
 try:
@@ -14,7 +14,7 @@ except OSError: pass
 print(len(children))
 for child in children: os.kill(child, 9)"#;
 
-/// Two processes that want a core each for half a second; says what they have had of one, in percent.
+/// Two processes that spin for half a second. Prints their CPU use as a percentage of one core.
 const BUSY: &str = r#"import os, time
 begun, before = time.monotonic(), sum(os.times()[:4])
 def spin():
@@ -28,7 +28,7 @@ print(int(100 * (sum(os.times()[:4]) - before) / (time.monotonic() - begun)))"#;
 
 const HUNGRY: &str = "print(len(bytearray(200 << 20)))";
 
-/// A script in a session on node 1 that may use so much.
+/// Runs a script in a session on node 1 with the limit flags `limit`.
 fn session(cluster: &Cluster, limit: &str, script: &str) -> Ran {
     let mut ssi = cluster.ssi();
     ssi.args(["shell", "--node", "1"]).args(limit.split(' ')).args(["--", "bash", "-c", script]);
@@ -50,7 +50,7 @@ fn a_session_uses_no_more_than_it_may_on_any_node() {
             let ran = session(&cluster, limit, &python(program));
             ran.out.trim().parse().unwrap_or_else(|_| panic!("{node}: {limit}: {ran:?}"))
         };
-        // The shell, python, and where it is on the node of the shell the command that has started it.
+        // The shell and python count too, and so does `onnode` if python runs on the shell's node.
         let children = number("--processes 9", GREEDY);
         assert!((6..=8).contains(&children), "{node}: {children}");
         assert_eq!(number("--processes 90", GREEDY), 50, "{node}");
@@ -60,7 +60,7 @@ fn a_session_uses_no_more_than_it_may_on_any_node() {
         assert!(killed.code == 137 && killed.out.is_empty(), "{node}: {killed:?}");
         assert_eq!(number("--memory 1G", HUNGRY), 200 << 20, "{node}");
     }
-    // All that it has on a node counts together, whoever has started it.
+    // All of the session's processes on a node count together, whichever command started them.
     let ten = "for i in $(seq 10); do sleep 1040 > /dev/null 2>&1 & done";
     let more = format!(
         "onnode 2 bash -c '{ten}'; onnode 2 /usr/bin/python3 -c '{GREEDY}'; onnode 2 pkill -fx 'sleep 1040'"

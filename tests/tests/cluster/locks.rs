@@ -1,4 +1,4 @@
-//! Locks of the cluster on real nodes: whoever holds, waits, dies or is killed, and on which node.
+//! Cluster-wide locks on real nodes, with holders, waiters and daemons that die.
 
 mod away;
 mod cut;
@@ -14,7 +14,7 @@ use std::io::Write as _;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-/// Nodes may be slow on a busy machine; what is timed is timed apart.
+/// Generous, for a busy machine. Latencies are checked separately.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A command on a node, killed with the test.
@@ -27,7 +27,7 @@ impl Running {
         Running(command.spawn().unwrap())
     }
 
-    /// What it waits for with `read`.
+    /// Sends the line that the script waits for with `read`.
     fn go(&mut self) {
         self.0.stdin.as_mut().unwrap().write_all(b"go\n").unwrap();
     }
@@ -45,7 +45,7 @@ impl Drop for Running {
     }
 }
 
-/// The rows of `ssi locks --json`, asked on a node.
+/// The rows of `ssi locks --json` on a node.
 fn locks(cluster: &Cluster, node: u32) -> Vec<serde_json::Value> {
     let ran = cluster.on(node, &["ssi", "locks", "--json"]);
     let rows: serde_json::Value = serde_json::from_str(&ran.out).unwrap_or_default();
@@ -67,10 +67,10 @@ fn a_lock_holds_on_all_nodes() {
     let cluster = cluster!(3);
     let holder = Running::start(&cluster, 1, "ssi lock a bash -c 'echo held; read < <(tail -f /dev/null)'");
     wait_row(&cluster, 3, "a", 1, "granted");
-    // At once or not at all; in time or not at all.
+    // A non-blocking request, and one with a timeout.
     assert_eq!(cluster.on(2, &["ssi", "lock", "-n", "a", "true"]).code, 1);
     assert_eq!(cluster.on(3, &["ssi", "lock", "-w", "0.2", "-E", "75", "a", "true"]).code, 75);
-    // Others have nothing to do with it.
+    // Other names are not affected.
     assert_eq!(cluster.on(2, &["ssi", "lock", "-n", "b", "true"]).code, 0);
     let waiter = Running::start(&cluster, 2, "ssi lock a echo mine");
     wait_row(&cluster, 3, "a", 2, "waiting");
@@ -95,7 +95,7 @@ fn readers_of_all_nodes_share_and_a_writer_is_alone() {
     let mut writer = Program::open(&cluster, 2);
     assert_eq!(writer.lock("shared", Mode::EX, Flags::NOQUEUE).status, status::AGAIN);
     let asked = writer.ask("shared", Mode::EX, Flags::NONE);
-    // Each reader is told that somebody waits for it.
+    // Each reader gets a blocking notification.
     let lkids: Vec<u32> = readers.iter_mut().map(Program::blocking).collect();
     for (reader, lkid) in readers.iter_mut().zip(lkids) {
         assert_eq!(reader.unlock(lkid).status, status::UNLOCKED);
@@ -139,11 +139,11 @@ fn the_locks_of_a_node_that_is_killed_are_given_on_and_those_that_it_mastered_st
         assert_eq!(dead.lock(name, Mode::EX, Flags::VALBLK).status, status::OK);
     }
     assert_eq!(dead.lock("shared", Mode::PR, Flags::NONE).status, status::OK);
-    // Locks of the others under a master that dies.
+    // Locks of other nodes, on resources whose master will die.
     let (mut one, mut two) = (Program::open(&cluster, 1), Program::open(&cluster, 2));
     let kept = one.lock("shared", Mode::PR, Flags::NONE);
     assert_eq!(kept.status, status::OK);
-    // Somebody who lives on keeps the first of them, and with it what there is to say of its value.
+    // A surviving NL lock keeps the first resource, and so its value block's status.
     assert_eq!(one.lock(&names[0], Mode::NL, Flags::NONE).status, status::OK);
     let waiting: Vec<u64> = names.iter().map(|name| two.ask(name, Mode::EX, Flags::VALBLK)).collect();
     wait_row(&cluster, 1, "held 7", 2, "waiting");
@@ -177,7 +177,7 @@ fn a_lock_manager_that_is_killed_tells_its_programs_and_the_others_get_what_they
     let ssid = cluster.process(2, "ssid");
     assert_eq!(ssid.len(), 1);
     kill(ssid[0]);
-    // Its programs hear that their locks are gone, those who wait get them when the new run is in the view.
+    // Its clients learn that their locks are lost. Waiters get them once the new daemon is in the membership view.
     assert!(lost.is_gone());
     assert_eq!(other.end_of(asked).status, status::OK);
     let came = || Program::try_open(&cluster, 2).is_some();
@@ -209,7 +209,7 @@ fn two_commands_on_two_nodes_that_wait_in_a_circle_are_named() {
     assert_eq!(circles(), (0, Vec::new()));
     two.go();
     wait_row(&cluster, 3, "a", 2, "waiting");
-    // One of the two is not queued at its master before the circle is closed.
+    // The last request may not be queued at its master yet.
     wait_until("the circle is seen", PATIENCE, || circles().0 == 1);
     let (_, found) = circles();
     assert_eq!(found.len(), 1, "{found:?}");
@@ -230,7 +230,7 @@ fn two_commands_on_two_nodes_that_wait_in_a_circle_are_named() {
     assert_eq!(told.code, 1);
     assert_eq!(told.out.lines().count(), 3, "{}", told.out);
     assert!(told.out.contains("on node 1 waits for ssi:b in EX"), "{}", told.out);
-    // Who gives up lets the other one through.
+    // Killing one waiter unblocks the other.
     let gives_up = waits.iter().find(|wait| wait["waiter"]["node"] == 2).unwrap();
     cluster.ok(1, &format!("kill {}", gives_up["waiter"]["pid"]));
     let ran = one.end();
@@ -246,7 +246,7 @@ fn who_may_use_a_lockspace_is_said_once_for_all_nodes() {
         println!("skipped: two users are needed, and a view of an ordinary user has one");
         return;
     }
-    // Held by root on node 1; whoever comes on node 2 is somebody else.
+    // Root holds the locks on node 1, and other users try from node 2.
     let mut own = Program::make(&cluster, 1, "own", 0o600);
     let mut groups = Program::make(&cluster, 1, "groups", 0o660);
     for program in [&mut own, &mut groups] {
@@ -262,12 +262,12 @@ fn who_may_use_a_lockspace_is_said_once_for_all_nodes() {
         let ran = asks(uid, gid, space, "b");
         assert!(ran.code == 77 && ran.err.contains("denies access to this user"), "{space}: {ran:?}");
     }
-    // Whom it lets in finds the locks of node 1 there.
+    // A permitted user sees node 1's locks in the lockspace.
     for (uid, gid, space) in [(0, 0, "own"), (65_534, 0, "groups")] {
         assert_eq!(asks(uid, gid, space, "b").code, 0, "{space}");
         assert_eq!(asks(uid, gid, space, "a").code, 7, "{space}: node 1 has it");
     }
-    // One that is not there is made by whoever may make it, and is then there on all nodes.
+    // Only a privileged user may create a lockspace, which then exists on all nodes.
     let ran = asks(65_534, 65_534, "other", "b");
     assert!(ran.code == 77 && ran.err.contains("there is no lockspace other on node 2"), "{ran:?}");
     assert_eq!(asks(0, 0, "other", "b").code, 0);
@@ -286,7 +286,7 @@ fn a_command_knows_the_token_of_its_lock_which_grows_from_node_to_node() {
         let tokens = [1, 2, 1, 2].map(token);
         assert!(tokens[0] > 0 && tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
     }
-    // A lock that guards is another one.
+    // `--guard` uses a separate lockspace.
     let nested = ["ssi", "lock", "disk", "ssi", "lock", "--guard", "-n", "disk", "ssi", "locks", "--json"];
     let ran = cluster.on(1, &nested);
     let rows: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
@@ -300,7 +300,7 @@ fn a_lock_without_a_command_stays_until_it_is_dropped_from_any_node() {
     assert_eq!(cluster.on(1, &["ssi", "lock", "left"]).code, 0);
     wait_row(&cluster, 2, "left", 1, "orphan");
     assert_eq!(cluster.on(2, &["ssi", "lock", "-n", "left", "true"]).code, 1);
-    // Whoever took it drops it, wherever he is; nobody else, but root.
+    // Only the lock's owner and root may release it, from any node.
     if rustix::process::geteuid().is_root() {
         let other =
             ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "ssi", "lock", "-u", "left"];
@@ -361,7 +361,7 @@ fn c_programs_on_all_nodes_count_together() {
             Running(command.spawn().unwrap())
         })
         .collect();
-    // Each has added its fifty when it says what it sees; the last one sees them all.
+    // Each prints the counter after adding its fifty, so the last one sees the total.
     let seen = counters.iter_mut().map(|counter| {
         let mut line = String::new();
         let out = counter.0.stdout.as_mut().unwrap();

@@ -1,4 +1,4 @@
-//! A machine's own way: `ssi node join`, `start` and `stop` as an operator types them, and what goes wrong there.
+//! `ssi node join`, `start` and `stop` as an operator types them, and their failure cases.
 
 use serde_json::Value;
 use ssi_tests::{Cluster, Ran, cluster, run, ssi_binary};
@@ -14,8 +14,8 @@ fn ssi(cluster: &Cluster, k: u32, line: &str) -> Ran {
     run(ssi)
 }
 
-/// The daemons work in another directory than `ssi node start`: a relative --dir had them die again and again, without
-/// a word. And a removed machine began a new life each second for ever.
+/// The daemons have another working directory than `ssi node start`, so a relative --dir must be made absolute. A removed node
+/// must exit instead of restarting forever.
 #[test]
 fn a_machine_joins_from_a_relative_directory_and_is_told_when_it_was_removed() {
     let cluster = cluster!(1);
@@ -44,7 +44,7 @@ fn a_machine_joins_from_a_relative_directory_and_is_told_when_it_was_removed() {
     let again = cluster.inside_sh(Some(&second), &start);
     assert_eq!(again.code, 1, "{}{}", again.out, again.err);
     assert!(again.err.contains("node 2 (two) was removed from cluster"), "{}", again.err);
-    // What is told of the past bears the name of then.
+    // Past transitions keep the name that the node had then.
     let told: Value = serde_json::from_str(&ssi(&cluster, 1, "transitions --json -n 100").out).unwrap();
     let steps = told.as_array().unwrap();
     assert!(steps.iter().filter(|step| step["node"] == 2).all(|step| step["name"] == "two"), "{told}");
@@ -70,7 +70,7 @@ fn a_daemon_that_dies_again_and_again_is_told_where_the_operator_looks() {
     let init = run(ssi("cluster init --address 127.0.0.1"));
     assert_eq!(init.code, 0, "{}", init.err);
     assert!(init.out.contains("ssi addnode --dir"), "{}", init.out);
-    // A log that cannot be read: ssid ends at once, each time.
+    // With an unreadable Raft log, ssid exits at every start.
     let log = state.join("clms");
     std::fs::remove_dir_all(&log).unwrap();
     std::fs::write(&log, "not a directory").unwrap();
@@ -78,7 +78,7 @@ fn a_daemon_that_dies_again_and_again_is_told_where_the_operator_looks() {
     let mut said = BufReader::new(node.stderr.take().unwrap()).lines().map_while(Result::ok);
     let told = said.find(|line| line.contains("ssid has exited 3 times"));
     let last = said.next();
-    // In good order: its view goes with it.
+    // Stop it cleanly, so that its node view ends too.
     let keeper = rustix::process::Pid::from_child(&node);
     rustix::process::kill_process(keeper, rustix::process::Signal::TERM).unwrap();
     node.wait().unwrap();
@@ -94,14 +94,14 @@ fn a_list_for_a_full_disk_is_an_error_and_no_panic() {
         let told = ran.code == 1 && ran.err.contains("write the output: No space left");
         assert!(told, "{line}: {} {}", ran.code, ran.err);
     }
-    // A reader that has enough ends it, though nothing more happens.
+    // A closed pipe ends `--follow` even if no further transition happens.
     assert_eq!(cluster.ok(1, "timeout 100 ssi transitions --follow | head -1 | cut -c1-6"), "NUMBER");
     let ended =
         cluster.ok(1, "timeout 100 ssi transitions --follow | head -1 >/dev/null; echo ${PIPESTATUS[0]}");
     assert!(ended == "0" || ended == "141", "by itself, or by SIGPIPE at the next line: {ended}");
 }
 
-/// Its keeper begins it again and again, and nobody else could end that.
+/// The supervisor keeps restarting the daemon, so `ssi node stop` must signal the supervisor itself.
 #[test]
 fn a_node_whose_daemon_fails_at_each_start_can_be_stopped() {
     let cluster = cluster!(1);
@@ -120,7 +120,7 @@ fn a_node_whose_daemon_fails_at_each_start_can_be_stopped() {
     assert!(keeper.wait().unwrap().success());
 }
 
-/// A node that is stopped has its processes end before it leaves: they must not go on with what others get then.
+/// A stopping node kills its processes before it leaves, because other nodes then get their locks.
 #[test]
 fn nothing_of_a_node_that_is_stopped_runs_on_when_others_have_its_locks() {
     let cluster = cluster!(3);
@@ -136,7 +136,7 @@ fn nothing_of_a_node_that_is_stopped_runs_on_when_others_have_its_locks() {
     assert_eq!(stopped.code, 0, "{}", stopped.err);
     let had = String::from_utf8(next.wait_with_output().unwrap().stdout).unwrap();
     let beats = std::fs::read_to_string(&beats).unwrap();
-    // The last one may be half written.
+    // The last line may be incomplete.
     let last = beats.lines().rev().nth(1).unwrap();
     assert!(last < had.trim(), "it was still written when the lock was given on: {last}, {had}");
     holder.wait().unwrap();

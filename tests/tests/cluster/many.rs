@@ -1,6 +1,6 @@
-//! Thirty-two nodes on this machine, and what befalls some of them: what the views, the locks and those who wait for them do.
+//! Membership and locks on 32 local nodes, under a series of faults.
 //!
-//! Only with `SSI_TEST_LONG` (`cargo xtask test --long`): one cluster goes through all of it, and is whole again after each part.
+//! Runs only with `cargo xtask test --long`. One cluster goes through all scenarios, and must recover fully after each.
 
 use admin::wire::{NodeState, View};
 use dlm::client::status;
@@ -14,19 +14,19 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const NODES: u32 = 32;
-/// These are watched, and nothing befalls them.
+/// The observer nodes, which get no faults.
 const CALM: [u32; 4] = [21, 22, 23, 24];
-/// Two cores run some hundred daemons: what must be quick is seen with few nodes, or printed.
+/// Two cores run about a hundred daemons here, so latencies are only printed. Smaller tests check them.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// One of the things that befall them.
+/// One fault scenario.
 type Part = fn(&Cluster, &mut Watch);
 
 fn life(view: &View, k: u32) -> u64 {
     view.nodes.iter().find(|row| row.id == k).map_or(0, |row| row.incarnation)
 }
 
-/// A program of a node that has a lock.
+/// A lock client on `node` that holds the lock `name`.
 fn holder(cluster: &Cluster, node: u32, name: &str) -> (Program, u32) {
     let mut program = Program::open(cluster, node);
     let had = program.lock(name, Mode::EX, Flags::NONE);
@@ -34,7 +34,7 @@ fn holder(cluster: &Cluster, node: u32, name: &str) -> (Program, u32) {
     (program, had.lkid)
 }
 
-/// Waits for what a program has asked for.
+/// Waits until these requests are granted, and releases the locks.
 fn is_given_on(waiter: &mut Program, asked: &[u64], since: Instant) {
     for tag in asked {
         let had = waiter.end_of(*tag);
@@ -44,7 +44,7 @@ fn is_given_on(waiter: &mut Program, asked: &[u64], since: Instant) {
     println!("{} locks given on {:?} after the fault", asked.len(), since.elapsed());
 }
 
-/// All are UP, tell one table, and have one lock after the other.
+/// Checks that all nodes are UP, agree on the table, and grant locks.
 fn is_whole(cluster: &Cluster, watch: &mut Watch) {
     watch.wait("all are UP", PATIENCE, all_up);
     watch.check_agreement();
@@ -76,7 +76,7 @@ fn thirty_two_nodes_bear_what_befalls_some_of_them() {
     }
 }
 
-/// One transition, and what they held goes to those who wait; nobody else is troubled.
+/// Four deaths make one transition, their locks go to the waiters, and no other node is affected.
 fn four_are_killed_at_once(cluster: &Cluster, watch: &mut Watch) {
     let dying = [29, 30, 31, 32];
     let networks = dying.map(|k| cluster.network(k));
@@ -101,7 +101,7 @@ fn four_are_killed_at_once(cluster: &Cluster, watch: &mut Watch) {
     networks.iter().for_each(|network| cluster.start_node(network));
 }
 
-/// STALLED: what it holds stays where it is, and whoever wants it waits.
+/// A STALLED node keeps its locks, and other requests wait.
 fn a_paused_ssid_keeps_its_locks(cluster: &Cluster, watch: &mut Watch) {
     let before = life(watch.nodes[0].last(), 20);
     let (mut program, lkid) = holder(cluster, 20, "paused");
@@ -109,7 +109,7 @@ fn a_paused_ssid_keeps_its_locks(cluster: &Cluster, watch: &mut Watch) {
     let stop = || signal(&ssid, Signal::STOP);
     let took = watch.time("node 20 is STALLED", PATIENCE, stop, |view| is(view, 20, NodeState::Stalled));
     println!("STALLED after {took:?}");
-    // Even who only tries waits for what the node says, and hears that it is in use.
+    // Even a non-blocking request waits for the stalled node, and then learns that the lock is held.
     let (mut tries, mut waiter) = (Program::open(cluster, CALM[2]), Program::open(cluster, CALM[1]));
     let tried = tries.ask("paused", Mode::EX, Flags::NOQUEUE);
     watch.listen(Duration::from_secs(2));
@@ -128,7 +128,7 @@ fn a_paused_ssid_keeps_its_locks(cluster: &Cluster, watch: &mut Watch) {
     );
 }
 
-/// It hears all and is heard by nobody: DOWN, its locks are given on, and it returns in a later life.
+/// A node that can receive but not send is declared DOWN, loses its locks, and returns as a new incarnation.
 fn a_node_that_nobody_hears_loses_its_locks(cluster: &Cluster, watch: &mut Watch) {
     let before = life(watch.nodes[0].last(), 25);
     let network = cluster.network(25);
@@ -150,7 +150,7 @@ fn a_node_that_nobody_hears_loses_its_locks(cluster: &Cluster, watch: &mut Watch
     assert!(watch.troubles().iter().all(|(node, _)| *node == 25), "{:?}", watch.troubles());
 }
 
-/// Voters go onto small disks, one after the other, until one of these is master.
+/// Moves voters onto small disks one by one, until one of them is master.
 fn master_on_small_disk(cluster: &Cluster, watch: &mut Watch) -> u32 {
     let mut small = BTreeSet::new();
     for _ in 0..20 {
@@ -179,7 +179,7 @@ fn master_on_small_disk(cluster: &Cluster, watch: &mut Watch) -> u32 {
     panic!("no voter on a small disk becomes master");
 }
 
-/// Another one decides; nobody's life ends, and what is locked stays locked.
+/// Another node becomes master; no incarnation ends, and locks stay held.
 fn a_master_whose_disk_is_full(cluster: &Cluster, watch: &mut Watch) {
     let master = master_on_small_disk(cluster, watch);
     let before = watch.nodes[0].last().clone();
@@ -188,7 +188,8 @@ fn a_master_whose_disk_is_full(cluster: &Cluster, watch: &mut Watch) {
     let asked = waiter.ask("kept", Mode::EX, Flags::NONE);
     cluster.fill_disk(master);
     let victim = if master == 15 { 16 } else { 15 };
-    // The last page of its log may have room for a change or two: more than a page is written down, by whoever can. Then comes one that this master cannot.
+    // The last page of its log may still have room, so write more than a page of changes first. The next change is one that this
+    // master cannot persist.
     let long = format!("for n in $(seq 20); do ssi node describe {victim} n$n=$(printf %0240d $n); done");
     cluster.sh(CALM[0], &long);
     let unkept = cluster.unkept(victim);
@@ -210,7 +211,7 @@ fn a_master_whose_disk_is_full(cluster: &Cluster, watch: &mut Watch) {
     assert_eq!(life(watch.nodes[0].last(), master), life(&before, master), "its life goes on");
 }
 
-/// It joins again under its name and number, with nothing of what it held.
+/// The voter rejoins under its name and number, without its locks.
 fn a_voter_whose_disk_is_wiped(cluster: &Cluster, watch: &mut Watch) {
     let view = watch.nodes[0].last().clone();
     let fits = |id: u32| id != view.mds && id != view.master && !CALM.contains(&id);

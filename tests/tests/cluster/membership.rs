@@ -1,4 +1,4 @@
-//! Who is in the cluster: what every node sees when nodes and daemons come and go.
+//! Membership as every node sees it while nodes and daemons come and go.
 
 use admin::wire::NodeState;
 use ssi_tests::views::{Watch, all_up, is};
@@ -6,7 +6,7 @@ use ssi_tests::{QUICK_DETECTION, cluster, kill, run, time_limit, wait_until};
 use std::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Nodes may be slow to start on a busy machine; what is timed is timed apart.
+/// Generous, for a busy machine. Latencies are checked separately.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[test]
@@ -65,7 +65,7 @@ fn the_cluster_survives_its_master() {
 
 #[test]
 fn a_node_whose_link_is_cut_is_down_within_a_second_and_comes_back_as_a_new_life() {
-    // With memory shared, its ssid would still answer.
+    // Over shared memory its ssid would still be reachable.
     let cluster = cluster!(3, "--no-shm", QUICK_DETECTION);
     cluster.set_link(2, false);
     let cut = Instant::now();
@@ -134,7 +134,7 @@ fn a_supervisor_that_is_only_paused_is_no_dead_node() {
         rustix::process::kill_process(pid, signal).unwrap();
     };
     signal(rustix::process::Signal::STOP);
-    // Its ssid answers: it is not UP any more, but it lives.
+    // Its ssid still responds, so the node is STALLED rather than DOWN.
     cluster.wait_state(1, 2, "STALLED", PATIENCE);
     signal(rustix::process::Signal::CONT);
     let mut seen = Vec::new();
@@ -150,7 +150,7 @@ fn a_killed_supervisor_is_the_end_of_a_life_and_another_begins_by_itself() {
     let cluster = cluster!(3);
     let before = cluster.life(1, 2);
     kill(cluster.process(2, "ssi-init")[0]);
-    // DOWN may last for milliseconds only; what stays is that the life that follows is another.
+    // DOWN may last only milliseconds, so check the incarnation instead.
     wait_until("node 2 has a new life", PATIENCE, || {
         cluster.life(1, 2) > before && cluster.state(1, 2) == "UP"
     });

@@ -1,4 +1,4 @@
-//! Daemons are killed in the middle of whatever processes need them for: nobody hangs, and nobody is told anything wrong.
+//! Daemons are killed in the middle of operations: no process hangs or gets a wrong result.
 
 use ssi_tests::{Cluster, cluster, kill, scaled};
 use std::io::{BufRead, BufReader, Write};
@@ -32,7 +32,7 @@ fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
         answers.next().unwrap().unwrap()
     };
     assert_eq!(ask(), "going");
-    // After five deaths in a row the keeper lets a daemon rest.
+    // Few rounds, because the supervisor delays restarts after five early exits in a row.
     for (node, daemon) in DAEMONS.repeat(scaled(1, 4)) {
         kill_daemon(&cluster, node, daemon);
         assert_eq!(ask(), "going", "after {daemon} of node {node} was killed");
@@ -40,7 +40,8 @@ fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
     assert!(child.wait().unwrap().success());
 }
 
-/// Before the window widens, while it does, and when megabytes are under way each way. dd(1) writes in short pieces.
+/// Kills daemons before the flow-control window grows, while it grows, and with megabytes in flight each way. dd(1) makes short
+/// writes.
 #[test]
 fn bulk_there_and_back_is_whole_whenever_a_daemon_is_killed() {
     let cluster = cluster!(2);

@@ -26,7 +26,7 @@ fn compile(flags: &[&str]) -> Option<tempfile::TempDir> {
     compile_source("state", flags)
 }
 
-/// The same for another C program that talks like `state.c`, and takes its name.
+/// The same for another C program with the interface of `state.c`. The binary is also named `state`.
 fn compile_source(name: &str, flags: &[&str]) -> Option<tempfile::TempDir> {
     if !can_move() {
         return None;
@@ -55,7 +55,7 @@ fn can_move() -> bool {
     cfg!(target_arch = "x86_64")
 }
 
-/// A shell script on a node, spoken to line by line.
+/// A shell script on a node, driven line by line.
 struct Script {
     child: Child,
     lines: Receiver<String>,
@@ -111,7 +111,7 @@ impl Drop for Script {
     }
 }
 
-/// `state.c` as the child of a shell on node 1, which prints its exit status; and its pid.
+/// Starts `state.c` as the child of a shell on node 1, which prints its exit status. Returns the script and the pid.
 fn start_state(
     cluster: &Cluster,
     dir: &tempfile::TempDir,

@@ -1,6 +1,7 @@
 //! The README's local cluster, run by an ordinary user: everything in it works without root.
 //!
-//! Root becomes one first, where the FUSE device is open to him and what was built can be read: in a mount namespace of the test.
+//! Run as root, the tests first switch to such a user, in a private mount namespace where the FUSE device and the build are
+//! accessible.
 
 use rustix::process::geteuid;
 use serde_json::Value;
@@ -12,13 +13,13 @@ use std::process::Command;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Who nobody is.
+/// A uid that belongs to no account.
 const USER: &str = "64206";
-/// Where the user finds this crate.
+/// Passes this crate's path, as the user can reach it.
 const SOURCE_VARIABLE: &str = "SSI_TEST_SOURCE";
 
-/// Arguments: a directory of the test, the workspace, where the programs are, this program, the test, the user, and whether the machine gives him other
-/// ids beside his own. 99: it cannot be had here.
+/// Arguments: a scratch directory, the workspace, the build directory, this test binary, the test's name, the uid, and whether
+/// the user gets subordinate ids. Exit code 99: the set-up is impossible here.
 const BECOME: &str = r#"
 set -e
 mkdir "$1/source" "$1/built" "$1/home" "$1/dev"
@@ -80,7 +81,7 @@ fn subordinate_ids_are_other_users() {
     }
 }
 
-/// Runs this test again, by a user who has nothing but perhaps other ids.
+/// Reruns this test as an unprivileged user, with subordinate ids if `has_ids`.
 fn as_somebody_else(test: &str, has_ids: bool) {
     let dir = tempfile::Builder::new().prefix("ssi-user").tempdir().unwrap();
     let own = std::env::current_exe().unwrap();
@@ -134,7 +135,7 @@ fn locks(cluster: &Cluster) {
     cluster.ok(2, "ssi lock -n left true");
 }
 
-/// What a process is to another one does not end with the node.
+/// Parents, /proc, signals and pidfds work across nodes.
 fn processes(cluster: &Cluster) {
     let family = r#"
         onnode 2 sh -c 'echo $PPID; exec sleep 1030' > /ssi/parent & pid=$!
@@ -156,7 +157,7 @@ print(early, select.select([handle], [], [], 20)[0] == [handle])"#;
     assert_eq!(cluster.sh(3, &format!("kill -0 {pid}")).code, 1);
 }
 
-/// Keys and the shell mean a command of another node as well.
+/// Terminal keys and job control reach a command on another node.
 fn jobs(cluster: &Cluster) {
     let mut bash = Terminal::bash(cluster, 1);
     bash.line("onnode 3 sleep 1032");
@@ -195,7 +196,7 @@ fn programs(cluster: &Cluster) {
     }
 }
 
-/// It joins with a token, works, and is taken out again.
+/// A fourth machine joins with a token, runs a command, and is removed.
 fn a_fourth_machine(cluster: &Cluster) {
     let made: Value = serde_json::from_str(&ssi(cluster, "addnode --json")).unwrap();
     let network = cluster.plug_in(4);

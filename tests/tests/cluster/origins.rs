@@ -1,5 +1,5 @@
-//! Processes and the nodes of their numbers: what becomes of a process when the node of its number dies and returns, and that no number is out
-//! twice.
+//! Processes and their origin node, which allocated their pid: what happens when that node dies and returns, and that no pid is
+//! ever in use twice.
 
 use ssi_tests::{Cluster, cluster, scaled, wait_until};
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::time::Duration;
 /// On a busy machine everything may be slow.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A process of node `k` that keeps asking for another one, and ends when it is told that there is none.
+/// A process on node `k` that probes `pid` with `kill -0` until that fails.
 fn asker(cluster: &Cluster, k: u32, pid: &str) -> Child {
     let script = format!("exec 3<> <(:); while kill -0 {pid}; do {}; done", scaled("read -t 0.01 -u 3", ":"));
     let mut command = cluster.command(k, &["bash", "-c", &script]);
@@ -18,7 +18,7 @@ fn asker(cluster: &Cluster, k: u32, pid: &str) -> Child {
 
 #[test]
 fn a_detached_process_outlives_the_node_of_its_number_which_never_gives_that_out_again() {
-    // Node 4 hands out the numbers, node 2 runs the processes, node 1 is the surrogate of node 4, node 3 just asks.
+    // Node 4 allocates the pids, node 2 runs the processes, node 1 is the surrogate of node 4, and node 3 only queries.
     let cluster = cluster!(4, "--pid-region", "512");
     let network = cluster.network(4);
     let start = |command: &str| cluster.ok(4, &format!("{command} < /dev/null > /dev/null 2>&1 & echo $!"));
@@ -88,7 +88,7 @@ fn the_number_of_a_group_is_not_given_out_while_it_has_members_elsewhere() {
     wait_until("the number is free again", PATIENCE, || forks().lines().any(|line| line == group));
 }
 
-/// What each process of the storm says: its pid, and a time at which it lived already and one at which it lived still, in microseconds.
+/// Parses each process's output: its pid, and two times in microseconds between which it was alive.
 fn lives(said: &str) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
     let number = |word: &str| word.replace(['.', ','], "").parse::<u64>().unwrap();
     said.lines().filter(|line| !line.starts_with("started")).map(move |line| {
@@ -97,13 +97,13 @@ fn lives(said: &str) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
     })
 }
 
-/// Forks on every node at once, more than its region holds, while tasks that bear numbers of theirs elsewhere are killed.
+/// All nodes fork more processes than their regions hold, while remote tasks with their pids are killed.
 #[test]
 #[ignore = "long"]
 fn in_a_storm_of_forks_no_number_is_out_twice_and_no_signal_hits_another_process() {
     const NODE_LOCAL: u32 = 512;
     let cluster = cluster!(3, "--pid-region", "512");
-    // Each round takes more than 80 numbers, so that those of a region have come round after seven.
+    // Each round uses more than 80 pids, so a region wraps around after seven.
     let rounds = 200;
     let storm = |k: u32| {
         let other = k % 3 + 1;

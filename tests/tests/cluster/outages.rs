@@ -1,4 +1,4 @@
-//! Outages shorter than the failure timeout cost nothing.
+//! Outages shorter than the failure timeout lose no process, lock or data.
 
 use rustix::process::Signal;
 use ssi_tests::faults::signal;

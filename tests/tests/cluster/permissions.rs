@@ -4,7 +4,7 @@ use ssi_tests::{Ran, cannot_run, run, ssi_binary};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Runs `cluster up` in a user namespace of its own (flags of unshare(1)), after `before` has taken something away.
+/// Runs `cluster up` in a new user namespace (`flags` go to unshare(1)), after the script `before` has removed a prerequisite.
 fn up_without(flags: &[&str], before: &str) -> Option<Ran> {
     if let Some(why) = cannot_run() {
         println!("{why}");
@@ -50,7 +50,7 @@ fn a_view_that_cannot_be_made_ends_the_start_with_the_reason() {
 
 #[test]
 fn a_hidden_proc_is_told() {
-    // What one user namespace has hidden, those inside it cannot uncover.
+    // A nested user namespace cannot uncover what its parent has mounted over.
     let masked = "inside='unshare -Urm' && mount -t tmpfs none /proc/irq";
     let Some(ran) = up_without(&["-rm"], masked) else { return };
     assert!(ran.err.contains("unmasked /proc"), "{}", ran.err);

@@ -1,4 +1,4 @@
-//! Pipelines on a terminal, with members on other nodes: who reads the keys, and that the whole of it is one job.
+//! Pipelines on a terminal with members on other nodes: which member gets the input, and that they form one job.
 
 use ssi_tests::running::wait_count;
 use ssi_tests::terminal::{END, INTERRUPT, SUSPEND, Terminal};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Types each of these lines, and waits until a reader at this `place` shows it twice.
+/// Types each line, and waits until the reader echoes it doubled after its label.
 fn are_read(bash: &mut Terminal, place: &str, lines: &[&str]) {
     for line in lines {
         bash.line(line);
@@ -29,12 +29,12 @@ fn the_keys_go_to_who_reads_them() {
     are_read(&mut bash, "there", &["a", "b"]);
     bash.keys(END);
     assert_eq!(bash.prompt().1, 0);
-    // Also where nobody has made a group for the pipeline, and the shell waits for it.
+    // Also without a process group for the pipeline, as in a command substitution.
     bash.line("x=$(onnode 2 sh -c 'read a < /dev/tty; echo $a$a'); echo is $x");
     bash.line("one");
     bash.shows("is oneone");
     bash.prompt();
-    // One after the other on the same node; and the terminal is as it was.
+    // Two readers in turn on the same node. The terminal's modes are restored afterwards.
     let modes = bash.run("stty -g").0;
     let second = "read b; cat; echo next > /dev/tty; read c < /dev/tty; echo $b$c";
     bash.line(&format!("onnode 2 sh -c 'read a < /dev/tty; echo $a' | onnode 2 sh -c '{second}'"));
@@ -50,7 +50,8 @@ fn the_keys_go_to_who_reads_them() {
 fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     let cluster = cluster!(2);
     let mut bash = Terminal::bash(&cluster, 1);
-    // The shell has given the job the terminal when its first member has ended. And a shell that begins a command cannot be stopped.
+    // Wait for `sleep`: by then the job has the terminal, and the remote shell is past the fork, during which it cannot be
+    // stopped.
     bash.line("true | onnode 2 sh -c 'cat; sleep 1007; while read a < /dev/tty; do echo $a$a; done'");
     wait_count(&cluster, "sleep 1007", 1);
     for key in ["one", "two"] {
@@ -74,7 +75,7 @@ fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     bash.shows("three");
     bash.keys(END);
     bash.prompt();
-    // So is one of which a local member wants to read, and the remote one does not get the keys for that.
+    // A job also stops if a local member reads, and the remote member does not take that input.
     let reads = "read go; while read a < /dev/tty; do echo here $a$a; done";
     bash.run(&format!("onnode 2 sh -c 'echo go; exec sleep 1010' | {{ {reads}; }} &"));
     wait_until("the shell is told", PATIENCE, || bash.run("jobs").0.contains("Stopped"));
@@ -82,7 +83,7 @@ fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     are_read(&mut bash, "here", &["c", "d", "e"]);
     bash.keys(INTERRUPT);
     bash.prompt();
-    // A shell stops itself until it has the terminal, but not its neighbour.
+    // An interactive shell stops itself until it has the terminal, but must not stop the other members.
     bash.line("PS1=inner onnode 2 bash --norc | tee /dev/null");
     bash.line("echo $((6 * 7))");
     bash.shows("42");
@@ -115,7 +116,7 @@ fn each_stream_is_the_terminal_if_it_is_here() {
     assert_eq!(bash.run(&format!("{tell} | cat")).0, "010");
     assert_eq!(bash.run(&format!("true | {tell} 2> /dev/null")).0, "101");
     assert_eq!(bash.run("true | onnode 2 stty size 2>&1 < /dev/tty | cat").0, "24 80");
-    // Whoever waits in the background there hears of the window that it has here.
+    // A remote member in the background gets SIGWINCH for the local terminal.
     bash.line(
         "onnode 2 bash -c 'trap \"stty size; exit\" WINCH; echo waits; while :; do sleep 0.1; done' | cat",
     );

@@ -1,4 +1,4 @@
-//! /proc of the view under the programs that read it: for a process of another node they must say what they say at its own.
+//! The node view's /proc under real tools: for a remote process they must print the same as on its own node.
 
 use ssi_tests::terminal::Terminal;
 use ssi_tests::{Cluster, cluster, scaled, time_limit, wait_until};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A process with so many threads and children besides itself; it prints its pid when they are all there.
+/// A process with the given numbers of threads and children. It prints its pid once they all exist.
 const FAMILY: &str = r#"
 import os, signal, sys, threading
 threads, children = int(sys.argv[1]), int(sys.argv[2])
@@ -29,7 +29,7 @@ print(os.getpid(), flush=True)
 hold.wait()
 "#;
 
-/// A family on a node, which ends with the cluster.
+/// Starts `FAMILY` on a node; it ends with the cluster.
 fn family(cluster: &Cluster, node: u32, words: &[&str]) -> (Child, u32) {
     let command = [&["/usr/bin/python3", "-c", FAMILY][..], words].concat();
     let mut child = cluster.command(node, &command).stdout(Stdio::piped()).spawn().unwrap();
@@ -92,7 +92,7 @@ fn files_of_other_nodes_are_none_of_this_one() {
     let pid = pid.trim();
     assert_eq!(cluster.ok(1, &format!("readlink /proc/{pid}/fd/7")), "/etc/passwd (node 2)");
     assert_eq!(cluster.ok(1, &format!("cat /proc/{pid}/fd/8")), "x", "the same file on every node");
-    // fuser -k would kill it otherwise.
+    // fuser must not match a remote process on a node-local file, or `fuser -k` would kill it.
     let is_user = |file: &str| cluster.sh(1, &format!("fuser {file} 2>/dev/null")).out.contains(pid);
     assert!(is_user("/ssi/everywhere"));
     for file in ["/etc/passwd", "/etc", "$(ls /lib/*/libc.so.6)"] {
@@ -107,7 +107,7 @@ fn htop_lists_processes_and_threads_of_every_node() {
     let cluster = cluster!(2);
     let (there, here) =
         (family(&cluster, 2, &["3", "1", "marker-there"]), family(&cluster, 1, &["2", "1", "marker-here"]));
-    // Its output is a screen: it shows the number of threads in its head, and the rows below.
+    // htop's header shows the number of threads, and its rows the processes.
     let htop = "export TERM=xterm HOME=$(mktemp -d); (sleep 2; printf q) | \
         script -qc 'stty rows 60 cols 200; htop -C -d 3' /dev/null | sed 's/\\x1b\\[[0-9;?]*[a-zA-Z]//g;s/\\x1b(B//g' | tr -d '\\r'; rm -r $HOME";
     wait_until("htop shows all", PATIENCE, || {

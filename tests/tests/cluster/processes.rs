@@ -23,7 +23,7 @@ fn exit_codes_and_deaths_come_back_exactly() {
 #[test]
 fn a_command_can_signal_itself_as_soon_as_it_runs() {
     let cluster = cluster!(2);
-    // What starts on node 2 under an id of node 1 is known there by its process before it is known by the news of it.
+    // A task on node 2 with a pid of node 1 can make a system call before the daemon there has been notified of its start.
     let script =
         "for i in $(seq 40); do onnode 2 sh -c 'kill -USR1 $$'; echo $?; done 2>/dev/null | sort | uniq -c";
     assert_eq!(cluster.ok(1, script).split_whitespace().collect::<Vec<_>>(), ["40", "138"]);
@@ -253,7 +253,7 @@ fn no_process_is_left_when_the_command_that_started_it_is_killed() {
 #[test]
 fn a_node_whose_home_region_is_full_takes_spare_pids_that_all_nodes_know() {
     let cluster = cluster!(3, "--pid-region", "512");
-    // They stay until the shell ends, and the shell until its input does.
+    // The children stay until the shell exits, which it does at the end of its input.
     let script = "n=0; while [ $n -lt 900 ]; do sleep 1000 >/dev/null & echo $!; n=$((n+1)); done; echo done; cat; kill $(jobs -p)";
     let mut command = cluster.command(2, &["bash", "-c", script]);
     let mut shell = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -269,17 +269,18 @@ fn a_node_whose_home_region_is_full_takes_spare_pids_that_all_nodes_know() {
         spare.len(),
         pids.iter().filter(|pid| **pid < 512).count()
     );
-    // On a busy machine forks may fill the node-local region (300 to 511) before the block is there; the rest never fits.
+    // On a busy machine forks may fill the node-local region (300 to 511) before the block is granted; the rest must use the
+    // block.
     assert!(spare.len() > 150, "home holds 512, the node-local region at most 212: {}", spare.len());
     assert!(
         pids.iter().all(|pid| *pid < 512 || (1_024..1_536).contains(pid) || *pid >= 4_193_280),
         "nobody else's"
     );
-    // The table says whose they are, on every node.
+    // The cluster table shows the block's owner on every node.
     let table: serde_json::Value = serde_json::from_str(&cluster.ok(3, "ssi nodes --json")).unwrap();
     let row = table["nodes"].as_array().unwrap().iter().find(|row| row["id"] == 2).unwrap();
     assert_eq!(row["pid_blocks"][0], serde_json::json!([4_193_280, 4_194_303]));
-    // Seen and signalled from another node, and at home, and still so when ssid of the node was started again.
+    // Spare pids are visible and can be signalled remotely and locally, also after their node's ssid restarts.
     let (first, second, third) = (spare[0], spare[1], spare[2]);
     assert_eq!(cluster.ok(1, &format!("kill -0 {first} && ps -o comm= -p {first}")), "sleep");
     cluster.ok(1, &format!("kill -KILL {first}"));
@@ -303,7 +304,8 @@ fn a_node_whose_home_region_is_full_takes_spare_pids_that_all_nodes_know() {
     shell.wait().unwrap();
 }
 
-/// Opens the directory of a process, has its number given to another one, and says what a signal by the descriptor does: by the old one, and by a new one.
+/// Opens /proc/PID, has the pid reused by another process, and prints the results of signalling through the old descriptor and a
+/// new one.
 const REUSE: &str = r#"
 import os, signal, subprocess, sys
 place, pid = sys.argv[1], int(sys.argv[2])

@@ -1,4 +1,4 @@
-//! The riskiest ideas, each proved by an unmodified shell on a real cluster.
+//! The core mechanisms of the single pid space, each shown with an unmodified shell on a real cluster.
 
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
@@ -128,7 +128,7 @@ fn a_node_that_runs_out_of_ids_goes_on_in_spare_ones_and_no_id_is_out_twice() {
         sorted.dedup();
         assert_eq!(sorted.len(), 700, "no id twice on one node");
         assert!(ids.iter().any(|id| home.contains(id)), "the home region is used");
-        // Then a spare block, and until that is there the node-local region.
+        // The other pids come from a spare block or, until that is granted, from the node-local region.
         let is_own = |id: &u32| *id < 512 || home.contains(id) || *id >= SPARE;
         let strangers: Vec<_> = ids.iter().filter(|id| !is_own(id)).collect();
         assert!(strangers.is_empty(), "never a neighbour's: {strangers:?}");
@@ -137,7 +137,7 @@ fn a_node_that_runs_out_of_ids_goes_on_in_spare_ones_and_no_id_is_out_twice() {
     assert!(twice.is_empty(), "no id on both nodes: {twice:?}");
 }
 
-/// Without its daemon a node gets no spare pids: the kernel says EAGAIN. With it, it gets some, and goes on.
+/// Without its daemon a node gets no spare pids, so fork fails with EAGAIN. It recovers when the daemon returns.
 #[test]
 fn a_node_without_a_free_id_says_so_and_works_again_when_it_gets_some() {
     let cluster = cluster!(2, "--pid-region", "512");

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-/// A directory with the compiled program and the library; `None`, with the reason said, if there is no compiler.
+/// A directory with the compiled program and libssi; `None`, with the reason printed, if there is no compiler.
 fn program(name: &str) -> Option<tempfile::TempDir> {
     programs(&[name])
 }
@@ -19,7 +19,7 @@ fn programs(names: &[&str]) -> Option<tempfile::TempDir> {
         return None;
     }
     let dir = tempfile::Builder::new().prefix("ssi-remote").tempdir().unwrap();
-    // For every user.
+    // Other users run these programs too.
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
     let library = std::env::current_exe().unwrap().with_file_name("libssi.so");
     for name in ["libssi.so", "libssi.so.1"] {
@@ -63,7 +63,7 @@ fn rexec_keeps_the_pid_and_everything_that_exec_keeps() {
         ["errno 22", "127"]
     );
     assert_eq!(run("./rexec 99 /bin/true true; ./rexec 2 '' true; true"), ["errno 22", "errno 2"]);
-    // Its first descriptors are taken for what they are, and whose process it is is clear only once it executes something.
+    // Edge cases: closed standard descriptors, and a caller whose real and effective users differ.
     let closed = "./rexec 2 /bin/hostname x <&-; ./rexec 2 /bin/sh sh -c 'hostname >&2' 2>&1 >&-";
     assert_eq!(run(closed), ["node2", "node2"]);
     if rustix::process::geteuid().is_root() {
@@ -79,7 +79,7 @@ fn rexec_keeps_the_pid_and_everything_that_exec_keeps() {
     assert_eq!(run(&format!("/usr/bin/python3 -c \"{blocked}\"")), ["SigBlk:\t0000000000000800"]);
 }
 
-/// As with execve(2), and with the errors of that.
+/// A failed rexec(3) returns like execve(2), with the same errors.
 #[test]
 fn a_program_that_cannot_go_elsewhere_by_rexec_goes_on_as_it_was() {
     let Some(dir) = programs(&["refused", "rexec"]) else { return };
@@ -99,7 +99,7 @@ fn a_program_that_cannot_go_elsewhere_by_rexec_goes_on_as_it_was() {
                 \x20   print(os.strerror(c.get_errno()))";
     let told = run(&format!("/usr/bin/python3 -c \"{long}\""));
     assert_eq!(told, ["Argument list too long", "File name too long"]);
-    // As whoever looks for a program in one directory after the other.
+    // Retry after a failure, as a PATH search does.
     let again = "import os, ctypes as c\nlib = c.CDLL('./libssi.so.1', use_errno=True)\nwords = lambda *w: (c.c_char_p * (len(w) + 1))(*w)\n\
                  for path in b'/etc/passwd', b'/bin/true':\n    lib.ssi_rexec(c.c_long(2), path, words(b'x'), words())\n\
                  print(os.strerror(c.get_errno()))";
@@ -107,12 +107,12 @@ fn a_program_that_cannot_go_elsewhere_by_rexec_goes_on_as_it_was() {
     std::fs::write(&script, again).unwrap();
     assert!(run("for i in $(seq 30); do /usr/bin/python3 again.py; done").is_empty());
     assert_eq!(run("./refused 2 no-such-program /etc/passwd /etc /etc/passwd/x /bin/no"), refused);
-    // Part of the terminal, or a file of the cluster, is nothing that stays behind either.
+    // Nothing leaks with a cluster file or a terminal open either.
     assert_eq!(run("exec 5>/ssi/f; ./refused 2 a b c d e | tail -1"), [as_before]);
     let mut shell = Terminal::bash(&cluster, 1);
     shell.run(&format!("cd {}", dir.path().display()));
     assert!(shell.run("./refused 2 a b c d e | tail -1").0.contains(as_before));
-    // What goes wrong only when it is executed ends it, as a shell would.
+    // An error that only the remote exec finds ends the process, with a shell's exit code.
     let late =
         "printf '#!/no/interpreter\\n' >/ssi/late; chmod +x /ssi/late; ./rexec 2 /ssi/late x 2>&1; echo $?";
     let told = run(late);
@@ -132,7 +132,7 @@ fn a_program_that_has_gone_elsewhere_by_rexec_is_still_a_job_of_its_shell() {
     assert_eq!(shell.prompt().1, 148, "128 + SIGTSTP");
     wait_state(&cluster, "sleep 1030", "T");
     shell.line("fg");
-    // Once it goes on it has the terminal.
+    // Once it resumes, it has the terminal.
     wait_state(&cluster, "sleep 1030", "S");
     shell.keys(INTERRUPT);
     assert_eq!(shell.prompt().1, 130, "128 + SIGINT");

@@ -1,4 +1,4 @@
-//! What processes do to those of other nodes while a control daemon is away: it waits for the daemon, and is right then.
+//! Calls on remote processes while a control daemon is down: they wait for it, and then give the right result.
 
 use rustix::process::Signal;
 use ssi_tests::faults::{Unkept, signal};
@@ -10,12 +10,12 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Longer than a client may be away from its daemon before its tasks are killed.
+/// Longer than a client may be disconnected from its daemon before its tasks are killed.
 const GRACE: Duration = Duration::from_secs(7);
 /// How long a read of /proc waits for a silent node.
 const READS_WAIT: Duration = Duration::from_millis(1_500);
 
-/// Ends the control daemon of node `k`, which stays away until this is dropped.
+/// Kills the control daemon of node `k`, which is not restarted until the result is dropped.
 fn without_daemon(cluster: &Cluster, k: u32) -> Unkept {
     let unkept = cluster.unkept(k);
     signal(&cluster.process(k, "ssid"), Signal::KILL);
@@ -23,13 +23,13 @@ fn without_daemon(cluster: &Cluster, k: u32) -> Unkept {
     unkept
 }
 
-/// A script in the view of node 1 that has files to talk by in its directory.
+/// Starts a script on node 1 in `directory`, where files synchronise it with the test.
 fn script(cluster: &Cluster, directory: &Path, script: &str) -> Child {
     let script = format!("cd {}; {script}", directory.display());
     cluster.command(1, &["bash", "-c", &script]).stdout(Stdio::null()).spawn().unwrap()
 }
 
-/// Has the script call while the daemon of node `k` is away.
+/// Lets the script make its call while the daemon of node `k` is down.
 fn call_without_daemon(cluster: &Cluster, directory: &Path, k: u32) {
     let there = |file: &str| directory.join(file).exists();
     wait_until("the script is ready", PATIENCE, || there("ready"));
@@ -91,7 +91,7 @@ fn a_process_of_a_node_that_is_stalled_does_not_seem_to_be_gone() {
     });
     let read = cluster.sh(1, &format!("LC_ALL=C cat /proc/{pid}/comm /proc/{watched}/comm"));
     assert_eq!(read.err.matches("Input/output error").count(), 2, "{read:?}");
-    // What stands for it here is there all the time.
+    // A task's shadow stays visible here while the remote daemon is down.
     let seen = "test -d /proc/$! && test $(ps -o pid= -p $!) = $! && echo there; kill $!";
     drop(away);
     let started = format!(
@@ -127,11 +127,11 @@ fn a_stopped_job_is_not_lost() {
     wait_until("it has ended", PATIENCE, || state(2).is_none());
 }
 
-/// Has a child on node 2 that stops itself twice, and says its pid and each stop and end that waitpid(2) tells.
+/// Forks a child on node 2 that stops itself twice. Prints its pid and each status that waitpid(2) reports.
 const PARENT: &str = r#"$| = 1; $child = fork or exec qw(onnode 2 sh -c), 'kill -STOP $$; sleep 0.2; kill -TSTP $$; exit 7';
     print "$child\n"; printf "%x\n", ${^CHILD_ERROR_NATIVE} while waitpid($child, 2) > 0"#;
 
-/// What stands for a stopped job is stopped too, and so cannot tell the next daemon of itself.
+/// A stopped job's shadow is stopped too, and so cannot reconnect to the next daemon.
 #[test]
 fn a_parent_hears_all_of_a_job_that_was_stopped_under_the_last_daemon_and_nothing_twice() {
     let cluster = cluster!(3);
@@ -165,7 +165,7 @@ fn a_parent_hears_all_of_a_job_that_was_stopped_under_the_last_daemon_and_nothin
     }
 }
 
-/// ^Z of `ssi shell` stops its command and then itself: it cannot say that it is still there.
+/// ^Z stops the command of `ssi shell` and then the client itself, which so cannot reconnect to a new daemon.
 #[test]
 fn a_suspended_client_keeps_its_command() {
     let cluster = cluster!(2);
@@ -192,14 +192,14 @@ fn a_suspended_client_keeps_its_command() {
     }
 }
 
-/// /proc is served by the daemon of the reader's node, which asks that of the process.
+/// /proc is served by the daemon of the reader's node, which queries the daemon of the process's node.
 #[test]
 fn nobody_reads_proc_for_ever_while_a_daemon_is_paused() {
     let cluster = cluster!(3);
     let pid = cluster.ok(2, "sleep 1000 > /dev/null & echo $!");
     let look = format!("cd /proc/{pid} && cat comm cmdline environ limits statm | md5sum");
     let whole = cluster.ok(2, &look);
-    // Paused for a while, or for good: then the keeper replaces it after ten seconds.
+    // The daemon is paused for a while or for good; in the latter case the supervisor replaces it after ten seconds.
     let cases = [(2, false, 6), (1, false, 6), (1, true, 25)];
     for (paused, for_good, limit) in cases.into_iter().take(ssi_tests::scaled(2, 3)) {
         let directory = tempfile::tempdir().unwrap();
@@ -254,7 +254,7 @@ fn a_process_is_in_proc_while_the_daemon_of_its_node_is_replaced() {
     std::fs::write(directory.path().join("go"), "").unwrap();
     wait_until("it has looked", PATIENCE, || there("over"));
     reader.wait().unwrap();
-    // A starved daemon may be away for longer than reads are promised to wait.
+    // A starved daemon may be down for longer than reads are promised to wait.
     let is_excused = !is_long() && slowest > READS_WAIT;
     assert!(
         !there("missed") || is_excused,

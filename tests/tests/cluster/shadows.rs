@@ -1,4 +1,4 @@
-//! Whoever kills the process that bears the number of another node's process kills that one, and no more than he may.
+//! A signal to a shadow reaches the remote process that it stands for, subject to the sender's permissions.
 
 use ssi_tests::{cluster, wait_until};
 use std::fs::Permissions;
@@ -51,7 +51,7 @@ fn a_process_that_has_become_another_users_lives_on() {
     wait_until("root has killed it", PATIENCE, || !runs());
 }
 
-/// Also those that a shadow gets on its own account: here they come from a process.
+/// This includes signals that the kernel may also raise for the shadow itself.
 #[test]
 fn what_a_process_sends_reaches_the_command() {
     let cluster = cluster!(2);
@@ -66,11 +66,11 @@ fn what_a_process_sends_reaches_the_command() {
             "{signal}"
         );
     }
-    // At different moments of the start, of both the small program and the whole one.
+    // Signal at different moments of the start-up, of both `ssi-quick` and the full `ssi`.
     let early = "for i in $(seq 0 10 190); do for onnode in onnode 'onnode -n'; do $onnode 2 sleep 1045 & \
                  for ((j = i * i / 10; j > 0; j--)); do :; done; kill -PIPE $!; wait $!; echo $?; done; done | sort -u";
     assert_eq!(cluster.ok(1, early), "141");
-    // A terminal would stop the whole group for it, and so this script.
+    // Only the command must stop. From a terminal these signals would stop the whole group, including this script.
     for signal in ["TTIN", "TTOU"] {
         let stopped = format!(
             "onnode 2 sleep 1045 & kill -{signal} $!; until grep -q '^State:.T' /proc/$!/status; do sleep 0.05; done; \
@@ -84,8 +84,8 @@ fn what_a_process_sends_reaches_the_command() {
 #[test]
 fn a_signal_while_a_command_ends_changes_nothing() {
     let cluster = cluster!(2);
-    // Two that are one signal on one machine, where the second finds the first, may be two here.
-    // The command itself rings the alarm of timeout(1), once its handler is in place.
+    // Two signals that would merge on one machine may both be delivered here. The command triggers timeout(1)'s alarm itself,
+    // once its handler is installed.
     let ends = "onnode 2 perl -e '$SIG{TERM} = sub { $SIG{TERM} = IGNORE; syswrite STDOUT, \"saved\"; exit 7 }; \
                 kill ALRM => getppid; sleep 60'";
     let all = format!(
@@ -94,7 +94,7 @@ fn a_signal_while_a_command_ends_changes_nothing() {
     assert_eq!(cluster.ok(1, &all).split_whitespace().collect::<Vec<_>>(), ["25", "saved7"]);
 }
 
-/// It runs as who it was started to be, and goes back to who it really is.
+/// A remote command keeps both real and effective ids, so it can drop privileges.
 #[test]
 fn a_program_can_give_up_what_it_was_lent() {
     if !rustix::process::geteuid().is_root() {

@@ -1,14 +1,15 @@
-//! Job control in other shells than bash: each has its own ways with groups, the terminal and vfork(2), and a command of another node is a job in all.
+//! Job control in shells other than bash. Each handles groups, the terminal and vfork(2) differently, and a remote command must
+//! be a job in all.
 
 use ssi_tests::cluster;
 use ssi_tests::running::{wait_count, wait_state};
 use ssi_tests::terminal::{INTERRUPT, SUSPEND, Terminal};
 
-/// The shell, what its prompt has for the last status, and its words for it.
+/// The shell's name, its prompt syntax for the last status, and its command line.
 const SHELLS: [(&str, &str, &[&str]); 3] = [
     ("dash", "$?", &["dash", "-i"]),
     ("busybox", "$?", &["busybox", "sh", "-i"]),
-    // Without its editor, which would draw each key.
+    // Without its line editor, which would echo each key.
     ("zsh", "%?", &["zsh", "-f", "-i", "+Z"]),
 ];
 
@@ -21,7 +22,7 @@ fn every_shell_controls_its_jobs_on_other_nodes() {
             continue;
         }
         let mut shell = Terminal::shell(&cluster, 1, status, command);
-        // A shell that has not executed the command yet is held up by the key, on one machine too: so each waits until all run.
+        // ^Z before a member's exec blocks the shell, on one machine too, so wait until all members run.
         for (job, members) in [
             ("onnode 2 sleep 1021 | onnode 1 sleep 1022", &["sleep 1021", "sleep 1022"][..]),
             ("sh -c 'onnode 2 sleep 1023; exit $?'", &["sleep 1023"]),
@@ -44,7 +45,7 @@ fn every_shell_controls_its_jobs_on_other_nodes() {
         assert_eq!(shell.run("onnode 2 sh -c 'exit 9' & wait $!").1, 9, "{name}");
         shell.run("onnode 2 sleep 1025 &");
         wait_state(&cluster, "sleep 1025", "S");
-        // No prompt is waited for: busybox loses what it writes to its terminal just when SIGCHLD comes, on one machine too.
+        // Do not wait for a prompt: busybox loses terminal output that coincides with SIGCHLD, on one machine too.
         shell.line("kill -STOP %1");
         wait_state(&cluster, "sleep 1025", "T");
         shell.line("jobs > /dev/shm/jobs; cat /dev/shm/jobs; /bin/echo $((6 * 7)) listed");

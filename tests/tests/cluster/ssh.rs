@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
-/// An account `tester` in the group `cluster`, which the host does not learn of, and a client set up to reach it as `site`.
+/// Sets up an account `tester` in the group `cluster`, invisible to the host, and a client that reaches it as `site`.
 const SET_UP: &str = r#"
 install -m 755 "$OPENSSH/usr/lib/openssh/sftp-server" "$SSI" .
 install -d -o 61003 -g 61003 home

@@ -1,6 +1,6 @@
-//! Many nodes, many faults, much load: nobody is called dead who lives, and all tell one table.
+//! Membership under many faults and heavy load: no live node is declared DOWN, and all nodes agree on the table.
 //!
-//! `SSI_TEST_LONG` (`cargo xtask test --long`) adds the storms and the larger clusters, and a longer load.
+//! `cargo xtask test --long` adds the random fault series, the larger clusters and a longer load.
 
 use admin::wire::{NodeState, View};
 use base::Prng;
@@ -66,7 +66,7 @@ fn the_loss_of_most_voters_stops_all_changes_and_their_return_starts_them() {
     watch.check_agreement();
 }
 
-/// One fault after the other, on nodes chosen by chance; after each, all nodes come to rest with one table.
+/// Injects a series of faults on random nodes. After each, all nodes must recover and agree on the table.
 fn storm(nodes: u32, rounds: u32, seed: u64) {
     let cluster = Cluster::start(nodes, &["--no-shm", QUICK_DETECTION]);
     let mut random = Prng::new(seed);

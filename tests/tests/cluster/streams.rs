@@ -1,4 +1,4 @@
-//! Bytes in and out of commands elsewhere: all of them, and a failure where some are lost.
+//! Standard streams of remote commands: every byte arrives, and any loss is reported as a failure.
 
 use ssi_tests::{cluster, run, scaled};
 use std::process::Stdio;
@@ -26,7 +26,7 @@ fn a_pipeline_over_three_nodes_is_one_pipeline() {
     assert_eq!(there, cluster.ok(1, "seq 1 200000 | md5sum"));
 }
 
-/// Also what the command has started meets the end of the pipe, and what ignores SIGPIPE an error.
+/// The command's children also get the broken pipe, and a writer that ignores SIGPIPE gets an error.
 #[test]
 fn who_writes_to_a_reader_that_has_gone_ends_as_here() {
     let cluster = cluster!(2);
@@ -39,7 +39,7 @@ fn who_writes_to_a_reader_that_has_gone_ends_as_here() {
     assert_eq!(cluster.ok(1, "printf '1\\n2\\n' | while read n; do onnode -n 2 echo $n; done"), "1\n2");
 }
 
-/// A loop over a list would find its end after the first command that reads nothing.
+/// Otherwise a `while read` loop would end after its first remote command, even one that reads nothing.
 #[test]
 fn what_a_command_does_not_read_is_there_for_the_next() {
     let cluster = cluster!(2);
@@ -58,7 +58,7 @@ fn what_a_command_does_not_read_is_there_for_the_next() {
         let some =
             format!("({command} sh -c 'read a; read b; echo $b'; cat; {command} wc -c; wc -c) < {list}");
         assert_eq!(cluster.ok(1, &some), "two\nthree\nfour\n0\n0", "{command}");
-        // More than a pipe holds, and a command that reads a line of it now and then.
+        // More input than a pipe holds, of which some commands read one line.
         cluster.ok(1, &format!("seq 20000 > {list}.long"));
         for given in ["seq 20000 |".to_owned(), format!("exec < {list}.long;")] {
             let some = format!("{command} true; {command} sh -c 'read a; echo $a'; {command} true; wc -l");
@@ -68,7 +68,7 @@ fn what_a_command_does_not_read_is_there_for_the_next() {
     }
 }
 
-/// Nothing travels for it; and it stays everybody's, whoever has it.
+/// No data is forwarded for /dev/null, and its owner and mode stay unchanged.
 #[test]
 fn dev_null_is_that_of_the_commands_node() {
     let cluster = cluster!(2);
@@ -89,14 +89,14 @@ fn dev_null_is_that_of_the_commands_node() {
     assert!(cluster.ok(2, "stat -c %a /dev/null").ends_with("666"));
 }
 
-/// A command that does not read it does not care.
+/// A command that does not read its input is not affected.
 #[test]
 fn input_that_cannot_be_read_is_an_error_where_it_is_read() {
     let cluster = cluster!(2);
     assert_eq!(cluster.ok(1, "onnode 2 true < /; onnode 2 sh -c 'cd /dev/fd/0 && pwd -P' < /etc"), "/");
     let read = cluster.sh(1, "onnode 2 md5sum < /tmp");
     assert!(read.code == 1 && read.err.contains("Is a directory"), "{read:?}");
-    // There is nothing at address 0.
+    // Reading address 0 of /proc/PID/mem fails.
     let failed = cluster.sh(1, "onnode 2 cat < /proc/$$/mem");
     assert!(failed.code == 1 && failed.err.contains("cannot read the input of node 2"), "{failed:?}");
 }
@@ -113,7 +113,7 @@ fn who_ignores_broken_pipes_does_so_there_too() {
     }
 }
 
-/// As after su(1).
+/// This is the situation after su(1).
 #[test]
 fn a_directory_that_its_user_cannot_enter_keeps_no_command_from_starting() {
     let cluster = cluster!(2);
@@ -126,13 +126,13 @@ fn a_directory_that_its_user_cannot_enter_keeps_no_command_from_starting() {
     assert!(ran.out == "61003\n" && ran.err.matches("Permission denied").count() == 2, "{ran:?}");
 }
 
-/// As in a pipe of one machine: whoever has it writes to it, whether the command lives or not.
+/// As with a local pipe, background children can keep writing after the command has exited.
 #[test]
 fn what_a_command_has_left_behind_is_heard_to_its_end() {
     let cluster = cluster!(2);
     let late = "x=$(onnode 2 sh -c '(sleep 1.2; echo late) & echo early; exit 3'); echo $? $x";
     assert_eq!(cluster.ok(1, late), "3 early late");
-    // Who has neither of the two holds up nobody; and the command's end is told at once.
+    // A child that does not hold the pipe blocks no reader, and the command's exit is reported at once.
     let quiet = "x=$(onnode 2 sh -c 'sleep 1000 > /dev/null & echo $!'); kill $x && echo it lives";
     assert_eq!(cluster.ok(1, quiet), "it lives");
     let told = "onnode 2 sh -c 'sleep 1000 & echo $!' > $0; kill $(cat $0) && echo it lives";

@@ -25,7 +25,7 @@ fn a_pipeline_over_three_nodes_obeys_the_keys_and_the_shell() {
     all("S");
     assert!(bash.run("jobs").0.contains("Running"));
     bash.line("fg");
-    // Until it has given the job the terminal the key would be its own.
+    // Until bash has given the job the terminal, ^Z would go to bash itself.
     wait_until("the job has the terminal", PATIENCE, || {
         let ids = cluster.ok(1, "ps -C bash -o pid=,tpgid=");
         ids.split_whitespace().next() != ids.split_whitespace().last()
@@ -47,7 +47,7 @@ fn a_pipeline_over_three_nodes_obeys_the_keys_and_the_shell() {
     members.iter().for_each(|line| wait_count(&cluster, line, 0));
 }
 
-/// ^Z, fg and ^C mean all of `job`, in which `sleeper` runs on node 2 before it would say never.
+/// Checks that ^Z, fg and ^C act on all of `job`, which runs `sleeper` on node 2 and would then print `never`.
 fn obeys_the_keys(cluster: &Cluster, bash: &mut Terminal, job: &str, sleeper: &str) {
     bash.line(job);
     wait_state(cluster, sleeper, "S");
@@ -84,7 +84,7 @@ fn the_script_around_a_remote_command_obeys_the_keys() {
     }
 }
 
-/// Whatever the command makes of it; and it gets the key once.
+/// The script gets the signal however the command handles it, and the command gets it once.
 #[test]
 fn a_script_that_catches_the_key_hears_of_it_too() {
     let cluster = cluster!(2);
@@ -105,7 +105,7 @@ fn a_script_that_catches_the_key_hears_of_it_too() {
     bash.keys(INTERRUPT);
     bash.shows("ended with 3");
     bash.prompt();
-    // What a shell there does with it is nobody's business here.
+    // A ^C that a remote interactive shell handles does not reach the local script.
     bash.line("sh -c \"PS1='inner<>' onnode 2 bash --norc --noprofile --noediting -i; echo ended\"");
     bash.shows("\ninner<>");
     bash.keys(INTERRUPT);
@@ -137,7 +137,7 @@ fn nohup_keeps_a_command_of_another_node_too() {
 fn a_terminal_is_set_there_as_it_is_here() {
     let cluster = cluster!(2);
     let mut bash = Terminal::bash(&cluster, 1);
-    // With the terminal for all of its streams, and for some: then raw mode may be a neighbour's.
+    // With the terminal as all of its streams, and as only some, where another pipeline member may have set raw mode.
     for (modes, commands) in [
         ("-icanon min 3 time 7", &["onnode 2 stty -a"][..]),
         ("-echo intr ^G -onlcr", &["onnode 2 stty -a", "onnode 2 stty -a | cat"]),
@@ -152,7 +152,7 @@ fn a_terminal_is_set_there_as_it_is_here() {
 #[test]
 fn the_jobs_of_a_terminal_are_listed_with_it_and_no_others() {
     let cluster = cluster!(2);
-    // It has the first terminal there, as the shell has here.
+    // This takes the first terminal on node 2, with the same name as the shell's on node 1.
     let there = Terminal::start(&cluster, 2, &["sleep", "1008"]);
     let mut bash = Terminal::bash(&cluster, 1);
     bash.run("onnode 2 sleep 1007 &");
@@ -179,7 +179,7 @@ fn only_the_foreground_reads_the_terminal() {
     bash.shows("typed once");
     bash.keys(END);
     assert_eq!(bash.prompt().1, 0);
-    // Who writes is stopped only where the user has asked for it.
+    // A background writer is stopped only with `stty tostop`.
     let (shown, _) = bash.run("onnode 2 echo from behind & wait");
     assert!(shown.contains("from behind"), "{shown}");
     bash.run("stty tostop; onnode 2 echo held back &");
@@ -199,7 +199,7 @@ fn what_a_command_has_left_behind_still_writes_on_the_terminal() {
     let late = format!("onnode 2 sh -c '({wait}; echo late > /dev/tty) & echo early; exit 3'");
     let (shown, status) = bash.run(&late);
     assert!(shown.contains("early") && status == 3, "{status} {shown}");
-    // Others come and go meanwhile.
+    // Other remote commands start and end meanwhile.
     assert!(bash.run("onnode 2 echo other").0.contains("other"));
     std::fs::write(&go, "").unwrap();
     bash.shows("late\r\n");
@@ -207,11 +207,11 @@ fn what_a_command_has_left_behind_still_writes_on_the_terminal() {
     bash.shows("\nearly");
     std::fs::write(&go, "").unwrap();
     bash.shows("late\r\n");
-    // The shell may have been told before that, or not.
+    // The shell's prompt may come before or after that output.
     bash.line("echo $((6 * 7))");
     bash.shows("42");
     bash.prompt();
-    // However many come and go, one process here is enough to hear it.
+    // One local process relays the late output, however many commands have run.
     bash.run("onnode 2 sh -c 'sleep 1012 &'");
     (0..5).for_each(|_| drop(bash.run("onnode 2 echo other")));
     wait_count(&cluster, "onnode 2 .*", 1);
@@ -294,7 +294,7 @@ fn the_terminal_has_its_size_on_every_node_and_takes_all_with_it() {
     wait_count(&cluster, "bash --norc -c.*", 0);
 }
 
-/// Nobody has sent it anything: its shell has gone before.
+/// The job gets no SIGHUP, because its shell exits before the terminal closes.
 #[test]
 fn what_runs_in_the_background_outlives_its_shell() {
     let cluster = cluster!(2);
@@ -304,12 +304,12 @@ fn what_runs_in_the_background_outlives_its_shell() {
         ssi_tests::running::wait_count(&cluster, command.trim_start_matches("onnode 2 "), 1);
         bash.exit();
     }
-    // The client looks for its terminal twice a second.
+    // The client checks its terminal twice a second.
     let lives = "for i in $(seq 12); do sleep 0.1; kill -0 $(pgrep -fx 'sleep 101[45]') || exit 1; done; pkill -fx 'sleep 101[45]'";
     cluster.ok(1, lives);
 }
 
-/// Of two stops with nothing between them but SIGCONT the kernel tells the last.
+/// Of two stops separated only by SIGCONT, the kernel reports just the last.
 #[test]
 fn a_command_that_stops_itself_again_stops_again() {
     let cluster = cluster!(2);
@@ -322,7 +322,7 @@ fn a_command_that_stops_itself_again_stops_again() {
     assert_eq!(bash.prompt().1, 9);
 }
 
-/// Its own message is "Object is remote" at best.
+/// The debugger's own message is "Object is remote" at best.
 #[test]
 fn a_debugger_is_told_what_gets_it_to_its_process() {
     const SEIZE: &str =

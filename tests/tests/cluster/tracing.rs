@@ -1,5 +1,5 @@
-//! Debuggers: of a process of another node they tell what they tell of one here; and on the machine's own processes, which are outside of every
-//! view, they work on whatever befalls the cluster.
+//! Debuggers show the same for a remote process as for a local one. On host processes outside every node view, they keep working
+//! through any cluster fault.
 
 use ssi_tests::{Cluster, cluster, run, wait_until};
 use std::io::{BufRead, BufReader, Lines, Write};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// It has a number that can be looked for, and writes a word again and again.
+/// A program with a variable to inspect, which writes a word in a loop.
 const TALKER: &str = r#"
 #include <stdio.h>
 #include <fcntl.h>
@@ -57,7 +57,7 @@ fn debuggers_tell_of_a_process_elsewhere_what_they_tell_here() {
     assert!(!talker.wait().unwrap().success());
 }
 
-/// A program of the machine that is asked line by line.
+/// A host process that is driven line by line.
 struct Asked {
     child: Child,
     input: ChildStdin,
@@ -103,7 +103,7 @@ fn what_is_outside_of_the_views_notices_nothing() {
         assert_eq!(traced.ask(&format!("echo {when}")), when);
         let written = format!("write(1, \"{when}\\n\"");
         wait_until(when, PATIENCE, || std::fs::read_to_string(&trace).unwrap().contains(&written));
-        // It sees itself alone, and its numbers are its own.
+        // The container sees only its own processes, with its own pids.
         let own = "set -- /proc/[0-9]*; sleep 100 & kill $!; wait $!; echo $? $$ $#; unset x";
         assert_eq!(container.ask(own), "143 1 1", "{when}");
         if when.starts_with("without") {

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The file that a process runs, as the kernel holds it.
+/// The inode of a process's executable.
 fn inode(pid: i32) -> u64 {
     std::fs::metadata(format!("/proc/{pid}/exe")).map_or(0, |file| file.ino())
 }
 
-/// A command of one node on another that answers each line, for as long as its input is open.
+/// A remote command that echoes each input line with a counter.
 struct Echo {
     child: Child,
     input: ChildStdin,
@@ -63,7 +63,7 @@ fn hold(cluster: &Cluster, node: u32) -> Child {
     child
 }
 
-/// Puts another file with the same content in its place, as a package manager does. Gives its inode.
+/// Replaces the binary with a copy, as a package manager does. Returns the new inode.
 fn replace(binary: &Path) -> u64 {
     let new = binary.with_extension("new");
     std::fs::copy(ssi_binary(), &new).unwrap();
@@ -71,7 +71,8 @@ fn replace(binary: &Path) -> u64 {
     std::fs::metadata(binary).unwrap().ino()
 }
 
-/// As [`replace`], by a program of a release to come: its lock manager speaks one version more, and no longer the one of now if it `forgets` that.
+/// As [`replace`], patched to look like a future release: its lock manager has one more protocol version and, with `forgets`,
+/// drops the current one.
 fn replace_by_next(binary: &Path, forgets: bool) -> u64 {
     const MARK: &str = "versions of ssi's locks: ";
     let new = binary.with_extension("new");
@@ -90,7 +91,7 @@ fn replace_by_next(binary: &Path, forgets: bool) -> u64 {
     std::fs::metadata(binary).unwrap().ino()
 }
 
-/// Ends the daemons of node `k`, and waits until those of the file `new` have taken their place.
+/// Kills the daemons of node `k`, and waits until their successors run the inode `new`.
 fn upgrade(cluster: &Cluster, watch: &mut Watch, k: u32, new: u64) {
     let old: Vec<i32> = ["ssid", "ssid-data"].iter().flat_map(|name| cluster.process(k, name)).collect();
     assert_eq!(old.len(), 2);
@@ -108,13 +109,13 @@ fn upgrade(cluster: &Cluster, watch: &mut Watch, k: u32, new: u64) {
     }
 }
 
-/// Nobody has the lock that node `held` holds.
+/// Checks that node `at` cannot take the lock that node `held` holds.
 fn is_refused(cluster: &Cluster, held: u32, at: u32) {
     let tried = cluster.on(at, &["ssi", "lock", "-n", &format!("upgrade {held}"), "true"]);
     assert_eq!(tried.code, 1, "node {held} holds its lock, seen from node {at}: {tried:?}");
 }
 
-/// Those who hold locks let go, and then others have them.
+/// Makes the holders release their locks, and checks that other nodes can take them.
 fn let_go(cluster: &Cluster, locks: &mut [Child]) {
     for (k, held) in (1..).zip(locks) {
         drop(held.stdin.take());
@@ -167,7 +168,7 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
     assert_eq!(cluster.ok(1, "onall echo alive | wc -l"), "3");
 }
 
-/// The next release speaks to the last one as that does: locks are held, asked for and let go between the two at every step.
+/// The next release still speaks the current protocol, so locks work between the two at every step.
 #[test]
 #[ignore = "long"]
 fn locks_go_on_between_two_releases() {
@@ -179,7 +180,8 @@ fn locks_go_on_between_two_releases() {
     });
 }
 
-/// Lock managers that have no version in common share no lock until the last one is upgraded. None is lost meanwhile, and none is given twice.
+/// Lock managers with no common version share no locks until the last one is upgraded. No lock is lost or granted twice
+/// meanwhile.
 #[test]
 fn locks_of_releases_that_do_not_understand_each_other_wait() {
     upgrade_locks(true, |cluster, k| {
@@ -191,7 +193,7 @@ fn locks_of_releases_that_do_not_understand_each_other_wait() {
     });
 }
 
-/// Upgrades one node after the other while each holds a lock; `at_each` step something more is looked at.
+/// Upgrades the nodes in turn while each holds a lock, and calls `at_each` after each step.
 fn upgrade_locks(forgets: bool, at_each: impl Fn(&Cluster, u32)) {
     if let Some(why) = ssi_tests::cannot_run() {
         println!("{why}");
@@ -231,7 +233,7 @@ print(*got.values())
 os._exit(7)
 "#;
 
-/// Sends them in turn until there is such a file, some hundred in a second; then the ninth.
+/// Sends the eight signals in turn, a few hundred a second, until the given file exists; then the ninth.
 const SENDS: &str = r#"
 import os, signal, sys, time
 sent, pid = [0] * 9, int(sys.argv[1])
@@ -254,7 +256,7 @@ fn signals_and_waits_go_on_while_another_release_takes_over() {
     let (binary, over) = (home.path().join("ssi"), home.path().join("over"));
     std::fs::copy(ssi_binary(), &binary).unwrap();
     let cluster = Cluster::start_of(&binary, 3, &[]);
-    // By the process that bears its number on its sender's node, and by that number alone.
+    // One sender goes through a shadow on its own node; the other has only the pid.
     let pairs = [(1, 2, 1), (2, 1, 3)].map(|(waits, runs, sends)| {
         let script = format!("onnode {runs} /usr/bin/python3 -c '{COUNTS}' & wait $!; exit $?");
         let mut counts =

@@ -1,4 +1,4 @@
-//! Ordinary users on a cluster that root has started: what they may have, see and become is what one machine would let them.
+//! Ordinary users on a cluster that root has started have the same limits, visibility and privileges as on one machine.
 
 use rustix::process::geteuid;
 use serde_json::Value;
@@ -10,12 +10,12 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Who nobody is.
+/// A uid that belongs to no account.
 const USER: &str = "61003";
-/// What makes a command his.
+/// The command prefix that switches to that user.
 const AS_USER: &str = "setpriv --reuid 61003 --regid 61003 --clear-groups";
 
-/// True, with the reason said, if this test has to be left out.
+/// True, with the reason printed, if the test must be skipped for lack of root.
 fn has_one_user() -> bool {
     if !geteuid().is_root() {
         println!("skipped: other users need root");
@@ -23,7 +23,8 @@ fn has_one_user() -> bool {
     !geteuid().is_root()
 }
 
-/// Starts children until it has the expected number and was then refused for a second; says how many it has. They end with its input.
+/// Forks until it has the expected number of children and forks have then failed for a second, and prints the number. The
+/// children end with its input.
 const GREEDY: &str = r#"
 import os, signal, sys, time
 # Who has become this user by itself is found within some seconds.
@@ -46,8 +47,8 @@ sys.stdin.read()
 for child in children: os.kill(child, 9)
 "#;
 
-/// As many children as the user gets on `node`, and how many they are: none also if not even their parent may start.
-/// `at_least` is given while the user has a limit.
+/// Runs `GREEDY` as the user on `node`, and returns it with its number of children: 0 if it could not even start. `at_least` is
+/// given while the user has a limit.
 fn greedy(cluster: &Cluster, node: u32, at_least: Option<u32>) -> (Child, u32) {
     let words: Vec<&str> = AS_USER.split(' ').collect();
     let start = ["onnode", &node.to_string(), "/usr/bin/python3", "-c", GREEDY].map(str::to_owned);
@@ -80,11 +81,11 @@ fn a_user_has_no_more_processes_than_the_cluster_lets_him() {
         let told: Value = serde_json::from_str(&cluster.ok(2, "ssi limit --json")).unwrap();
         told[0].clone()
     };
-    // Each node has some in store, so nobody waits for the first.
+    // Each node holds a share in advance, so that the first fork need not wait.
     wait_until("both nodes hold a share", PATIENCE, || {
         limit()["held"].as_object().is_some_and(|held| held.len() == 2)
     });
-    // Itself and its children, wherever they are; the commands here that have started them come on top.
+    // The script and its children count on any node, and so do the local commands that started them.
     let (first, there) = greedy(&cluster, 2, Some(LIMIT - 10));
     assert!((LIMIT - 10..LIMIT).contains(&there), "{there} on node 2 alone: {}", limit());
     let (second, here) = greedy(&cluster, 1, Some(0));
@@ -134,7 +135,7 @@ fn who_may_not_see_others_on_one_machine_sees_them_nowhere() {
     if has_one_user() || ssi_tests::cannot_run().is_some() {
         return;
     }
-    // A machine whose /proc shows everybody his own processes only.
+    // A host whose /proc shows each user only their own processes.
     let dir = tempfile::tempdir().unwrap();
     let wrapper = dir.path().join("ssi");
     let script = format!(
@@ -165,7 +166,7 @@ fn who_may_not_see_others_on_one_machine_sees_them_nowhere() {
     }
 }
 
-/// What execve(2) keeps, a program on another node has too: else it would be a way out.
+/// Restrictions that execve(2) preserves must also apply on another node, or `onnode` would be an escape.
 #[test]
 fn nobody_shakes_off_on_another_node_what_he_was_denied_here() {
     let cluster = cluster!(2);
@@ -188,7 +189,7 @@ fn nobody_shakes_off_on_another_node_what_he_was_denied_here() {
     }
 }
 
-/// Each way to run something elsewhere, or with other rights than plainly, and all that is root's.
+/// Tries every way to run a command elsewhere or with changed rights, and every command that needs root.
 #[test]
 fn no_door_of_ours_makes_a_user_somebody_else() {
     let cluster = cluster!(2);

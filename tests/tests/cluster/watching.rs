@@ -1,6 +1,6 @@
-//! Nodes that watch one another: what a large cluster does, on a few real nodes that are set to do it, and on many.
+//! Peer monitoring, the failure detection of large clusters: forced on a few real nodes, and by default on many.
 //!
-//! `SSI_TEST_LONG` (`cargo xtask test --long`) asks for 34 nodes: two more than the master watches itself by default.
+//! `cargo xtask test --long` also runs 34 nodes, two more than the master monitors itself by default.
 
 use admin::wire::{NodeState, View};
 use rustix::process::Signal;
@@ -11,10 +11,10 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Silence for 1.25 s, all leases over after 1.36 s more at the latest, and a busy machine.
+/// Allows 1.25 s of silence, at most 1.36 s more for all leases to expire, and a busy machine.
 const DOWN_MAX: Duration = Duration::from_secs(5);
 
-/// Has the nodes of a cluster watch one another, or has the master watch them.
+/// Sets the threshold for peer monitoring, and waits until all nodes show the expected mode.
 fn set(cluster: &Cluster, watch: &mut Watch, above: u32, watched: bool) {
     let mut ssi = cluster.ssi_on(1);
     ssi.args(["cluster", "watching", &above.to_string()]);
@@ -36,7 +36,7 @@ fn nodes_that_watch_one_another_find_who_is_gone_and_blame_nobody_else() {
     watch.listen(scaled(2, 3) * SECOND);
     watch.check_troubles(|_, _| false);
 
-    // Two at once are one transition, unless alarms are late. The simulation checks that in every run.
+    // Two simultaneous failures make one transition, unless alerts are late. The simulation checks that in every run.
     let dying: Vec<i32> = [6, 7].iter().flat_map(|k| cluster.pids(*k)).collect();
     let first = watch.nodes[0].last().epoch;
     let took =
@@ -46,7 +46,7 @@ fn nodes_that_watch_one_another_find_who_is_gone_and_blame_nobody_else() {
     let together = watch.nodes[0].seen.iter().all(|(_, view)| down(view, &[6]) == down(view, &[7]));
     assert!(together || !is_long(), "one cut is one transition");
 
-    // And back, while they are away: the master finds the next one within a second.
+    // Switch back while those two are DOWN: the master detects the next failure within a second.
     set(&cluster, &mut watch, 32, false);
     watch.listen(scaled(SECOND, 2 * SECOND));
     watch.check_troubles(|node, _| node > 5);
@@ -66,7 +66,7 @@ fn nodes_that_watch_one_another_stall_and_lose_their_master() {
     watch.wait("all are UP", PATIENCE, all_up);
     set(&cluster, &mut watch, 3, true);
 
-    // A closed connection is seen at once; the keeper has its ssid back soon, and it says so itself.
+    // A closed connection is detected at once, and the restarted ssid reports its own recovery.
     let victim = watch.nodes[0].last().master % 6 + 1;
     watch.nodes.retain(|views| views.node != victim);
     let unkept = cluster.unkept(victim);
@@ -79,7 +79,7 @@ fn nodes_that_watch_one_another_stall_and_lose_their_master() {
     watch.wait("it is UP again", PATIENCE, all_up);
     watch.check_troubles(|node, state| (node, state) == (victim, "STALLED"));
 
-    // The master's whole node.
+    // Kill the master's whole node.
     let master = watch.nodes[0].last().master;
     watch.nodes.retain(|views| views.node != master);
     let all = cluster.pids(master);

@@ -1,4 +1,4 @@
-//! Nobody answers: without a quorum, or while the daemon of whoever holds a lock is stopped, `ssi lock` ends in time and says why.
+//! Without a quorum, or while the holder's daemon is stopped, `ssi lock` returns in time and explains why.
 
 use super::cut::stops;
 use super::{PATIENCE, Program, Running};
@@ -9,7 +9,7 @@ use ssi_tests::{Cluster, cluster, faults, time_limit, wait_until};
 use std::io::{BufRead, BufReader};
 use std::time::{Duration, Instant};
 
-/// What a node answers at once takes longer on a busy machine, but not for ever.
+/// Bound on an immediate reply, generous for a busy machine.
 const SOON: Duration = Duration::from_secs(6);
 
 /// `ssi lock` on node 1, and how long it took.
@@ -26,14 +26,14 @@ fn without_a_quorum_nobody_waits_longer_than_he_wants_to_and_is_told_why() {
     let before = stops(&cluster.node_dir(1));
     cluster.kill_node(2);
     cluster.kill_node(3);
-    // Whoever is there at that moment stands still, and would not come back.
+    // Wait for the freeze: a command that is running at that moment would be frozen and never return.
     wait_until("node 1 has no lease", PATIENCE, || stops(&cluster.node_dir(1)) > before);
     let why = "node 1 has no quorum";
     let (code, err, took) = tries(&cluster, &["-n", "q", "true"]);
     assert!(code == 1 && err.contains(why) && took < time_limit(SOON), "{code} {err} {took:?}");
     let (code, err, took) = tries(&cluster, &["-w", "1", "-E", "75", "q", "true"]);
     assert!(code == 75 && err.contains(why) && took < time_limit(SOON), "{code} {err} {took:?}");
-    // Who wants to wait is told, and waits.
+    // A blocking request prints the reason and keeps waiting.
     let mut waits = Running::start(&cluster, 1, "exec ssi lock q true");
     let mut said = String::new();
     BufReader::new(waits.0.stderr.take().unwrap()).read_line(&mut said).unwrap();

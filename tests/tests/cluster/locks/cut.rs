@@ -1,4 +1,4 @@
-//! Who has lost its lease touches nothing more: its processes stand still before others have what it held.
+//! A node that loses its lease freezes its processes before other nodes get its locks.
 
 use super::{PATIENCE, Running, wait_row};
 use crate::fencing::proposed_ms;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A file to which a command on some node appends the time, nanoseconds, again and again.
+/// A file to which a command keeps appending the time in nanoseconds.
 struct Stamps(PathBuf);
 
 impl Stamps {
@@ -22,7 +22,7 @@ impl Stamps {
         Stamps(cluster.dir.join(name))
     }
 
-    /// The command.
+    /// The command that appends the timestamps.
     fn writer(&self) -> String {
         format!("sh -c 'while :; do date +%s%N >> {}; sleep 0.01; done'", self.0.display())
     }
@@ -42,12 +42,12 @@ fn now() -> u64 {
     u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos()).unwrap()
 }
 
-/// How often the supervisor of a node has said that its processes stand still.
+/// How many times a node's init has logged that its processes are frozen.
 pub fn stops(node: &Path) -> usize {
     std::fs::read_to_string(node.join("keeper.log")).unwrap_or_default().matches("are frozen").count()
 }
 
-/// Ends `ssid` of a node, whose keeper must be paused.
+/// Kills a node's `ssid`. Its supervisor must be paused.
 fn end_ssid(cluster: &Cluster, node: u32) {
     cluster.process(node, "ssid").into_iter().for_each(kill);
 }
@@ -92,7 +92,7 @@ fn processes_go_on_while_their_daemon_is_away_and_stand_still_while_nobody_is_ma
         .map(|node| Running::start(&cluster, node, &format!("exec {}", stamps[node as usize - 1].writer())));
     stamps.iter().for_each(|stamps| stamps.wait("both write", Duration::ZERO));
     let life = cluster.life(1, 2);
-    // Node 2 is upheld by the master; node 1, who keeps the table alone, by nobody's leave.
+    // The master keeps renewing node 2's lease, and node 1, the sole voter, needs no renewal.
     for node in [2, 1] {
         let before = stops(&cluster.node_dir(node));
         let unkept = cluster.unkept(node);
@@ -103,7 +103,7 @@ fn processes_go_on_while_their_daemon_is_away_and_stand_still_while_nobody_is_ma
         cluster.wait_state(2, node, "UP", PATIENCE);
     }
     stamps[1].wait("node 2 goes on when there is a master again", Duration::ZERO);
-    // Nobody answers node 2: it may have been given up.
+    // With the master paused, node 2 must assume that it may have been declared DOWN.
     let (before, master) = (stops(&cluster.node_dir(2)), cluster.pids(1));
     signal(&master, Signal::STOP);
     wait_until("its processes stand still", PATIENCE, || stops(&cluster.node_dir(2)) > before);
@@ -124,7 +124,7 @@ fn a_node_that_loses_its_lease_grants_nothing_any_more_when_it_is_declared_down(
     assert_eq!(program.unlock(first.lkid).status, status::UNLOCKED);
     let cut = AtomicBool::new(false);
     let last = std::thread::scope(|scope| {
-        // Of its own tree: node 3 is asked for nothing by the others, and asks them for nothing.
+        // Node 3 masters this resource, so these requests cause no traffic between nodes.
         let locking = scope.spawn(|| {
             let mut last = (0, 0);
             // The stamp is taken before the request, so that a starved test cannot make a grant look late.
@@ -142,7 +142,7 @@ fn a_node_that_loses_its_lease_grants_nothing_any_more_when_it_is_declared_down(
             cluster.set_link(3, false);
         };
         watch.time("node 3 is DOWN", PATIENCE, unplug, |view| is(view, 3, NodeState::Down));
-        // It hears that its life is over, and its program that the lock manager is.
+        // Node 3 learns that it was declared DOWN, and its client then loses the lock manager.
         cluster.set_link(3, true);
         locking.join().unwrap()
     });

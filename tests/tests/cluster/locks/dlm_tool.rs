@@ -1,4 +1,4 @@
-//! Debian's `dlm_tool`, as it is, in the view.
+//! Debian's unmodified `dlm_tool` in a node view.
 
 use super::libraries;
 use dlm::client::status;

@@ -1,4 +1,4 @@
-//! A node's daemon is killed and begins anew: what its programs hold is held.
+//! Programs keep their locks across a restart of their node's daemon.
 
 use super::{PATIENCE, Running, compiled, is_there, libraries, locks, wait_row};
 use dlm::client::status;
@@ -20,7 +20,7 @@ fn restart(cluster: &Cluster, node: u32) {
     });
 }
 
-/// A C program on a node that holds a lock until it is told a line.
+/// A C program that holds a lock until it reads a line.
 struct Holder {
     _running: Running,
     input: ChildStdin,
@@ -81,7 +81,7 @@ fn programs_hold_their_locks_over_the_end_of_their_daemon() {
     let had = one.end_of(asked[0]);
     assert_eq!((had.status, had.flags), (status::OK, 0));
     assert_eq!(&had.value[..14], b"written in EX\0", "what its writer knows is the value");
-    // The holder's command goes with its lock.
+    // Killing the holder's command releases its lock.
     let pid =
         locks(&cluster, 1).iter().find(|row| row["name"] == "s" && row["node"] == 2).unwrap()["pid"].clone();
     cluster.ok(2, &format!("for p in $(pgrep -P {pid}); do kill -KILL $p; done"));
@@ -92,7 +92,7 @@ fn programs_hold_their_locks_over_the_end_of_their_daemon() {
     assert_eq!(cluster.life(1, 2), life, "the node lives on");
 }
 
-/// The lock was had, and the next run gave it to others while the command went on.
+/// Otherwise the next daemon would grant the lock to others while the command kept running.
 #[test]
 fn a_lock_that_a_restart_would_lose_is_refused_and_one_that_is_lost_is_said_to_be() {
     let cluster = cluster!(3);
@@ -105,7 +105,7 @@ fn a_lock_that_a_restart_would_lose_is_refused_and_one_that_is_lost_is_said_to_b
     assert_eq!(cluster.on(3, &["ssi", "lock", "-u", "left"]).code, 0, "to drop one needs no room");
     cluster.make_room(3);
     assert_eq!(cluster.on(3, &["ssi", "lock", "x", "true"]).code, 0);
-    // One that is stopped does not come back in time.
+    // A stopped holder does not reconnect within the grace period.
     let mut command = Running::start(&cluster, 2, "ssi lock y bash -c 'read go; exit 3'; exit $?");
     wait_row(&cluster, 1, "y", 2, "granted");
     let holder = cluster.ok(2, "pgrep -f '^ssi lock y'");
@@ -124,7 +124,7 @@ fn who_has_died_with_the_daemon_loses_its_locks_after_the_grace_time() {
     let cluster = cluster!(3);
     let Some(c) = Holder::start(&cluster, 2, "c", "lost") else { return };
     let mut one = Program::open(&cluster, 1);
-    // Somebody who lives keeps the resource, and with it what there is to say of its value.
+    // A surviving NL lock keeps the resource, and so its value block's status.
     assert_eq!(one.lock("c", Mode::NL, Flags::NONE).status, status::OK);
     let asked = one.ask("c", Mode::PR, Flags::VALBLK);
     let pid =
@@ -143,7 +143,7 @@ fn who_has_died_with_the_daemon_loses_its_locks_after_the_grace_time() {
 
 #[test]
 fn a_lockspace_in_which_nobody_is_outlives_a_daemon_for_the_other_nodes_too() {
-    // The daemon begins without a lease: it is one voter of three.
+    // The restarted daemon has no lease at first, since it is one voter of three.
     let cluster = cluster!(3);
     if !rustix::process::geteuid().is_root() {
         println!("skipped: two users are needed, and a view of an ordinary user has one");
@@ -151,13 +151,13 @@ fn a_lockspace_in_which_nobody_is_outlives_a_daemon_for_the_other_nodes_too() {
     }
     drop(Program::make(&cluster, 1, "films", 0o666));
     restart(&cluster, 1);
-    // He may use it, and may not make it.
+    // This user may use the lockspace but not create it.
     let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
     let lock = [&nobody[..], &["ssi", "lock", "--space", "films", "-n", "a", "true"]].concat();
     wait_until("node 2 knows it", PATIENCE, || cluster.on(2, &lock).code == 0);
 }
 
-/// As a job does that cron begins in the moment of an upgrade.
+/// For example, a cron job that starts during an upgrade.
 #[test]
 fn a_command_that_begins_while_the_lock_manager_is_away_waits_for_the_next_one() {
     let cluster = cluster!(1);

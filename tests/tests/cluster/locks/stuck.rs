@@ -1,18 +1,18 @@
-//! A node that others cannot talk to, though it lives: what it is master of, or has a part in, is had all the same.
+//! Locks stay available when a live node is unreachable or hung, including those that it masters.
 
 use super::PATIENCE;
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::{Cluster, cluster, kill, wait_until};
 
-/// New names, each mastered or looked up wherever it falls.
+/// Takes twelve new locks, whose masters and directory entries spread over the nodes.
 fn all_are_had(cluster: &Cluster, node: u32, what: &str) {
     let script = format!("for i in $(seq 12); do ssi lock -w 25 '{what} '$i true || echo $i; done");
     let refused = cluster.sh(node, &script);
     assert_eq!(refused.out, "", "{what}, node {node}: not had: {}", refused.err);
 }
 
-/// Both followers hear the master, so both are UP.
+/// Both followers still reach the master, so both are UP.
 #[test]
 fn two_nodes_whose_link_is_cut_share_locks_by_way_of_the_third() {
     let cluster = cluster!(3, "--no-shm");
@@ -20,7 +20,7 @@ fn two_nodes_whose_link_is_cut_share_locks_by_way_of_the_third() {
     networks.iter().for_each(|(network, other)| cluster.set_deaf(network, other, true));
     all_are_had(&cluster, 2, "cut");
     all_are_had(&cluster, 3, "cut");
-    // A run that begins has to hear of everybody.
+    // A restarted lock manager needs contact with every node.
     cluster.process(3, "ssid").into_iter().for_each(kill);
     cluster.wait_state(1, 3, "UP", PATIENCE);
     all_are_had(&cluster, 3, "after a restart");

@@ -9,7 +9,8 @@ use std::time::Duration;
 const BEFORE_COMMIT: [&str; 7] = ["offer", "stage", "precopy", "freeze", "layout", "copy", "restore"];
 const AFTER_COMMIT: [&str; 2] = ["activate", "finish"];
 
-/// Moves `pid`, asking from the host through node `asked`, and calls `fault` before `phase`. Returns whether `migrate` succeeded.
+/// Moves `pid` with a request from the host through node `asked`, and calls `fault` before `phase`. Returns whether `migrate`
+/// succeeded.
 fn move_with_fault(
     cluster: &Cluster,
     asked: u32,
@@ -198,7 +199,7 @@ fn a_signal_waits_in_a_new_shadow_until_that_is_traced() {
     let (mut script, pid) = start_state(&cluster, &dir, "", "1");
     let (init, original) = (cluster.process(1, "ssi-init"), cluster.process(1, "state"));
     let mut migrate = step_to(&cluster, 1, &pid, 2, "finish");
-    // The mover makes the shadow while `ssi-init`, which is to trace that, does not run.
+    // The mover creates the shadow while `ssi-init`, which must trace it, is stopped.
     let mover = cluster.process(1, "ssi-mover");
     signal(&original, Signal::USR1);
     signal(&mover, Signal::STOP);

@@ -65,7 +65,7 @@ fn a_reader_moves_200_times_while_its_server_pauses_at_random() {
     assert_eq!(reader.finish(), "status 7");
 }
 
-/// Takes a program that checks itself away from home, onward and back, unless it says that this machine lacks `feature`.
+/// Moves a self-checking program away from home, onward and back. Skips if the program reports that the machine lacks `feature`.
 fn tour(source: &str, feature: &str) {
     let Some(dir) = compile_source(source, &[]) else { return };
     let cluster = cluster!(3);

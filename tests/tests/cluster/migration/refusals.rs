@@ -1,4 +1,4 @@
-//! What cannot move is refused, and runs on.
+//! A process that cannot move is refused, and keeps running.
 
 use super::{Script, can_move, compile, start_state};
 use ssi_tests::{cluster, wait_until};
