@@ -143,12 +143,6 @@ pub fn end_on_closed_pipe() {
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
 }
 
-/// Has the kernel send `signal` to this process when its parent dies.
-pub fn die_with_parent(signal: i32) {
-    // SAFETY: PR_SET_PDEATHSIG takes a number.
-    unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, signal as libc::c_ulong) };
-}
-
 /// Sets the process name (comm) that ps shows.
 pub fn set_name(name: &std::ffi::CStr) {
     // SAFETY: PR_SET_NAME reads a terminated string, which `CStr` is.
