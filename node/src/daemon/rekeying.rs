@@ -84,7 +84,7 @@ impl Rekeying {
         rekeying
     }
 
-    /// Creates a token with which `uses` machines may join within `ttl`. This node accepts its key when this returns.
+    /// Creates a token with which `uses` machines may join until it expires. This node accepts its key when this returns.
     ///
     /// # Errors
     /// As [`membership::Handle::token_create`].
