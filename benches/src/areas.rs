@@ -2,6 +2,7 @@
 
 #[cfg(feature = "cluster")]
 mod cluster;
+#[cfg(feature = "cluster")]
 pub mod dlm;
 pub mod fabric;
 #[cfg(feature = "cluster")]
@@ -27,5 +28,13 @@ pub fn own_path() -> Result<String, Error> {
 pub fn print(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: Target) {
     if let Some(figure) = Figure::of(name, blocks, peer, unit, target) {
         println!("{figure}   {}", figure.spread());
+    }
+}
+
+/// Prints a result that has no peer, and its spread.
+#[cfg(feature = "cluster")]
+pub fn print_alone(name: &str, values: &[f64], unit: Unit, target: Target) {
+    if let Some(figure) = Figure::alone(name, values, unit) {
+        println!("{}   {}", figure.clone().with_target(target), figure.spread());
     }
 }

@@ -1,60 +1,30 @@
-//! `ssi-benches AREA`: measures one area on a local cluster and prints a line a figure.
+//! `ssi-benches AREA`: measures one area and prints one line per result.
 //!
-//! The same binary is also what runs inside the views and on the host, so that both sides of a figure are measured by
-//! the same code: `ssi-benches probe NAME ...` prints one number, `ssi-benches side ...` is one side of a pair.
+//! The same binary provides the workloads (`probe`, `*-worker`). They run both on the cluster's nodes and on the host, so the
+//! same code measures both sides of a comparison.
 
-mod allocations;
 mod areas;
 #[cfg(feature = "cluster")]
 mod probe;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: ssi-benches launch [ROW..]|pm [PART]|migrate [PART]|fs [ROW..]|membership [PART]|dlm [PART]|fabric [PART]|fabric-peers|\
+const USAGE: &str = "usage: ssi-benches launch [ROW..]|pm [PART]|migrate [PART]|fs [ROW..]|membership [PART]|dlm [PART]|\
     fabric-verbs poll|sleep [DEVICE [DEVICE [PART]]]";
+const RDMA_ONLY: &str = "the fabric is measured over RDMA only: run `ssi-benches fabric-verbs poll|sleep` on a machine with a \
+    device, or `cargo xtask bench fabric` for Soft-RoCE in a virtual machine";
 
-/// Why a measurement could not be made.
+/// Why a measurement failed.
 type Error = Box<dyn std::error::Error>;
 
-#[global_allocator]
-static ALLOCATOR: allocations::Counted = allocations::Counted;
-
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let done = match words.as_slice() {
-        #[cfg(feature = "cluster")]
-        ["probe", name, rest @ ..] => probe::run(name, rest),
-        ["side", words @ ..] => areas::fabric::run_side(words),
-        ["fabric"] => areas::fabric::run(""),
-        ["fabric", part] => areas::fabric::run(part),
-        ["dlm"] => areas::dlm::run(""),
-        ["dlm", part] => areas::dlm::run(part),
-        ["fabric-peers"] => areas::fabric::run_peers(),
-        ["fabric-verbs", words @ ..] => areas::fabric::run_verbs(words),
-        #[cfg(feature = "cluster")]
-        ["membership"] => areas::membership::run(""),
-        #[cfg(feature = "cluster")]
-        ["membership", part] => areas::membership::run(part),
-        #[cfg(feature = "cluster")]
-        ["migrate"] => areas::migrate::run(""),
-        #[cfg(feature = "cluster")]
-        ["migrate", part] => areas::migrate::run(part),
-        #[cfg(feature = "cluster")]
-        ["migrate-worker", words @ ..] => areas::migrate::worker(words),
-        #[cfg(feature = "cluster")]
-        ["launch", rows @ ..] => areas::launch::run(rows),
-        #[cfg(feature = "cluster")]
-        ["pm"] => areas::pm::run(""),
-        #[cfg(feature = "cluster")]
-        ["pm", part] => areas::pm::run(part),
-        #[cfg(feature = "cluster")]
-        ["fs", rows @ ..] => areas::fs::run(rows),
-        #[cfg(feature = "cluster")]
-        ["fs-rdma", state_dir, client, server] => areas::fs::run_rdma(state_dir, client, server),
-        #[cfg(feature = "cluster")]
-        ["fs-worker", words @ ..] => areas::fs::worker::run(words),
-        _ => Err(USAGE.into()),
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let done = match args.as_slice() {
+        ["fabric" | "fabric-peers", ..] => Err(RDMA_ONLY.into()),
+        ["fabric-verbs", args @ ..] => areas::fabric::run(args),
+        ["fabric-worker", args @ ..] => areas::fabric::worker::run(args),
+        args => on_cluster(args),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -63,4 +33,31 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+#[cfg(feature = "cluster")]
+fn on_cluster(args: &[&str]) -> Result<(), Error> {
+    match args {
+        ["probe", name, args @ ..] => probe::run(name, args),
+        ["dlm"] => areas::dlm::run(""),
+        ["dlm", part] => areas::dlm::run(part),
+        ["dlm-worker", args @ ..] => areas::dlm::worker::run(args),
+        ["membership"] => areas::membership::run(""),
+        ["membership", part] => areas::membership::run(part),
+        ["migrate"] => areas::migrate::run(""),
+        ["migrate", part] => areas::migrate::run(part),
+        ["migrate-worker", args @ ..] => areas::migrate::worker(args),
+        ["launch", rows @ ..] => areas::launch::run(rows),
+        ["pm"] => areas::pm::run(""),
+        ["pm", part] => areas::pm::run(part),
+        ["fs", rows @ ..] => areas::fs::run(rows),
+        ["fs-rdma", state_dir, client, server] => areas::fs::run_rdma(state_dir, client, server),
+        ["fs-worker", args @ ..] => areas::fs::worker::run(args),
+        _ => Err(USAGE.into()),
+    }
+}
+
+#[cfg(not(feature = "cluster"))]
+fn on_cluster(_args: &[&str]) -> Result<(), Error> {
+    Err(format!("{USAGE}\nThis build lacks the feature `cluster`, and has only fabric-verbs.").into())
 }

@@ -1,8 +1,5 @@
 //! What is timed, on whichever side: each probe prints one number.
 
-mod bare;
-mod relay;
-
 use crate::Error;
 use rustix::process::{Pid, getpid, getpriority_process, test_kill_process};
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -10,7 +7,6 @@ use ssi_benches::blocks::quantile;
 use std::fs::File;
 use std::hint::black_box;
 use std::io::Read;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
@@ -20,18 +16,11 @@ pub fn run(name: &str, rest: &[&str]) -> Result<(), Error> {
         ("time", [count, command @ ..]) if !command.is_empty() => time(count.parse()?, command)?,
         ("storm", [count, command @ ..]) if !command.is_empty() => storm(count.parse()?, command)?,
         ("call", [call]) => per_call(call)?,
-        ("call", [call, "filtered"]) => bare::allow_all().and_then(|()| per_call(call))?,
         ("kill", [pid]) => of_process(pid, test_kill_process)?,
-        ("trap", []) => bare::trap()?,
         ("getpriority", [pid]) => of_process(pid, |pid| getpriority_process(Some(pid)).map(drop))?,
         ("idle", [count]) => idle(count.parse()?)?,
         ("ps", [count]) => ps(count.parse()?)?,
         ("stat", [pid]) => stat(pid)?,
-        ("relay", [address, way]) => relay::relay(address, way, false)?,
-        ("relay", [address, way, "sealed"]) => relay::relay(address, way, true)?,
-        ("served", [dir]) => bare::served(Path::new(dir), false)?,
-        ("served", [dir, "away"]) => bare::served(Path::new(dir), true)?,
-        ("tell", [address]) => bare::tell(address)?,
         _ => return Err(format!("no probe {name} {rest:?}").into()),
     };
     println!("{value}");

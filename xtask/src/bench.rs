@@ -21,6 +21,10 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     println!("build {:.1} s", took.as_secs_f32());
     let rows: Vec<&str> = given.value("only").map_or(Vec::new(), |rows| rows.split(',').collect());
     for area in areas {
+        if area == "fabric" {
+            crate::verbs::bench_fabric()?;
+            continue;
+        }
         // The row `rdma` of `fs` runs in the virtual machine, all others here.
         let (in_vm, here): (Vec<&str>, Vec<&str>) =
             rows.iter().partition(|row| (area, **row) == ("fs", "rdma"));

@@ -123,7 +123,6 @@ const NEEDS: &[Need] = &[
         purpose: Purpose::Bench,
     },
     Need { what: "iperf3", package: "iperf3", purpose: Purpose::Bench },
-    Need { what: "etcd", package: "etcd-server", purpose: Purpose::Bench },
     Need { what: "corosync", package: "corosync", purpose: Purpose::Bench },
     Need { what: "setpriv", package: "util-linux", purpose: Purpose::Bench },
     Need { what: "setpriv", package: "util-linux", purpose: Purpose::Verbs },

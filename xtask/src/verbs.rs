@@ -165,6 +165,16 @@ pub fn bench_fs() -> Result<(), Error> {
     Ok(())
 }
 
+/// Prints the fabric's latency and bandwidth on Soft-RoCE beside perftest's.
+pub fn bench_fabric() -> Result<(), Error> {
+    let all = match machine(2)? {
+        Ok(machine) => figures::measured(&machine, FIGURES_LIMIT)?,
+        Err(why) => skipped("fabric", &why),
+    };
+    print!("{}", all.report());
+    if all.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
+}
+
 /// Runs one part, which must succeed, and prints its output.
 fn run_printing(machine: &Machine, part: Part) -> Result<(), Error> {
     let command = part.title.clone();

@@ -1,95 +1,100 @@
-//! The fabric beside the least that does the same: bare sockets, cache lines, futexes, copies; and beside gRPC and iperf3.
+//! The fabric over RDMA devices, compared with perftest, on real hardware or on Soft-RoCE in a virtual machine.
 //!
-//! Both sides of every figure are pairs of processes of this binary, a core each, made anew for each block.
+//! Invariant: both sides of a result use the same two devices and run alternately. Nothing is pinned: Soft-RoCE works on
+//! whichever core a packet reaches, and would compete with a process pinned there.
 
-mod bulk;
-mod calls;
-pub(super) mod contest;
-mod cost;
-mod ours;
-pub(super) mod pair;
+mod pair;
 pub mod peers;
-pub(super) mod sample;
-pub(super) mod side;
-mod verbs;
+pub mod worker;
 
+use super::print;
 use crate::Error;
-use contest::Contest;
-use pair::Pair;
-use ssi_benches::Target;
+use peers::perftest::{Device, Program, devices};
+use ssi_benches::Target::{self, AtLeast, AtMost};
+use ssi_benches::{Unit, alternate};
 
-pub use side::run as run_side;
-pub use verbs::run as run_verbs;
+const BLOCKS: usize = 5;
 
-/// All contests, in the order in which they are printed.
-fn contests() -> impl Iterator<Item = &'static Contest> {
-    calls::TCP.iter().chain(bulk::TCP).chain(calls::SHM).chain(bulk::SHM)
+/// One of our workloads and the perftest program that does the same.
+struct Comparison {
+    /// The result's name when polling, and when sleeping.
+    names: [&'static str; 2],
+    unit: Unit,
+    target: Target,
+    /// The client's operation and count, as `fabric-worker` takes them.
+    workload: &'static str,
+    /// The server's CPU takes no part, so it always sleeps, as perftest's does.
+    one_sided: bool,
+    peer: Program,
 }
 
-/// Measures and prints all figures whose names contain `part`.
-pub fn run(part: &str) -> Result<(), Error> {
-    println!(
-        "# on two cores: the server of each pair on core 0, the driver on core 1; spread over blocks behind each figure"
-    );
-    for contest in contests() {
-        contest.run(part)?;
-    }
-    if part.is_empty() || "peer.iperf3.one_stream".contains(part) {
-        bulk::beside()?;
-    }
-    bulk::BESIDE.run(part)?;
-    bulk::SIEGE.run(part)?;
-    costs(part)?;
-    idle(part)
+const COMPARISONS: [Comparison; 3] = [
+    Comparison {
+        names: ["fabric.verbs.call64.p50", "fabric.verbs.call64.sleeping.p50"],
+        unit: Unit::Micros,
+        target: AtMost(1.4),
+        workload: "call64 1000",
+        one_sided: false,
+        // ib_send_lat reports half a round trip.
+        peer: Program { name: "ib_send_lat", words: "-s 64 -n 1000", column: "t_typical", times: 2.0 },
+    },
+    Comparison {
+        names: ["fabric.verbs.read8.p50", "fabric.verbs.read8.sleeping.p50"],
+        unit: Unit::Micros,
+        target: AtMost(1.3),
+        workload: "read8 1000",
+        one_sided: true,
+        peer: Program { name: "ib_read_lat", words: "-s 8 -n 1000", column: "t_typical", times: 1.0 },
+    },
+    Comparison {
+        names: ["fabric.verbs.write1m", "fabric.verbs.write1m.sleeping"],
+        unit: Unit::MibPerSecond,
+        target: AtLeast(0.9),
+        workload: "write1m 100",
+        one_sided: true,
+        peer: Program { name: "ib_write_bw", words: "-s 1048576 -n 100", column: "average", times: 1.0 },
+    },
+];
+
+/// Runs `fabric-verbs poll|sleep [DEVICE [DEVICE [PART]]]`, between two devices or from one to itself.
+pub fn run(args: &[&str]) -> Result<(), Error> {
+    let [wait @ ("poll" | "sleep"), names @ ..] = args else {
+        return Err("usage: ssi-benches fabric-verbs poll|sleep [DEVICE [DEVICE [PART]]]".into());
+    };
+    let all = devices();
+    let named = |name: &str| {
+        let found = all.iter().find(|device| device.name == name);
+        found.cloned().ok_or_else(|| format!("no device {name} with an IP address"))
+    };
+    let first = || all.first().cloned().ok_or("this machine has no RDMA device with an IP address");
+    let (ends, part) = match names {
+        [] => ([first()?, first()?], ""),
+        [one] => ([named(one)?, named(one)?], ""),
+        [one, other] => ([named(one)?, named(other)?], ""),
+        [one, other, part] => ([named(one)?, named(other)?], *part),
+        _ => return Err("too many arguments".into()),
+    };
+    let mut chosen = COMPARISONS.iter().filter(|comparison| comparison.names[0].contains(part));
+    chosen.try_for_each(|comparison| comparison.run(wait, &ends))
 }
 
-/// What a peer costs that does nothing.
-fn idle(part: &str) -> Result<(), Error> {
-    let figures = [
-        ("fabric.idle_peer.kib", 2, Target::Limit(48.0)),
-        ("fabric.idle_peer.urgent_lane_only.kib", 1, Target::None),
-    ];
-    for (name, lanes, target) in figures {
-        if name.contains(part) {
-            println!(
-                "# a process with one endpoint grows by 1,000 peers (endpoints of another process), each connected both \
-                 ways over {lanes} lane(s); resident memory, without the kernel's socket buffers"
-            );
-            let drive = format!("ours.crowd tcp encrypted sleep 1000 {lanes}");
-            cost::idle_peers(name, &Pair::new("ours.hub tcp encrypted sleep", &drive), target)?;
-        }
-    }
-    Ok(())
+/// The median time in microseconds of an encrypted 64-byte RPC over `tcp` or `shm`. Both ends sleep, as the daemons do.
+#[cfg(feature = "cluster")]
+pub fn rpc_latency(provider: &str) -> Result<f64, Error> {
+    let settings = format!("{provider} encrypted sleep");
+    pair::measure(&settings, &format!("{settings} call64 20000"))
 }
 
-/// What a call costs beside time.
-fn costs(part: &str) -> Result<(), Error> {
-    const SERVE: &str = "ours.serve tcp encrypted sleep";
-    let pair = |count: u32| Pair::new(SERVE, &format!("ours.call tcp encrypted sleep {count} 1 1"));
-    if "fabric.tcp.call64.allocations".contains(part) {
-        println!(
-            "# allocations of one call, both sides together (40,000 calls and 20,000, their difference)"
-        );
-        cost::allocations("fabric.tcp.call64.allocations", pair)?;
+impl Comparison {
+    fn run(&self, wait: &str, ends: &[Device; 2]) -> Result<(), Error> {
+        let sleeps = wait == "sleep";
+        let settings = |device: &Device, wait| format!("verbs@{} authenticated {wait}", device.address);
+        let server = settings(&ends[0], if self.one_sided { "sleep" } else { wait });
+        let client = format!("{} {}", settings(&ends[1], wait), self.workload);
+        println!("# ours: server {server}; client {client}");
+        println!("# peer: {}; {} x {}", self.peer.shown(sleeps, ends), self.peer.times, self.peer.column);
+        let blocks = alternate(BLOCKS, || pair::measure(&server, &client), || self.peer.once(sleeps, ends))?;
+        print(self.names[usize::from(sleeps)], &blocks, self.peer.name, self.unit, self.target);
+        Ok(())
     }
-    if "fabric.tcp.call64.syscalls".contains(part) {
-        println!("# system calls of one call (strace -f -c of 4,000 and of 8,000 calls, their difference)");
-        cost::system_calls("fabric.tcp.call64.syscalls", "ours", pair)?;
-        let bare = |count: u32| Pair::new("tcp.serve block", &format!("tcp.drive block {count}"));
-        cost::system_calls("fabric.tcp.call64.syscalls", "bare-tcp-blocking", bare)?;
-    }
-    Ok(())
-}
-
-/// Measures the peers alone, each once: what this machine can do.
-pub fn run_peers() -> Result<(), Error> {
-    let mut seen = Vec::new();
-    for contest in contests().filter(|contest| {
-        let new = !seen.contains(&contest.beside);
-        seen.push(contest.beside);
-        new
-    }) {
-        contest.run_peer()?;
-    }
-    bulk::beside()
 }

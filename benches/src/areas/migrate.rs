@@ -2,12 +2,12 @@
 
 use super::cluster::cluster;
 use super::fabric::peers::iperf;
-use super::{own_path, print};
+use super::{own_path, print, print_alone};
 use crate::Error;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use ssi_benches::{Figure, Target, Unit, alternate};
+use ssi_benches::{Target, Unit, alternate};
 use ssi_tests::Cluster;
 use std::hint::black_box;
 use std::io::{BufRead, BufReader, Write};
@@ -96,12 +96,6 @@ fn measure(cluster: &Cluster, mib: u32, rate: u32, route: &[u32], flags: &str) -
     drop(input);
     child.wait()?;
     Ok(measured.ok_or("no route")?)
-}
-
-fn print_alone(name: &str, values: &[f64], unit: Unit, target: Target) {
-    if let Some(figure) = Figure::alone(name, values, unit) {
-        println!("{}   {}", figure.clone().with_target(target), figure.spread());
-    }
 }
 
 fn small() -> Result<(), Error> {

@@ -7,10 +7,10 @@ mod proc;
 mod starts;
 
 use super::cluster::{cluster, in_view, on_host};
-use super::fabric::pair::Pair;
-use super::print;
+use super::fabric::rpc_latency;
+use super::{print, print_alone};
 use crate::Error;
-use ssi_benches::{Figure, Target, Unit, alternate};
+use ssi_benches::{Target, Unit, alternate};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
@@ -35,34 +35,21 @@ pub fn run(part: &str) -> Result<(), Error> {
 
 fn calls() -> Result<(), Error> {
     let cluster = cluster(2, &[])?;
-    println!("# bare: outside, under a filter that allows everything");
     for (call, limit) in [("getpid", 1.25), ("kill", 1.25), ("open", 1.1), ("fork", 1.05)] {
         let probe = ["call", call];
         let blocks = alternate(BLOCKS, || in_view(&cluster, 1, &probe), || on_host(&probe))?;
         print(&format!("pm.syscall.{call}"), &blocks, "outside", Unit::Micros, Target::AtMost(limit));
-        let blocks = alternate(BLOCKS, || on_host(&["call", call, "filtered"]), || on_host(&probe))?;
-        print(&format!("pm.syscall.{call}.bare"), &blocks, "outside", Unit::Micros, Target::None);
     }
     let mut target = cluster.command(2, &["sh", "-c", "echo $$; exec sleep 1000"]);
     let mut target = target.stdout(Stdio::piped()).spawn()?;
     let mut pid = String::new();
     BufReader::new(target.stdout.take().ok_or("no output")?).read_line(&mut pid)?;
-    // As the two daemons talk: over shared memory, both asleep until something comes.
-    let call =
-        Pair::new("ours.serve shm encrypted sleep", "ours.call shm encrypted sleep 20000 1 1").unpinned();
     let kill = || in_view(&cluster, 1, &["kill", pid.trim()]);
-    let blocks = alternate(BLOCKS, kill, || call.block()?.value("p50"))?;
+    let blocks = alternate(BLOCKS, kill, || rpc_latency("shm"))?;
     print("pm.kill.remote.p50", &blocks, "fabric-call", Unit::Micros, Target::AtMost(1.5));
-    println!(
-        "# bare: a trapped call that a thread of the same process answers at once, without any other node"
-    );
-    let blocks = alternate(BLOCKS, || on_host(&["trap"]), || call.block()?.value("p50"))?;
-    print("pm.kill.bare.p50", &blocks, "fabric-call", Unit::Micros, Target::None);
     let values: Result<Vec<f64>, Error> =
         (0..BLOCKS).map(|_| in_view(&cluster, 1, &["getpriority", pid.trim()])).collect();
-    if let Some(figure) = Figure::alone("pm.getpriority.remote.p50", &values?, Unit::Micros) {
-        println!("{figure}   {}", figure.spread());
-    }
+    print_alone("pm.getpriority.remote.p50", &values?, Unit::Micros, Target::None);
     target.kill()?;
     target.wait()?;
     Ok(())

@@ -2,8 +2,9 @@
 
 use crate::Error;
 use crate::areas::cluster::cluster;
+use crate::areas::print_alone;
 use admin::wire::NodeState;
-use ssi_benches::{Figure, Target, Unit};
+use ssi_benches::{Target, Unit};
 use ssi_tests::Cluster;
 use ssi_tests::views::{Views, is};
 use std::io::{BufRead, BufReader};
@@ -32,9 +33,7 @@ fn figure(
 ) -> Result<(), Error> {
     if name.contains(part) {
         let values: Result<Vec<f64>, Error> = (0..BLOCKS).map(|_| measure()).collect();
-        if let Some(figure) = Figure::alone(name, &values?, unit) {
-            println!("{}   {}", figure.clone().with_target(target), figure.spread());
-        }
+        print_alone(name, &values?, unit, target);
     }
     Ok(())
 }

@@ -32,13 +32,6 @@ fn rexec(cluster: &Cluster) -> Result<(), Error> {
     let time = |node: &str| number(cluster.command(1, &[program.as_str(), node, "20"]));
     let blocks = alternate(BLOCKS, || time("2"), || time("0"))?;
     print("pm.rexec.true.p50", &blocks, "execve, here", Unit::Micros, Target::AtMost(3.0));
-    println!(
-        "# bare: the same two forks, two execs and three processes between them, which pass on single bytes"
-    );
-    let Some(shadow) = gcc(dir.path(), "shadow", &["-static"])? else { return Ok(()) };
-    let bare = || number(cluster.command(1, &[program.as_str(), "0", "20", &shadow]));
-    let blocks = alternate(BLOCKS, bare, || time("0"))?;
-    print("pm.rexec.bare.p50", &blocks, "execve, here", Unit::Micros, Target::None);
     Ok(())
 }
 
@@ -51,19 +44,11 @@ fn compile(dir: &Path) -> Result<Option<String>, Error> {
     for name in ["libssi.so", "libssi.so.1"] {
         std::fs::copy(library, dir.join(name))?;
     }
-    gcc(dir, "rexec", &["-Wl,-rpath,$ORIGIN", "-lssi"])
-}
-
-/// The program of `name`.c, made in `dir`; `None` if there is no compiler.
-fn gcc(dir: &Path, name: &str, flags: &[&str]) -> Result<Option<String>, Error> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let program = dir.join(name);
+    let program = dir.join("rexec");
     let mut gcc = Command::new("gcc");
-    gcc.arg("-O2")
-        .arg("-I")
-        .arg(here.join("../capi/libssi/include"))
-        .arg(here.join(format!("src/areas/pm/{name}.c")));
-    gcc.arg("-o").arg(&program).arg("-L").arg(dir).args(flags);
+    gcc.arg("-O2").arg("-I").arg(here.join("../capi/libssi/include")).arg(here.join("src/areas/pm/rexec.c"));
+    gcc.arg("-o").arg(&program).arg("-L").arg(dir).args(["-Wl,-rpath,$ORIGIN", "-lssi"]);
     match gcc.status() {
         Ok(status) if status.success() => Ok(Some(program.display().to_string())),
         Ok(status) => Err(format!("gcc: {status}").into()),

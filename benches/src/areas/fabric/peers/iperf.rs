@@ -2,20 +2,7 @@
 
 use crate::Error;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
-
-/// The client's words, for the reader of the figures.
-pub const SHOWN: &str = "iperf3 -s -1 -A 0; iperf3 -c 127.0.0.1 -t 1 -A 1";
-
-/// MiB a second of one run of a second on the loopback.
-pub fn once() -> Result<f64, Error> {
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string();
-    let (mut server, mut client) = (Command::new("iperf3"), Command::new("iperf3"));
-    server.args(["-s", "-1", "-p", &port, "-A", "0", "--forceflush"]);
-    client.args(["-c", "127.0.0.1", "-p", &port, "-t", "1", "-A", "1", "-J"]);
-    between(server, client)
-}
 
 /// MiB a second that this client sends to this server.
 pub fn between(server: Command, mut client: Command) -> Result<f64, Error> {
