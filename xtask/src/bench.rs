@@ -4,20 +4,19 @@
 
 use crate::args::Given;
 use crate::error::Error;
-use crate::place;
 use crate::run::Run;
 use crate::setup::{self, Purpose};
+use crate::{peers, place};
 
 const AREAS: [&str; 7] = ["launch", "pm", "migrate", "fs", "membership", "dlm", "fabric"];
+/// Must enable the same features of all dependencies as the builds of `demo` and `install`, or cargo compiles everything again.
+pub const BUILD: &str = "build --release --package node --package ssi-benches";
 
 /// The verb `bench`.
 pub fn verb(given: &Given) -> Result<(), Error> {
     let areas = chosen(&given.operands)?;
-    setup::ready_for(Purpose::Bench)?;
-    if areas.contains(&"launch") {
-        setup::slurm()?;
-    }
-    let took = place::build("build --release --package node --package ssi-benches")?;
+    areas.iter().try_for_each(|area| set_up(area))?;
+    let took = place::build(BUILD)?;
     println!("build {:.1} s", took.as_secs_f32());
     let rows: Vec<&str> = given.value("only").map_or(Vec::new(), |rows| rows.split(',').collect());
     for area in areas {
@@ -30,13 +29,29 @@ pub fn verb(given: &Given) -> Result<(), Error> {
             rows.iter().partition(|row| (area, **row) == ("fs", "rdma"));
         if rows.is_empty() || !here.is_empty() {
             let benches = Run::new([place::target()?.join("release/ssi-benches")]).directory(place::root());
-            benches.args([area]).args(here).on_terminal()?;
+            benches.env("PATH", peers::search_path()?).args([area]).args(here).on_terminal()?;
         }
         if area == "fs" && (rows.is_empty() || !in_vm.is_empty()) {
             crate::verbs::bench_fs()?;
         }
     }
     Ok(())
+}
+
+/// Provides what one area needs on this machine. The virtual machine has a set-up of its own.
+fn set_up(area: &str) -> Result<(), Error> {
+    match area {
+        "launch" => {
+            setup::ready_for(Purpose::BenchLaunch)?;
+            setup::slurm()?;
+            peers::OPENSSH.provide()
+        }
+        "pm" | "migrate" => setup::ready_for(Purpose::Cluster).and_then(|()| peers::IPERF.provide()),
+        "fs" => setup::ready_for(Purpose::BenchFs).and_then(|()| peers::MOOSEFS.provide()),
+        "membership" => setup::ready_for(Purpose::Cluster).and_then(|()| peers::COROSYNC.provide()),
+        "fabric" => Ok(()),
+        _ => setup::ready_for(Purpose::Cluster),
+    }
 }
 
 fn chosen(operands: &[String]) -> Result<Vec<&str>, Error> {
@@ -63,6 +78,20 @@ mod tests {
     fn the_help_names_every_area() {
         let bench = crate::VERBS.iter().find(|verb| verb.name == "bench").unwrap();
         AREAS.iter().for_each(|area| assert!(bench.summary.contains(area), "{area}"));
+    }
+
+    #[test]
+    fn the_benchmarks_enable_no_feature_that_the_node_lacks() {
+        let features = |packages: &str| {
+            let tree = place::cargo(&format!(
+                "tree --edges normal,build --prefix none --no-dedupe {packages} --format"
+            ));
+            tree.args(["{p} [{f}]"]).limit(std::time::Duration::from_secs(600)).checked().unwrap().text()
+        };
+        let both = features(BUILD.strip_prefix("build --release ").unwrap());
+        let (node, both) = (features("--package node"), std::collections::BTreeSet::from_iter(both.lines()));
+        let rebuilt: Vec<&str> = node.lines().filter(|line| !both.contains(line)).collect();
+        assert!(node.contains("tokio") && rebuilt.is_empty(), "compiled twice: {rebuilt:?}");
     }
 
     #[test]

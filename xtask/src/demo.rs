@@ -51,7 +51,7 @@ pub fn verb(given: &Given) -> Result<(), Error> {
             "with --rdma the cluster is in a virtual machine: omit --keep and --dir".into(),
         ));
     }
-    setup::ready_for(Purpose::Demo)?;
+    setup::ready_for(Purpose::Mpi)?;
     let built = place::build("build --release --package node")?;
     run::stop_if_interrupted()?;
     let out = place::root().join("demo-out");

@@ -18,6 +18,7 @@ mod leftovers;
 mod lint;
 mod mixed;
 mod package;
+mod peers;
 mod picture;
 mod place;
 mod run;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::args::Given;
 use crate::error::Error;
 use crate::package;
+use crate::peers;
 use crate::place;
 use crate::run::Run;
 use crate::sys;
@@ -29,117 +30,114 @@ const INSTALL: &[&str] = &[
     "-oDPkg::Lock::Timeout=600",
 ];
 
-/// What the machine is wanted for.
+/// A set of prerequisites. A task names the sets that it needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Building and running the demo.
-    Demo,
+    /// Running a local cluster.
+    Cluster,
+    /// Compiling and running MPI programs, with MPICH.
+    Mpi,
     /// Running the tests.
-    Run,
-    /// Running the tests of `--long` too.
-    Long,
-    /// Measuring beside peers.
-    Bench,
+    Tests,
+    /// The additional tests of `--long`.
+    LongTests,
+    /// Running Python programs on a cluster.
+    Python,
+    /// `bench launch`.
+    BenchLaunch,
+    /// `bench fs`.
+    BenchFs,
     /// Soft-RoCE in a virtual machine.
     Verbs,
     /// Building the packages.
     Package,
-    /// Testing them.
+    /// Testing the packages.
     PackageTest,
-    /// Building for aarch64, and the machines of two architectures.
+    /// Building for aarch64, and running machines of two architectures.
     Mixed,
 }
 
 impl Purpose {
-    /// Every purpose that runs a cluster needs the demo's packages besides its own.
+    /// The other sets that this one builds on.
+    fn requires(self) -> &'static [Self] {
+        match self {
+            Self::Cluster | Self::Package => &[],
+            Self::Mpi | Self::Python | Self::Verbs => &[Self::Cluster],
+            Self::BenchLaunch | Self::PackageTest | Self::Mixed => &[Self::Mpi],
+            Self::BenchFs => &[Self::Python],
+            Self::Tests => &[Self::Mpi, Self::Python],
+            Self::LongTests => &[Self::Tests],
+        }
+    }
+
     fn includes(self, other: Self) -> bool {
-        other == self || (other == Self::Demo && self != Self::Package)
+        other == self || self.requires().iter().any(|required| required.includes(other))
     }
 }
 
-/// One thing that must be there.
-struct Need {
-    /// What must be found: a program in PATH, or a file if it starts with `/`.
-    what: &'static str,
-    /// The Debian package that brings it.
-    package: &'static str,
-    /// What it is needed for.
-    purpose: Purpose,
-}
-
-const NEEDS: &[Need] = &[
-    Need { what: "gcc", package: "gcc", purpose: Purpose::Demo },
-    Need { what: "/usr/include/stdio.h", package: "libc6-dev", purpose: Purpose::Demo },
-    Need { what: "git", package: "git", purpose: Purpose::Run },
-    Need { what: "ip", package: "iproute2", purpose: Purpose::Demo },
-    Need { what: "ps", package: "procps", purpose: Purpose::Demo },
-    Need { what: "kill", package: "procps", purpose: Purpose::Demo },
-    Need { what: "fuser", package: "psmisc", purpose: Purpose::Run },
-    Need { what: "htop", package: "htop", purpose: Purpose::Run },
-    Need { what: "lsof", package: "lsof", purpose: Purpose::Run },
-    Need { what: "gdb", package: "gdb", purpose: Purpose::Run },
-    Need { what: "strace", package: "strace", purpose: Purpose::Run },
-    Need { what: "busybox", package: "busybox", purpose: Purpose::Run },
-    Need { what: "/usr/bin/python3", package: "python3", purpose: Purpose::Run },
-    Need { what: "/sbin/mkfs.ext4", package: "e2fsprogs", purpose: Purpose::Run },
-    Need { what: "scp", package: "openssh-client", purpose: Purpose::Run },
-    Need { what: "rsync", package: "rsync", purpose: Purpose::Run },
-    Need { what: "zsh", package: "zsh", purpose: Purpose::Run },
-    Need { what: "script", package: "bsdutils", purpose: Purpose::Run },
-    Need { what: "newuidmap", package: "uidmap", purpose: Purpose::Run },
-    Need { what: "unshare", package: "util-linux", purpose: Purpose::Demo },
-    Need { what: "/usr/include/libdlm.h", package: "libdlm-dev", purpose: Purpose::Run },
-    Need { what: "mpicc.mpich", package: "libmpich-dev", purpose: Purpose::Demo },
-    Need { what: "mpiexec.hydra", package: "mpich", purpose: Purpose::Demo },
-    Need { what: "/usr/lib/python3/dist-packages/mpi4py", package: "python3-mpi4py", purpose: Purpose::Run },
-    Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Run },
-    Need { what: "/usr/share/doc/libpmix-dev", package: "libpmix-dev", purpose: Purpose::Run },
-    Need { what: "pkg-config", package: "pkg-config", purpose: Purpose::Run },
-    Need { what: "hpcc", package: "hpcc", purpose: Purpose::Long },
-    Need { what: "/usr/share/doc/python3-h5py-mpi", package: "python3-h5py-mpi", purpose: Purpose::Long },
-    Need { what: "/usr/share/doc/python3-venv", package: "python3-venv", purpose: Purpose::Long },
-    Need { what: "chromium", package: "chromium", purpose: Purpose::Long },
-    Need { what: "strip", package: "binutils", purpose: Purpose::Package },
-    Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Package },
-    Need { what: "mmdebstrap", package: "mmdebstrap", purpose: Purpose::PackageTest },
-    Need { what: "aarch64-linux-gnu-gcc", package: "gcc-aarch64-linux-gnu", purpose: Purpose::Mixed },
-    Need {
-        what: "/usr/aarch64-linux-gnu/include/stdio.h",
-        package: "libc6-dev-arm64-cross",
-        purpose: Purpose::Mixed,
-    },
-    Need { what: "busybox", package: "busybox", purpose: Purpose::Mixed },
-    Need { what: "clang", package: "clang", purpose: Purpose::Long },
-    Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Bench },
-    Need { what: "/usr/share/doc/libopenmpi-dev", package: "libopenmpi-dev", purpose: Purpose::Bench },
-    Need { what: "ssh", package: "openssh-client", purpose: Purpose::Bench },
-    Need { what: "sshd", package: "openssh-server", purpose: Purpose::Bench },
-    Need { what: "mfsmaster", package: "moosefs-master", purpose: Purpose::Bench },
-    Need { what: "mfschunkserver", package: "moosefs-chunkserver", purpose: Purpose::Bench },
-    Need { what: "mfsmount", package: "moosefs-client", purpose: Purpose::Bench },
-    Need {
-        what: "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c",
-        package: "libfuse3-dev",
-        purpose: Purpose::Bench,
-    },
-    Need { what: "iperf3", package: "iperf3", purpose: Purpose::Bench },
-    Need { what: "corosync", package: "corosync", purpose: Purpose::Bench },
-    Need { what: "setpriv", package: "util-linux", purpose: Purpose::Bench },
-    Need { what: "setpriv", package: "util-linux", purpose: Purpose::Verbs },
-    Need { what: "apt-get", package: "apt", purpose: Purpose::Verbs },
-    Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Verbs },
-    Need { what: "depmod", package: "kmod", purpose: Purpose::Verbs },
-    Need { what: "xz", package: "xz-utils", purpose: Purpose::Run },
-    // The machine runs these of ours.
-    Need { what: "rdma", package: "iproute2", purpose: Purpose::Verbs },
-    Need { what: "ibv_rc_pingpong", package: "ibverbs-utils", purpose: Purpose::Verbs },
-    Need { what: "/etc/libibverbs.d/rxe.driver", package: "ibverbs-providers", purpose: Purpose::Verbs },
-    Need { what: "ib_send_lat", package: "perftest", purpose: Purpose::Verbs },
+/// What is needed, the Debian packages that provide it, and what for. The first is a program in `PATH`, or a file if it
+/// starts with `/`. A package that starts or enables a service does not belong here: see `peers`.
+const PREREQUISITES: &[(&str, &str, Purpose)] = &[
+    ("gcc", "gcc", Purpose::Cluster),
+    ("/usr/include/stdio.h", "libc6-dev", Purpose::Cluster),
+    ("ip", "iproute2", Purpose::Cluster),
+    ("ps", "procps", Purpose::Cluster),
+    ("kill", "procps", Purpose::Cluster),
+    ("unshare", "util-linux", Purpose::Cluster),
+    ("setpriv", "util-linux", Purpose::Cluster),
+    ("mpicc.mpich", "libmpich-dev", Purpose::Mpi),
+    ("mpiexec.hydra", "mpich", Purpose::Mpi),
+    ("/usr/bin/python3", "python3", Purpose::Python),
+    ("git", "git", Purpose::Tests),
+    ("fuser", "psmisc", Purpose::Tests),
+    ("htop", "htop", Purpose::Tests),
+    ("lsof", "lsof", Purpose::Tests),
+    ("gdb", "gdb", Purpose::Tests),
+    ("strace", "strace", Purpose::Tests),
+    ("busybox", "busybox", Purpose::Tests),
+    ("/sbin/mkfs.ext4", "e2fsprogs", Purpose::Tests),
+    ("scp", "openssh-client", Purpose::Tests),
+    // Its daemon is installed disabled.
+    ("rsync", "rsync", Purpose::Tests),
+    ("zsh", "zsh", Purpose::Tests),
+    ("script", "bsdutils", Purpose::Tests),
+    ("newuidmap", "uidmap", Purpose::Tests),
+    ("/usr/include/libdlm.h", "libdlm-dev", Purpose::Tests),
+    ("/usr/lib/python3/dist-packages/mpi4py", "python3-mpi4py", Purpose::Tests),
+    ("mpirun.openmpi", "openmpi-bin", Purpose::Tests),
+    ("/usr/share/doc/libpmix-dev", "libpmix-dev", Purpose::Tests),
+    ("pkg-config", "pkg-config", Purpose::Tests),
+    ("xz", "xz-utils", Purpose::Tests),
+    ("hpcc", "hpcc", Purpose::LongTests),
+    ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Purpose::LongTests),
+    ("/usr/share/doc/python3-venv", "python3-venv", Purpose::LongTests),
+    ("clang", "clang", Purpose::LongTests),
+    // Without dbus-x11, apt would choose a session bus that brings in systemd and the system bus.
+    ("chromium", "chromium dbus-x11", Purpose::LongTests),
+    ("strip", "binutils", Purpose::Package),
+    ("dpkg-deb", "dpkg", Purpose::Package),
+    ("mmdebstrap", "mmdebstrap", Purpose::PackageTest),
+    ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", Purpose::Mixed),
+    ("/usr/aarch64-linux-gnu/include/stdio.h", "libc6-dev-arm64-cross", Purpose::Mixed),
+    ("busybox", "busybox", Purpose::Mixed),
+    ("mpirun.openmpi", "openmpi-bin", Purpose::BenchLaunch),
+    ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Purpose::BenchLaunch),
+    ("ssh", "openssh-client", Purpose::BenchLaunch),
+    ("/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c", "libfuse3-dev", Purpose::BenchFs),
+    ("apt-get", "apt", Purpose::Verbs),
+    ("dpkg-deb", "dpkg", Purpose::Verbs),
+    ("depmod", "kmod", Purpose::Verbs),
+    ("xz", "xz-utils", Purpose::Verbs),
+    // The virtual machine runs these from the host's filesystem.
+    ("rdma", "iproute2", Purpose::Verbs),
+    ("ibv_rc_pingpong", "ibverbs-utils", Purpose::Verbs),
+    ("/etc/libibverbs.d/rxe.driver", "ibverbs-providers", Purpose::Verbs),
+    ("ib_send_lat", "perftest", Purpose::Verbs),
 ];
 
 /// The verb `setup`.
 pub fn verb(_given: &Given) -> Result<(), Error> {
-    ready_for(Purpose::Run)?;
+    ready_for(Purpose::Tests)?;
     if cfg!(target_arch = "x86_64") {
         packages_for(Purpose::Verbs)?;
         crate::vm::qemu(crate::vm::Arch::X86_64)?;
@@ -175,8 +173,7 @@ pub fn stock_programs() -> Result<(), Error> {
     for (name, directory, packages) in PROGRAMS.into_iter().filter(|(name, ..)| program(name).is_none()) {
         optional(name, package::unpacked(packages, &target.join(directory)))?;
     }
-    let openssh = ["openssh-server", "openssh-sftp-server"];
-    optional("sshd", package::unpacked_with_dependencies(&openssh, &target.join("openssh")))
+    optional("sshd", peers::OPENSSH.unpack().map(drop))
 }
 
 /// Unpacks Slurm below cargo's target. Installing it would start its services.
@@ -231,8 +228,8 @@ pub fn packages_for(purpose: Purpose) -> Result<(), Error> {
 
 /// What is missing: (thing, package).
 fn missing_packages(purpose: Purpose, found: &dyn Fn(&str) -> bool) -> Vec<(&'static str, &'static str)> {
-    let needed = NEEDS.iter().filter(|need| purpose.includes(need.purpose));
-    needed.filter(|need| !found(need.what)).map(|need| (need.what, need.package)).collect()
+    let needed = PREREQUISITES.iter().filter(|(what, _, set)| purpose.includes(*set) && !found(what));
+    needed.map(|(what, packages, _)| (*what, *packages)).collect()
 }
 
 fn found(what: &str) -> bool {
@@ -267,7 +264,7 @@ fn install(missing: &[(&str, &str)], apt: bool) -> Result<(), Error> {
         let text = format!("this is neither Debian nor Ubuntu: please install {}", told(missing));
         return Err(Error::Missing(text));
     }
-    let mut packages: Vec<&str> = missing.iter().map(|(_, package)| *package).collect();
+    let mut packages: Vec<&str> = missing.iter().flat_map(|(_, packages)| packages.split(' ')).collect();
     packages.sort_unstable();
     packages.dedup();
     println!("setup: missing {}", told(missing));
@@ -368,20 +365,26 @@ mod tests {
 
     #[test]
     fn every_missing_thing_is_named_with_its_package() {
-        let missing = missing_packages(Purpose::Run, &|what| what != "ip" && what != "mpicc.mpich");
+        let missing = missing_packages(Purpose::Tests, &|what| what != "ip" && what != "mpicc.mpich");
         assert_eq!(missing, [("ip", "iproute2"), ("mpicc.mpich", "libmpich-dev")]);
         let error = install(&missing, false).unwrap_err().to_string();
         assert!(error.contains("iproute2") && error.contains("libmpich-dev"), "{error}");
     }
 
     #[test]
-    fn what_only_a_bench_needs_is_not_asked_for_otherwise() {
-        let found = |what: &str| !what.starts_with("ssh") && what != "iperf3";
-        assert!(missing_packages(Purpose::Run, &found).is_empty());
-        assert_eq!(missing_packages(Purpose::Bench, &found).len(), 3);
-        assert!(missing_packages(Purpose::Demo, &|what| what != "gdb").is_empty());
-        assert!(missing_packages(Purpose::Bench, &|what| what != "depmod").is_empty());
-        assert_eq!(missing_packages(Purpose::Verbs, &|what| what != "depmod").len(), 1);
+    fn a_task_needs_only_its_own_packages() {
+        let needs =
+            |purpose, package| missing_packages(purpose, &|_| false).iter().any(|(_, name)| *name == package);
+        assert!(needs(Purpose::Cluster, "iproute2") && !needs(Purpose::Cluster, "mpich"));
+        assert!(
+            needs(Purpose::Mpi, "iproute2") && needs(Purpose::Mpi, "mpich") && !needs(Purpose::Mpi, "gdb")
+        );
+        assert!(["gcc", "mpich", "python3", "gdb"].into_iter().all(|package| needs(Purpose::Tests, package)));
+        assert!(needs(Purpose::BenchFs, "libfuse3-dev") && !needs(Purpose::BenchFs, "mpich"));
+        assert!(
+            needs(Purpose::BenchLaunch, "libopenmpi-dev") && !needs(Purpose::BenchLaunch, "libfuse3-dev")
+        );
+        assert!(needs(Purpose::Verbs, "xz-utils") && !needs(Purpose::Verbs, "mpich"));
     }
 
     #[test]

@@ -37,10 +37,10 @@ pub fn verb(given: &Given) -> Result<(), Error> {
         println!("{}", Tally::default().line());
         return Ok(());
     }
-    setup::ready_for(Purpose::Run)?;
+    setup::ready_for(Purpose::Tests)?;
     setup::stock_programs()?;
     if given.has("long") {
-        setup::packages_for(Purpose::Long)?;
+        setup::packages_for(Purpose::LongTests)?;
         setup::slurm()?;
         setup::dask()?;
         setup::promtool()?;

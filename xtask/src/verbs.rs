@@ -151,7 +151,7 @@ fn command(machine: &Machine, words: &[String]) -> Result<(), Error> {
 pub fn checkpoint_demo(nodes: u32) -> Result<(), Error> {
     let machine = machine(nodes)?.map_err(Error::Missing)?;
     println!("booting a virtual machine with Soft-RoCE ({})", machine.accelerator());
-    run_printing(&machine, main_job::on_cluster("the checkpoint job", include_str!("verbs/checkpoint.sh"))?)
+    run_printing(&machine, main_job::with_heat("the checkpoint job", include_str!("verbs/checkpoint.sh"))?)
 }
 
 /// Prints the filesystem's write bandwidth on Soft-RoCE beside `ib_write_bw`.

@@ -10,13 +10,10 @@ use crate::place;
 use crate::tally::Tally;
 use crate::vm::{Machine, Part, quoted};
 
-/// How what is optimised is built: as for `bench`, or cargo would build again.
-pub const BUILD: &str = "build --release --package node --package ssi-benches";
-
 /// Measures and prints a line a figure: in time, where both ends look without pause, and in instructions, where they sleep (on one
 /// processor who looks without pause looks for a whole slice of time).
 pub fn measured(machine: &Machine, limit: Duration) -> Result<Tally, Error> {
-    place::build(BUILD)?;
+    place::build(crate::bench::BUILD)?;
     println!("in time: noisy, for the processors are emulated");
     let mut all = taken(machine, "poll", limit)?;
     println!(

@@ -22,21 +22,26 @@ const ONE_NODE_LIMIT: Duration = Duration::from_secs(400);
 /// # Errors
 /// `Missing` if there is no MPICH; nothing else is optional.
 pub fn part() -> Result<Part, Error> {
-    setup::packages_for(Purpose::Run)?;
-    place::build(super::figures::BUILD)?;
+    setup::packages_for(Purpose::Mpi)?;
+    setup::packages_for(Purpose::Python)?;
+    place::build(crate::bench::BUILD)?;
     let history = root().join("tests/tests/cluster/files/history.py");
-    on_cluster(TITLE, &format!("HISTORY={}\n{SCRIPT}", quoted(&history)))
+    with_heat(TITLE, &format!("HISTORY={}\n{SCRIPT}", quoted(&history)))
 }
 
-/// A script that runs on a fresh cluster in the machine. The release build of `ssi` must exist; `heat` is compiled here.
+/// A script that runs on a fresh cluster in the machine. The release build of `ssi` must exist.
 pub fn on_cluster(title: &str, script: &str) -> Result<Part, Error> {
-    let target = place::target()?;
-    let (ssi, heat) = (target.join("release/ssi"), target.join("verbs-vm/heat"));
+    let ssi = place::target()?.join("release/ssi");
+    let line = format!("SSI={}\n{}{script}", quoted(&ssi), include_str!("cluster.sh"));
+    Ok(Part { title: title.to_owned(), line, limit: LIMIT })
+}
+
+/// As [`on_cluster`], with the MPI example compiled and its path in `$HEAT`.
+pub fn with_heat(title: &str, script: &str) -> Result<Part, Error> {
+    let heat = place::target()?.join("verbs-vm/heat");
     let source = root().join("examples/heat/heat.c");
     Run::new(["mpicc.mpich", "-O2", "-o"]).args([&heat, &source]).args(["-lm"]).checked()?;
-    let line =
-        format!("SSI={}\nHEAT={}\n{}{script}", quoted(&ssi), quoted(&heat), include_str!("cluster.sh"));
-    Ok(Part { title: title.to_owned(), line, limit: LIMIT })
+    on_cluster(title, &format!("HEAT={}\n{script}", quoted(&heat)))
 }
 
 /// What there is time for in every run: one node under the distribution's kernel.

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 /// How long it may take to form a membership.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The daemon, where Debian has it.
-const DAEMON: &str = "/usr/sbin/corosync";
+/// Looked up in `PATH`.
+const DAEMON: &str = "corosync";
 
 /// What corosync says in the log when a membership is ready: `[QUORUM] Members[2]: 1 2`.
 struct Formed {
@@ -36,6 +36,9 @@ impl Ring {
     pub fn start(nodes: usize) -> Result<Ring, Error> {
         if !rustix::process::geteuid().is_root() {
             return Err("corosync runs as root only: measure as root".into());
+        }
+        if Command::new(DAEMON).arg("-v").output().is_err() {
+            return Err("corosync is not in PATH: `cargo xtask bench membership` provides it".into());
         }
         let bridge = "ip link set lo up && ip link add br0 type bridge && ip link set br0 up && echo up && exec sleep infinity";
         let mut hub = namespaces(&["-n"], bridge).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
@@ -64,7 +67,8 @@ impl Ring {
         let nodes: String = (1..=self.nodes.len()).map(node).collect();
         format!(
             "totem {{\n  version: 2\n  cluster_name: debian\n  crypto_cipher: none\n  crypto_hash: none\n}}\nlogging {{\n  to_stderr: yes\n  \
-             to_logfile: no\n  to_syslog: no\n}}\nquorum {{\n  provider: corosync_votequorum\n}}\nnodelist {{\n{nodes}}}\n"
+             to_logfile: no\n  to_syslog: no\n}}\nquorum {{\n  provider: corosync_votequorum\n}}\n\
+             system {{\n  state_dir: /run/corosync\n}}\nnodelist {{\n{nodes}}}\n"
         )
     }
 
@@ -117,7 +121,7 @@ impl Ring {
 
     fn start_node(&mut self, k: usize) -> Result<(), Error> {
         let config = self.dir.path().join("corosync.conf").display().to_string();
-        let private = "for d in /run /dev/shm /var/lib/corosync /var/log/corosync; do mount -t tmpfs node $d || exit 1; done";
+        let private = "for d in /run /dev/shm /var/log; do mount -t tmpfs node $d || exit 1; done && mkdir /run/corosync";
         let network =
             format!("ip link set lo up && ip addr add 10.78.0.{k}/24 dev eth0 && ip link set eth0 up");
         let script =
