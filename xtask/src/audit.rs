@@ -2,12 +2,11 @@
 //!
 //! Invariant: never a part of `test`: it needs the network, and the world's advisories change under a commit.
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::place::cargo;
 
-/// The verb `audit`.
-pub fn verb(_given: &Given) -> Result<(), Error> {
+/// Runs `cargo xtask audit`.
+pub fn command() -> Result<(), Error> {
     if cargo("deny --version").checked().is_err() {
         println!("audit: cargo-deny is missing; installing it, which takes some minutes");
         println!("audit: $ cargo install cargo-deny --locked");

@@ -2,7 +2,6 @@
 //!
 //! Invariant: only what was built with all optimisations is measured.
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::run::Run;
 use crate::setup::{self, Purpose};
@@ -12,13 +11,24 @@ const AREAS: [&str; 7] = ["launch", "pm", "migrate", "fs", "membership", "dlm", 
 /// Must enable the same features of all dependencies as the builds of `demo` and `install`, or cargo compiles everything again.
 pub const BUILD: &str = "build --release --package node --package ssi-benches";
 
-/// The verb `bench`.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let areas = chosen(&given.operands)?;
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// The areas to measure, or all
+    #[arg(value_name = "AREA")]
+    areas: Vec<String>,
+    /// Only these rows. Of fs: stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
+    /// repair, mapped, quota, scaling, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000
+    #[arg(long, value_name = "ROW,..")]
+    only: Option<String>,
+}
+
+/// Runs `cargo xtask bench`.
+pub fn command(options: &Options) -> Result<(), Error> {
+    let areas = chosen(&options.areas)?;
     areas.iter().try_for_each(|area| set_up(area))?;
     let took = place::build(BUILD)?;
     println!("build {:.1} s", took.as_secs_f32());
-    let rows: Vec<&str> = given.value("only").map_or(Vec::new(), |rows| rows.split(',').collect());
+    let rows: Vec<&str> = options.only.as_ref().map_or(Vec::new(), |rows| rows.split(',').collect());
     for area in areas {
         if area == "fabric" {
             crate::verbs::bench_fabric()?;
@@ -76,8 +86,9 @@ mod tests {
 
     #[test]
     fn the_help_names_every_area() {
-        let bench = crate::VERBS.iter().find(|verb| verb.name == "bench").unwrap();
-        AREAS.iter().for_each(|area| assert!(bench.summary.contains(area), "{area}"));
+        let cli = <crate::cli::Cli as clap::CommandFactory>::command();
+        let summary = cli.find_subcommand("bench").unwrap().get_about().unwrap().to_string();
+        AREAS.iter().for_each(|area| assert!(summary.contains(area), "{area}"));
     }
 
     #[test]

@@ -14,7 +14,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::args::Given;
 use crate::cluster::{Cluster, NodeRow};
 use crate::error::Error;
 use crate::leftovers::Trace;
@@ -39,18 +38,29 @@ const JOB_LIMIT: Duration = Duration::from_secs(300);
 /// Width and height of the plate.
 const PLATE: (usize, usize) = (620, 300);
 
-/// The verb `demo`.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let nodes = given.number("nodes", 3, 3..=8)?;
-    let dir = match given.value("dir") {
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Run the checkpoint job on Soft-RoCE, in a virtual machine
+    #[arg(long, conflicts_with_all = ["keep", "dir"])]
+    rdma: bool,
+    /// Leave the cluster running at the end
+    #[arg(long)]
+    keep: bool,
+    /// The number of nodes, 3 to 8
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(3..=8))]
+    nodes: u32,
+    /// The cluster's directory, which must not exist yet
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+/// Runs `cargo xtask demo`.
+pub fn command(options: &Options) -> Result<(), Error> {
+    let nodes = options.nodes;
+    let dir = match &options.dir {
         Some(dir) => std::path::absolute(dir).map_err(Error::io("find the directory"))?,
         None => std::env::temp_dir().join(format!("ssi-demo-{}", std::process::id())),
     };
-    if given.has("rdma") && (given.has("keep") || given.value("dir").is_some()) {
-        return Err(Error::Usage(
-            "with --rdma the cluster is in a virtual machine: omit --keep and --dir".into(),
-        ));
-    }
     setup::ready_for(Purpose::Mpi)?;
     let built = place::build("build --release --package node")?;
     run::stop_if_interrupted()?;
@@ -58,11 +68,11 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     fs::create_dir_all(&out).map_err(Error::io(format!("create {}", out.display())))?;
 
     let begin = Instant::now();
-    let ranks = if given.has("rdma") {
+    let ranks = if options.rdma {
         crate::verbs::checkpoint_demo(nodes)?;
         nodes
     } else {
-        tell(nodes, dir, &out, given.has("keep"))?;
+        tell(nodes, dir, &out, options.keep)?;
         nodes * RANKS_A_NODE
     };
     let took = begin.elapsed().as_secs_f32();

@@ -8,7 +8,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::install;
 use crate::place::{self, root};
@@ -24,11 +23,21 @@ pub struct Packages {
     tarball: PathBuf,
 }
 
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Pack the build in DIR instead of building
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// Then install both under systemd, in a virtual machine (as root)
+    #[arg(long)]
+    test: bool,
+}
+
 /// Runs the subcommand.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let packages = build(&install::built(given)?, &place::target()?.join("package"))?;
+pub fn command(options: &Options) -> Result<(), Error> {
+    let packages = build(&install::built(options.from.as_deref())?, &place::target()?.join("package"))?;
     println!("{}\n{}", packages.deb.display(), packages.tarball.display());
-    if given.has("test") {
+    if options.test {
         let tally = test(&packages)?;
         print!("{}", tally.report());
         println!("{}", tally.line());

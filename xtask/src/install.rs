@@ -19,7 +19,6 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::place;
 use crate::run::Run;
@@ -48,10 +47,20 @@ const COMMANDS: [&str; 12] = [
 const PBS_COMMANDS: [&str; 6] = ["qsub", "qstat", "qdel", "qhold", "qrls", "pbsnodes"];
 const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];
 
-/// The verb `install`.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let prefix = absolute(given.value("prefix").unwrap_or("/usr/local"))?;
-    install(&built(given)?, &prefix)?;
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Where to install
+    #[arg(long, value_name = "DIR", default_value = "/usr/local")]
+    prefix: PathBuf,
+    /// Install the build in DIR instead of building
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+}
+
+/// Runs `cargo xtask install`.
+pub fn command(options: &Options) -> Result<(), Error> {
+    let prefix = absolute(&options.prefix)?;
+    install(&built(options.from.as_deref())?, &prefix)?;
     units(&prefix, &prefix.to_string_lossy())?;
     // mount(8) looks for its helpers only there.
     if prefix == Path::new("/usr/local") && crate::sys::is_root() {
@@ -65,13 +74,13 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     Ok(())
 }
 
-fn absolute(path: &str) -> Result<PathBuf, Error> {
+fn absolute(path: &Path) -> Result<PathBuf, Error> {
     std::path::absolute(path).map_err(Error::io("find the working directory"))
 }
 
 /// The directory that `--from` names, or else a fresh release build.
-pub fn built(given: &Given) -> Result<PathBuf, Error> {
-    if let Some(from) = given.value("from") {
+pub fn built(from: Option<&Path>) -> Result<PathBuf, Error> {
+    if let Some(from) = from {
         return absolute(from);
     }
     place::build("build --release -p node -p libssi -p libdlm -p libdlm_lt")?;

@@ -1,6 +1,5 @@
 //! `cargo xtask lint`: the layer check, rustfmt and clippy, with warnings as errors.
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::layers;
 use crate::place::cargo;
@@ -11,7 +10,7 @@ const CHECKS: [(&str, &str, &str); 2] =
     [("rustfmt", "fmt", "--all --check"), ("clippy", "clippy", "--workspace --all-targets -- -D warnings")];
 
 /// Runs all checks, installing a missing tool through rustup.
-pub fn verb(_given: &Given) -> Result<(), Error> {
+pub fn command() -> Result<(), Error> {
     layers::check()?;
     for (component, subcommand, arguments) in CHECKS {
         if cargo(subcommand).args(["--version"]).checked().is_err() {

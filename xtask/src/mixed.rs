@@ -5,7 +5,6 @@ mod cross;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::place::{self, root};
 use crate::run::Run;
@@ -22,7 +21,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 const PROGRAMS: [&str; 2] = ["exchange", "hello"];
 
 /// Runs the subcommand.
-pub fn verb(_given: &Given) -> Result<(), Error> {
+pub fn command() -> Result<(), Error> {
     let tally = test()?;
     print!("{}", tally.report());
     println!("{}", tally.line());

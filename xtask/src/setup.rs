@@ -8,7 +8,6 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::package;
 use crate::peers;
@@ -135,8 +134,8 @@ const PREREQUISITES: &[(&str, &str, Purpose)] = &[
     ("ib_send_lat", "perftest", Purpose::Verbs),
 ];
 
-/// The verb `setup`.
-pub fn verb(_given: &Given) -> Result<(), Error> {
+/// Runs `cargo xtask setup`.
+pub fn command() -> Result<(), Error> {
     ready_for(Purpose::Tests)?;
     if cfg!(target_arch = "x86_64") {
         packages_for(Purpose::Verbs)?;

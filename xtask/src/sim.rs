@@ -4,7 +4,6 @@
 
 use std::time::{Duration, Instant};
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::place::{self, cargo};
 use crate::tally::Tally;
@@ -113,16 +112,29 @@ struct Run {
     besides: String,
 }
 
-/// The verb `sim`.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let crates = chosen(&given.operands)?;
-    let number = |name, range| given.value(name).map(|_| given.number(name, 0, range)).transpose();
-    let seeds = number("seeds", 1..=10_000_000)?;
-    let nodes = number("nodes", 3..=100_000)?;
-    let seed = number("seed", 0..=u32::MAX)?;
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// replog, membership, dlm, cluster (whole nodes), fs, or all [default: all]
+    #[arg(value_name = "SIMULATION")]
+    simulations: Vec<String>,
+    /// The number of seeds for each simulation [default: 2000; with --nodes: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    seeds: Option<u32>,
+    /// Simulate clusters of M nodes: up to 10,000 for membership's failure detector, 1,000 for dlm and 100 for cluster; replog and
+    /// fs ignore it
+    #[arg(long, value_name = "M", value_parser = clap::value_parser!(u32).range(3..=100_000))]
+    nodes: Option<u32>,
+    /// Replay one seed
+    #[arg(long, value_name = "S")]
+    seed: Option<u32>,
+}
+
+/// Runs `cargo xtask sim`.
+pub fn command(options: &Options) -> Result<(), Error> {
+    let crates = chosen(&options.simulations)?;
     let mut failed = false;
     for simulated in crates {
-        for run in simulated.runs(seeds, nodes, seed) {
+        for run in simulated.runs(options.seeds, options.nodes, options.seed) {
             failed |= !simulate(simulated, &run)?;
         }
     }

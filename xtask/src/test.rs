@@ -8,7 +8,6 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::place::{self, cargo, root};
 use crate::setup::{self, Purpose};
@@ -27,11 +26,33 @@ const TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The packages that the virtual machine exercises or that set it up.
 const VM_PACKAGES: [&str; 3] = ["fabric", "node", "xtask"];
 
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Run only the tests whose `PACKAGE NAME` contains one of these
+    #[arg(value_name = "FILTER")]
+    filters: Vec<String>,
+    /// Test only what uncommitted changes can affect
+    #[arg(long)]
+    changed: bool,
+    /// As --changed, for all changes since COMMIT
+    #[arg(long, value_name = "COMMIT")]
+    since: Option<String>,
+    /// Add soak tests and a sweep of fresh seeds
+    #[arg(long)]
+    long: bool,
+    /// Run each test N times [default: 1; with --long: 20]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    rounds: Option<u32>,
+    /// Skip the layer check, rustfmt and clippy
+    #[arg(long)]
+    no_lint: bool,
+}
+
 /// Runs the subcommand.
-pub fn verb(given: &Given) -> Result<(), Error> {
+pub fn command(options: &Options) -> Result<(), Error> {
     let begin = Instant::now();
-    let rounds = given.number("rounds", if given.has("long") { LONG_ROUNDS } else { 1 }, 1..=10_000)?;
-    let packages = selected_packages(given)?;
+    let rounds = options.rounds.unwrap_or(if options.long { LONG_ROUNDS } else { 1 });
+    let packages = selected_packages(options)?;
     if packages.is_empty() {
         layers::check()?;
         println!("{}", Tally::default().line());
@@ -39,21 +60,21 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     }
     setup::ready_for(Purpose::Tests)?;
     setup::stock_programs()?;
-    if given.has("long") {
+    if options.long {
         setup::packages_for(Purpose::LongTests)?;
         setup::slurm()?;
         setup::dask()?;
         setup::promtool()?;
     }
-    if !given.has("no-lint") {
-        lint::verb(given)?;
+    if !options.no_lint {
+        lint::command()?;
     }
     let prepared = begin.elapsed().as_secs();
     let built = place::build(BUILD)?.as_secs();
     let begin = Instant::now();
-    let all = run_tests(given, &packages, rounds)?;
+    let all = run_tests(options, &packages, rounds)?;
     if all == Tally::default() {
-        return Err(Error::Usage(format!("no test matches `{}`", given.operands.join(" "))));
+        return Err(Error::Usage(format!("no test matches `{}`", options.filters.join(" "))));
     }
     print!("{}", all.report());
     println!("set-up and lint {prepared} s, build {built} s, tests {} s", begin.elapsed().as_secs());
@@ -61,9 +82,9 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     if all.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
 }
 
-fn selected_packages(given: &Given) -> Result<Vec<Package>, Error> {
+fn selected_packages(options: &Options) -> Result<Vec<Package>, Error> {
     let mut packages = workspace::packages("normal,build,dev")?;
-    if let Some(commit) = given.value("since").or(given.has("changed").then_some("HEAD")) {
+    if let Some(commit) = options.since.as_deref().or(options.changed.then_some("HEAD")) {
         let affected = changed::affected(&changed::files(commit)?, &packages);
         packages.retain(|package| affected.contains(&package.name));
         let names =
@@ -73,8 +94,8 @@ fn selected_packages(given: &Given) -> Result<Vec<Package>, Error> {
     Ok(packages)
 }
 
-fn run_tests(given: &Given, packages: &[Package], rounds: u32) -> Result<Tally, Error> {
-    let (filters, long) = (&given.operands, given.has("long"));
+fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tally, Error> {
+    let (filters, long) = (&options.filters, options.long);
     let mut all = Tally::default();
     for round in 1..=rounds {
         let length = if long && round == 1 { long_run()? } else { Length::Quick };

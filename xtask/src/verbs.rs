@@ -8,7 +8,6 @@ mod suite;
 
 use std::time::{Duration, Instant};
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::place::{self, root};
 use crate::setup::{self, Purpose};
@@ -28,15 +27,30 @@ const FIGURES_LIMIT: Duration = Duration::from_secs(400);
 const COMMAND_LIMIT: Duration = Duration::from_secs(600);
 /// Two talk; the third is whom they do not talk to.
 const NODES: u32 = 3;
-const NODES_MAX: u32 = 8;
 /// What the tests are called as a whole.
 const WHOLE: &str = "verbs in a virtual machine";
 
-/// The verb `test-verbs`.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let nodes = given.number("nodes", NODES, 2..=NODES_MAX)?;
-    let long = given.has("long");
-    let machine = match machine(nodes)? {
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Also benchmark against perftest
+    #[arg(long)]
+    bench: bool,
+    /// Emulate one processor at 1 ns an instruction, for timings without noise
+    #[arg(long)]
+    count: bool,
+    /// The number of nodes, 2 to 8
+    #[arg(long, value_name = "N", default_value_t = NODES, value_parser = clap::value_parser!(u32).range(2..=8))]
+    nodes: u32,
+    /// Add fault and soak tests, and an MPI job over verbs
+    #[arg(long)]
+    long: bool,
+    /// Run this, given after `--`, instead of the tests; a single argument is a shell line
+    command: Vec<String>,
+}
+
+/// Runs `cargo xtask test-verbs`.
+pub fn command(options: &Options) -> Result<(), Error> {
+    let machine = match machine(options.nodes)? {
         Ok(machine) => machine,
         Err(why) => {
             println!("skipped: test-verbs: {why}");
@@ -44,9 +58,9 @@ pub fn verb(given: &Given) -> Result<(), Error> {
             return Ok(());
         }
     };
-    let machine = if given.has("count") { machine.counting() } else { machine };
-    if !given.operands.is_empty() {
-        return command(&machine, &given.operands);
+    let machine = if options.count { machine.counting() } else { machine };
+    if !options.command.is_empty() {
+        return run_command(&machine, &options.command);
     }
     let begin = Instant::now();
     // Only what tells of a test: the rest is shown again where it matters.
@@ -55,8 +69,8 @@ pub fn verb(given: &Given) -> Result<(), Error> {
             println!("{line}");
         }
     };
-    let mut all = tests(&machine, &[], long, TESTS_LIMIT, print)?;
-    if given.has("bench") {
+    let mut all = tests(&machine, &[], options.long, TESTS_LIMIT, print)?;
+    if options.bench {
         all += figures::measured(&machine, FIGURES_LIMIT)?;
     }
     print!("{}", all.report());
@@ -137,7 +151,7 @@ fn on_one_processor(machine: &Machine, part: &Part) -> Result<Tally, Error> {
 }
 
 /// Runs what a person asks for.
-fn command(machine: &Machine, words: &[String]) -> Result<(), Error> {
+fn run_command(machine: &Machine, words: &[String]) -> Result<(), Error> {
     let here = std::env::current_dir().unwrap_or_else(|_| root());
     let line: Vec<String> = words.iter().map(quoted).collect();
     // One word is a line for the shell; several are a command and its arguments.

@@ -1,0 +1,154 @@
+//! The command line. Each task's options are defined in its own module.
+
+use clap::{Parser, Subcommand};
+
+use crate::error::Error;
+use crate::{audit, bench, demo, dist, install, lint, mixed, setup, sim, test, verbs};
+
+/// Development tasks.
+#[derive(Debug, Parser)]
+#[command(
+    name = "xtask",
+    bin_name = "cargo xtask",
+    subcommand_value_name = "TASK",
+    subcommand_help_heading = "Tasks"
+)]
+#[command(args_override_self = true)]
+pub struct Cli {
+    #[command(subcommand)]
+    pub task: Task,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Task {
+    /// Set up, build, run an MPI job on a local cluster, and clean up
+    ///
+    /// Every step is checked. The last line is `demo ok: 6 ranks on 3 nodes, T s`. ^C stops the demo and its cluster. The
+    /// resulting picture stays in demo-out/heat.png.
+    Demo(demo::Options),
+    /// Set up, lint, build and run the tests
+    ///
+    /// No test is retried. The last line is `N passed, N failed, N skipped`. Durations go to target/test-times.
+    Test(test::Options),
+    /// Simulate Raft, membership and locks, separately and together, and the filesystem's copies
+    ///
+    /// A failure prints its seed and the command that replays it. SSI_TEST_FIRST_SEED shifts a sweep.
+    Sim(sim::Options),
+    /// Run the fabric's tests on Soft-RoCE, in a virtual machine
+    ///
+    /// The machine runs the host's files, read-only, under Debian's kernel, which is downloaded once and never installed. Node K
+    /// has the devices rxeKa and rxeKb; GID 1 is that of 10.77.0.K and 10.78.0.K. `ip link set pKa down` pulls a cable. The last
+    /// line is `N passed, N failed, N skipped`.
+    TestVerbs(verbs::Options),
+    /// Test one cluster of an x86-64 and an aarch64 virtual machine
+    ///
+    /// Cross-compiles the node, then runs jobs, files, locks and signals across both machines, which are emulated and share a
+    /// private link. The first run downloads the toolchain and a Debian arm64 tree into target/mixed. Part of `test --long`. The
+    /// last line is `N passed, N failed, N skipped`.
+    TestMixed,
+    /// Run the layer check, rustfmt and clippy, with warnings as errors
+    Lint,
+    /// Benchmark against peers: launch, pm, migrate, fs, membership, dlm, fabric
+    ///
+    /// Prints one line per result; `short` marks a missed target. Peers run in the same run on the same nodes. `fabric` runs on
+    /// Soft-RoCE, in a virtual machine.
+    Bench(bench::Options),
+    /// Build and install programs, libraries, headers and man pages
+    ///
+    /// libdlm.so.3 and libdlm_lt.so.3 go to PREFIX/lib/ssi, so that they do not replace the distribution's.
+    Install(install::Options),
+    /// Build a Debian package and a tarball in target/package
+    Package(dist::Options),
+    /// Check the licences and advisories of all dependencies (deny.toml)
+    ///
+    /// Needs the network. Installs cargo-deny if it is missing.
+    Audit,
+    /// Install what the demo and the tests need
+    ///
+    /// Uses apt-get, with sudo if needed, and never removes a package. On other distributions it lists what is missing.
+    Setup,
+}
+
+impl Task {
+    /// Runs the task.
+    pub fn run(&self) -> Result<(), Error> {
+        match self {
+            Self::Demo(options) => demo::command(options),
+            Self::Test(options) => test::command(options),
+            Self::Sim(options) => sim::command(options),
+            Self::TestVerbs(options) => verbs::command(options),
+            Self::TestMixed => mixed::command(),
+            Self::Lint => lint::command(),
+            Self::Bench(options) => bench::command(options),
+            Self::Install(options) => install::command(options),
+            Self::Package(options) => dist::command(options),
+            Self::Audit => audit::command(),
+            Self::Setup => setup::command(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory as _;
+
+    fn parse(line: &str) -> Result<String, i32> {
+        let parsed = Cli::try_parse_from(["xtask"].into_iter().chain(line.split_whitespace()));
+        parsed.map(|cli| format!("{:?}", cli.task)).map_err(|error| error.exit_code())
+    }
+
+    #[test]
+    fn every_task_and_option_is_accepted() {
+        Cli::command().debug_assert();
+        for line in [
+            "demo --keep --nodes 8 --dir d",
+            "demo --rdma --nodes=3",
+            "test one --changed --since HEAD~1 two --long --rounds 3 --no-lint",
+            "sim replog dlm --seeds 10 --nodes 100000 --seed 4294967295",
+            "test-verbs --bench --count --nodes 2 --long -- ls -l",
+            "test-mixed",
+            "lint",
+            "bench fs launch --only stream,rdma",
+            "install --prefix p --from f",
+            "package --from f --test",
+            "audit",
+            "setup",
+        ] {
+            assert!(parse(line).is_ok(), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_last_value_of_a_repeated_option_counts() {
+        let task = parse("test --rounds 4 one --long --long --rounds=5 -- --two").unwrap();
+        assert!(task.contains("rounds: Some(5)") && task.contains(r#"["one", "--two"]"#), "{task}");
+    }
+
+    #[test]
+    fn usage_errors_exit_with_2() {
+        for line in [
+            "",
+            "dance",
+            "lint x",
+            "test -x",
+            "demo --keeep",
+            "demo --keep=1",
+            "demo --nodes",
+            "demo --nodes many",
+            "demo --nodes 9",
+            "demo --rdma --keep",
+            "demo --rdma --dir d",
+            "test --rounds 0",
+        ] {
+            assert_eq!(parse(line), Err(2), "{line}");
+        }
+    }
+
+    #[test]
+    fn help_exits_with_0() {
+        for line in ["help", "-h", "--help", "test --long --help", "sim -h"] {
+            assert_eq!(parse(line), Err(0), "{line}");
+        }
+    }
+}
