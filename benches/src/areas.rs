@@ -1,4 +1,4 @@
-//! What is measured, one file an area.
+//! The benchmark areas, one module each.
 
 #[cfg(feature = "cluster")]
 mod cluster;
@@ -19,12 +19,12 @@ pub mod pm;
 use crate::Error;
 use ssi_benches::{Blocks, Figure, Target, Unit};
 
-/// Our own path, to be called again as a probe or a side.
+/// The path of this executable, for starting it as a probe or worker.
 pub fn own_path() -> Result<String, Error> {
     Ok(std::env::current_exe()?.display().to_string())
 }
 
-/// Prints a figure and how far its blocks lie apart.
+/// Prints a result with its peer's, and the spread of their blocks.
 pub fn print(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: Target) {
     if let Some(figure) = Figure::of(name, blocks, peer, unit, target) {
         println!("{figure}   {}", figure.spread());

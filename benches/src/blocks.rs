@@ -1,32 +1,32 @@
-//! Blocks of measurements, ours and the peer's by turns, and what is read from them.
+//! Runs blocks of measurements, alternating between ours and the peer's, and computes their statistics.
 //!
-//! Invariant: both sides have the same number of blocks, at least [`BLOCKS_MIN`]; who goes first changes with every turn.
+//! Invariant: both sides have the same number of blocks, at least [`BLOCKS_MIN`], and the side that goes first alternates.
 
-/// The fewest blocks of each side that make a figure.
+/// The minimum number of blocks for each side.
 pub const BLOCKS_MIN: usize = 5;
 
-/// What was measured, one value a block.
+/// The measurements of both sides, one value for each block.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Blocks<T = f64> {
-    /// Ours.
+    /// SSI's values.
     pub ours: Vec<T>,
-    /// The peer's.
+    /// The peer's values.
     pub peer: Vec<T>,
 }
 
-/// The middle of some values and how far they lie apart.
+/// The median and range of some values.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Spread {
-    /// The least value.
+    /// The minimum.
     pub least: f64,
-    /// The value in the middle.
+    /// The median.
     pub median: f64,
-    /// The greatest value.
+    /// The maximum.
     pub greatest: f64,
 }
 
-/// Takes `count` blocks of each side by turns; fewer than [`BLOCKS_MIN`] are raised to it. A block gives one value, in
-/// whatever unit both sides agree on, or several of them.
+/// Runs `count` blocks of each side alternately, and at least [`BLOCKS_MIN`]. A block returns one or more values, in the same
+/// unit on both sides.
 ///
 /// # Errors
 /// The first error of either side.
@@ -49,7 +49,7 @@ pub fn alternate<T, E>(
 }
 
 impl Spread {
-    /// Of some values; `None` if there are none or one of them is not a number.
+    /// `None` if there are no values or one is NaN.
     pub fn of(values: &[f64]) -> Option<Self> {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -60,13 +60,13 @@ impl Spread {
         Some(Self { least, median: quantile(&sorted, 0.5), greatest })
     }
 
-    /// How far the values lie apart, as a share of the median.
+    /// The range as a fraction of the median.
     pub fn relative(&self) -> f64 {
         if self.median == 0.0 { 0.0 } else { (self.greatest - self.least) / self.median.abs() }
     }
 }
 
-/// The value below which a share of the sorted values lies, between neighbours in proportion. For p50, p99 inside a block.
+/// The quantile of sorted values, with linear interpolation: `share` is 0.5 for p50, and 0.99 for p99.
 ///
 /// # Panics
 /// If there are no values.

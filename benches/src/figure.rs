@@ -1,12 +1,13 @@
-//! One line a figure: `fabric.tcp.call64.p50   ours 21.3us   peer bare-tcp 18.9us   ratio 1.13   target <=1.30   ok`.
+//! Formats a result as one line: `launch.true64   ours 21.3ms   peer hydra 18.9ms   ratio 1.13   target <=1.20   ok`.
 //!
-//! Invariant: the ratio is always ours / peer's, whatever the unit; a figure without a peer may have a limit instead.
+//! Invariant: the ratio is always ours divided by the peer's, whatever the unit. A result without a peer may have an absolute
+//! limit instead.
 
 use std::fmt;
 
 use crate::blocks::{Blocks, Spread};
 
-/// What a figure is measured in. Values are kept in the base unit and printed in a fitting one.
+/// The unit of a result. Values are stored in the base unit, and scaled for printing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     /// Durations: values are microseconds.
@@ -15,61 +16,61 @@ pub enum Unit {
     PerSecond,
     /// Throughput: values are MiB a second.
     MibPerSecond,
-    /// How many of something, of each call for example.
+    /// A plain number.
     Count,
     /// Memory: values are KiB.
     Kib,
 }
 
-/// What the ratio, or the value itself, should be.
+/// The goal for the ratio, or for our value itself.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Target {
-    /// None: the figure is printed for its own sake.
+    /// The result is informational.
     None,
-    /// Ours is at most so many times the peer's: durations.
+    /// The maximum ratio to the peer, for durations.
     AtMost(f64),
-    /// Ours is at least so many times the peer's: rates.
+    /// The minimum ratio to the peer, for rates.
     AtLeast(f64),
-    /// Ours itself is at most this, in the figure's unit: where there is no peer.
+    /// The maximum of our value, in the result's unit, where there is no peer.
     Limit(f64),
-    /// Ours itself is at least this, in the figure's unit.
+    /// The minimum of our value, in the result's unit.
     Least(f64),
 }
 
-/// A figure beside a peer's.
+/// A benchmark result, with its peer's and its target.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Figure {
-    /// Its name: area, thing, statistic.
+    /// A dotted name: area, workload, statistic.
     pub name: String,
-    /// Ours.
+    /// SSI's values.
     pub ours: Spread,
     /// The peer's name and values; `None` where there is nothing to compare with.
     pub peer: Option<(String, Spread)>,
-    /// What both are measured in.
+    /// The unit of both sides.
     pub unit: Unit,
-    /// What the ratio should be.
+    /// The goal that decides between `ok` and `short`.
     pub target: Target,
 }
 
 impl Figure {
-    /// A figure of blocks that were taken by turns; `None` if there are none.
+    /// The result of alternating blocks. `None` if there are none.
     pub fn of(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: Target) -> Option<Self> {
         let (ours, theirs) = (Spread::of(&blocks.ours)?, Spread::of(&blocks.peer)?);
         Some(Self { name: name.to_owned(), ours, peer: Some((peer.to_owned(), theirs)), unit, target })
     }
 
-    /// A figure without a peer.
+    /// A result without a peer. `None` if there are no values.
     pub fn alone(name: &str, values: &[f64], unit: Unit) -> Option<Self> {
         let ours = Spread::of(values)?;
         Some(Self { name: name.to_owned(), ours, peer: None, unit, target: Target::None })
     }
 
-    /// The same figure with another target.
+    /// Replaces the target.
     pub fn with_target(self, target: Target) -> Self {
         Self { target, ..self }
     }
 
-    /// Ours / the peer's, of the medians; `None` without a peer or if its median is 0.
+    /// Our median divided by the peer's. `None` without a peer, or if its median is 0.
     pub fn ratio(&self) -> Option<f64> {
         let (_, peer) = self.peer.as_ref()?;
         (peer.median != 0.0).then(|| self.ours.median / peer.median)
@@ -86,7 +87,7 @@ impl Figure {
         }
     }
 
-    /// How far the blocks lay apart, for the line under the figure.
+    /// Formats the range of each side's blocks.
     pub fn spread(&self) -> String {
         let range = |spread: &Spread| {
             let (least, greatest) = (self.unit.shown(spread.least), self.unit.shown(spread.greatest));
@@ -124,7 +125,7 @@ impl fmt::Display for Figure {
 }
 
 impl Unit {
-    /// A value with a unit in which it is easy to read.
+    /// Formats a value in a readable unit.
     pub fn shown(self, value: f64) -> String {
         match self {
             Self::Micros if value.abs() >= 1e6 => format!("{:.2}s", value / 1e6),

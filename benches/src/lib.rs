@@ -1,9 +1,9 @@
-//! Our figures beside a peer's, measured in one run on the same nodes.
+//! Statistics and output for benchmarks that compare SSI with a peer, in one run on the same nodes.
 //!
-//! Invariant: a figure is the median of at least [`BLOCKS_MIN`] blocks of ours and as many of the peer's, taken by turns,
-//! so that whatever else the machine does falls on both. A figure that loses is printed like the others.
+//! Invariant: a result is the median of at least [`BLOCKS_MIN`] blocks of each side, run alternately so that background load
+//! affects both. A result that misses its target is printed like any other.
 //!
-//! [`blocks::alternate`] takes the blocks, [`figure::Figure`] prints the line.
+//! [`alternate`] runs the blocks, and [`Figure`] formats the result.
 
 pub mod blocks;
 pub mod figure;

@@ -1,4 +1,4 @@
-//! What is timed, on whichever side: each probe prints one number.
+//! Small timed workloads that run both on a node and on the host. Each prints one number.
 
 use crate::Error;
 use rustix::process::{Pid, getpid, getpriority_process, test_kill_process};
@@ -42,7 +42,7 @@ fn time(count: usize, command: &[&str]) -> Result<f64, Error> {
     Ok(median(times))
 }
 
-/// Commands a second, all started at once.
+/// Commands a second, when all are started at once.
 fn storm(count: usize, command: &[&str]) -> Result<f64, Error> {
     let start = Instant::now();
     let mut one = Command::new(command[0]);
@@ -57,13 +57,13 @@ fn storm(count: usize, command: &[&str]) -> Result<f64, Error> {
     Ok(count as f64 / start.elapsed().as_secs_f64())
 }
 
-/// Median time of `ps -e` beside `count` processes of our own, microseconds.
+/// Median time of `ps -e` with `count` sleeping children, microseconds.
 fn ps(count: usize) -> Result<f64, Error> {
     let _sleepers = Sleepers::start(count)?;
     time(7, &["ps", "-e"])
 }
 
-/// Starts so many processes, says the pid of the first and waits to be killed.
+/// Starts `count` sleeping processes, prints the first one's pid, and waits to be killed.
 fn idle(count: usize) -> Result<f64, Error> {
     let sleepers = Sleepers::start(count)?;
     println!("{}", sleepers.0.first().ok_or("none")?.id());
@@ -72,11 +72,10 @@ fn idle(count: usize) -> Result<f64, Error> {
     }
 }
 
-/// Processes that do nothing, and end with this value.
+/// Sleeping processes, killed on drop.
 pub struct Sleepers(Vec<Child>);
 
 impl Sleepers {
-    /// Starts so many.
     pub fn start(count: usize) -> Result<Sleepers, Error> {
         let sleep = || Command::new("sleep").arg("1000").stdin(Stdio::null()).stdout(Stdio::null()).spawn();
         Ok(Sleepers((0..count).map(|_| sleep()).collect::<Result<_, _>>()?))

@@ -1,6 +1,6 @@
-//! Licences and advisories of everything that we build on, by cargo-deny and deny.toml.
+//! Checks the licences and security advisories of all dependencies, with cargo-deny and deny.toml.
 //!
-//! Invariant: never a part of `test`: it needs the network, and the world's advisories change under a commit.
+//! It is not part of `test`: it needs the network, and new advisories would make an unchanged commit fail.
 
 use crate::error::Error;
 use crate::place::cargo;

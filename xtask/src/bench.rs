@@ -1,6 +1,6 @@
-//! Measuring: our figures beside a peer's, in one run.
+//! `cargo xtask bench`: sets up the peers, builds `ssi-benches` and runs it for each area.
 //!
-//! Invariant: only what was built with all optimisations is measured.
+//! Invariant: only release builds are measured.
 
 use crate::error::Error;
 use crate::run::Run;

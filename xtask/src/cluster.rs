@@ -1,7 +1,6 @@
-//! A local cluster that this program has started, and will end.
+//! A local cluster that xtask starts and stops.
 //!
-//! Invariant: whatever happens after [`Cluster::up`] was called, the cluster is ended when the value is dropped, unless
-//! it was given away by [`Cluster::keep`].
+//! Invariant: dropping a `Cluster` stops it, even after a failed start, unless `Cluster::keep` was called.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -15,7 +14,7 @@ use crate::sys::{self, Signal, Whom};
 const UP_LIMIT: Duration = Duration::from_secs(60);
 const DOWN_LIMIT: Duration = Duration::from_secs(30);
 
-/// A local cluster.
+/// A running local cluster, stopped on drop.
 pub struct Cluster {
     ssi: PathBuf,
     dir: PathBuf,
@@ -26,13 +25,10 @@ pub struct Cluster {
 /// One row of `ssi nodes`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NodeRow {
-    /// The node's number.
     pub id: u32,
-    /// Its name.
     pub name: String,
-    /// Its state.
     pub state: String,
-    /// The cores that it gives.
+    /// The cores that the node offers.
     pub cpus: u32,
 }
 
@@ -55,12 +51,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// What would be left if it did not clean up.
+    /// Records the cluster's resources, to check for leaks after it stops.
     pub fn trace(&self) -> Trace {
         Trace::of(&self.ssi, &self.dir)
     }
 
-    /// How many nodes it was started with.
+    /// The number of nodes at start.
     pub fn nodes(&self) -> u32 {
         self.nodes
     }
@@ -74,22 +70,22 @@ impl Cluster {
         self.ssi(["shell", "--node", &node, "--"]).args(words).env("SSI_DIR", &self.dir)
     }
 
-    /// A command in the view of a node, run to its end; anything but success is an error.
+    /// Runs a command on a node, under `ssi shell`. A non-zero exit status is an error.
     pub fn at(&self, node: u32, words: &[&str]) -> Result<Output, Error> {
         self.shell(node, words).checked()
     }
 
-    /// The standard output of a command in the view of a node, without the spaces around it.
+    /// Runs a command on a node, and returns its trimmed standard output.
     pub fn says(&self, node: u32, words: &[&str]) -> Result<String, Error> {
         Ok(self.at(node, words)?.text().trim().to_owned())
     }
 
-    /// A command in the view of a node that runs beside us.
+    /// Starts a command on a node in the background.
     pub fn start(&self, node: u32, words: &[&str]) -> Result<Background, Error> {
         self.shell(node, words).start()
     }
 
-    /// What `ssi nodes` prints, and the rows in it.
+    /// The output of `ssi nodes`, and its parsed rows.
     pub fn table(&self) -> Result<(String, Vec<NodeRow>), Error> {
         let text = self.ssi(["nodes"]).env("SSI_DIR", &self.dir).checked()?.text();
         match node_rows(&text) {
@@ -109,14 +105,14 @@ impl Cluster {
         }
     }
 
-    /// Ends it.
+    /// Stops the cluster.
     pub fn down(&mut self) -> Result<(), Error> {
         self.ours = false;
         let run = self.ssi(["cluster", "down", "--dir"]).args([&self.dir]);
         run.limit(DOWN_LIMIT).uninterruptible().checked().map(|_| ())
     }
 
-    /// Leaves it up; says how to enter and how to end it.
+    /// Leaves the cluster running, and returns the commands that enter and stop it.
     pub fn keep(mut self) -> String {
         self.ours = false;
         let (ssi, dir) = (self.ssi.display(), self.dir.display());
@@ -134,7 +130,7 @@ impl Drop for Cluster {
         if let Err(error) = self.down() {
             eprintln!("xtask: {error}");
         }
-        // `cluster down` may be what is broken: nothing may stay even so.
+        // `cluster down` itself may be broken, so remove any remains by force.
         leftovers::end(&self.ssi, &self.dir);
     }
 }

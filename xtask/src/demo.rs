@@ -1,7 +1,6 @@
-//! The demo: the main job on a local cluster, told in eight steps on one screen.
+//! `cargo xtask demo`: an MPI job on a local cluster, in eight steps that fit on one screen.
 //!
-//! Invariant: every line that is printed was checked; however the demo ends, the cluster ends with it (unless `--keep`
-//! was given and everything went well).
+//! Invariant: every printed claim was checked. The cluster is stopped however the demo ends, unless it succeeds with `--keep`.
 
 mod checkpoint;
 mod failover;
@@ -23,17 +22,15 @@ use crate::run;
 use crate::setup::{self, Purpose};
 use job::{FOLDER, Job, Seen};
 
-/// Two ranks a node.
 const RANKS_A_NODE: u32 = 2;
-/// Steps of the first try: some ten seconds on two cores.
+/// The job's time steps in the first attempt: about ten seconds on two cores.
 const STEPS: u32 = 800;
-/// A machine on which even so many steps are over before we have looked is not one that we know.
+/// The limit for lengthening a job that ends before it has been inspected.
 const STEPS_MAX: u32 = STEPS * 256;
-/// The job tells of its progress this many times.
+/// How many progress lines the job prints.
 const REPORTS: u32 = 32;
-/// More steps than anybody waits for: that job is killed.
+/// The time steps of the job that gets killed, which must not finish first.
 const STEPS_ENDLESS: u32 = 100_000_000;
-/// How long the job may take.
 const JOB_LIMIT: Duration = Duration::from_secs(300);
 /// Width and height of the plate.
 const PLATE: (usize, usize) = (620, 300);
@@ -81,7 +78,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// All steps in their order.
+/// Runs all steps in order.
 fn tell(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
     let begin = Instant::now();
     let cluster = step(1, "a cluster", || Cluster::up(place::target()?.join("release/ssi"), dir, nodes))?;
@@ -150,7 +147,7 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -
     Ok(())
 }
 
-/// Runs the job long enough for all that is to be seen of it while it runs.
+/// Starts the job and inspects it while it runs. Retries with more time steps if it finishes too early.
 fn watched(cluster: &Cluster, ranks: usize) -> Result<(Job<'_>, Seen, u32), Error> {
     let mut steps = STEPS;
     loop {
@@ -163,14 +160,14 @@ fn watched(cluster: &Cluster, ranks: usize) -> Result<(Job<'_>, Seen, u32), Erro
         match seen {
             Ok(seen) => return Ok((job, seen, steps)),
             Err(error) if error.is_interruption() => return Err(error),
-            // A fast machine: over before we had seen everything. Nothing was wrong but the length.
+            // On a fast machine the job can succeed before the inspection is complete.
             Err(_) if steps < STEPS_MAX && job.has_succeeded()? => steps *= 4,
             Err(error) => return Err(error),
         }
     }
 }
 
-/// All nodes are UP.
+/// Checks that all nodes are UP.
 fn up(cluster: &Cluster) -> Result<(String, Vec<NodeRow>), Error> {
     let (text, rows) = cluster.table()?;
     let right = rows.len() == cluster.nodes() as usize && rows.iter().all(|row| row.state == "UP");
@@ -178,7 +175,7 @@ fn up(cluster: &Cluster) -> Result<(String, Vec<NodeRow>), Error> {
     if right { Ok((text, rows)) } else { Err(Error::check(why, text)) }
 }
 
-/// Puts the program and its plate into the shared filesystem.
+/// Compiles the MPI program into the shared filesystem, and copies its input there.
 fn compile(cluster: &Cluster, out: &Path) -> Result<(), Error> {
     let (width, height) = PLATE;
     let plate = out.join("plate.pgm");
@@ -189,12 +186,12 @@ fn compile(cluster: &Cluster, out: &Path) -> Result<(), Error> {
     let copied = cluster.at(1, &["cp", &plate.display().to_string(), &format!("{FOLDER}/plate.pgm")]);
     fs::remove_file(&plate).map_err(Error::io(format!("remove {}", plate.display())))?;
     copied?;
-    // By its full name: where Open MPI is installed too, `mpicc` may be that one's.
+    // Plain `mpicc` may be Open MPI's, if that is installed too.
     cluster.at(1, &["mpicc.mpich", "-O2", "-o", &format!("{FOLDER}/heat"), &source, "-lm"])?;
     Ok(())
 }
 
-/// Ends the cluster; nothing of it may be left.
+/// Stops the cluster, and checks that it left nothing behind.
 fn gone(mut cluster: Cluster, trace: &Trace) -> Result<(), Error> {
     cluster.down()?;
     let left = trace.settled();
@@ -205,7 +202,7 @@ fn gone(mut cluster: Cluster, trace: &Trace) -> Result<(), Error> {
     }
 }
 
-/// Runs a step; its failure tells which it was.
+/// Runs a step, and labels its error with the step's number and title.
 fn step<T>(number: u32, title: &str, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     run().map_err(|cause| match cause {
         cause @ Error::Step { .. } => cause,
@@ -213,7 +210,7 @@ fn step<T>(number: u32, title: &str, run: impl FnOnce() -> Result<T, Error>) -> 
     })
 }
 
-/// Prints what a step has shown.
+/// Prints a step's title and results.
 fn show<L: AsRef<str>>(number: u32, title: &str, lines: impl IntoIterator<Item = L>) {
     println!("[{number}] {title}");
     lines.into_iter().for_each(|line| println!("    {}", line.as_ref()));

@@ -33,7 +33,7 @@ pub struct Options {
     test: bool,
 }
 
-/// Runs the subcommand.
+/// Runs `cargo xtask package`.
 pub fn command(options: &Options) -> Result<(), Error> {
     let packages = build(&install::built(options.from.as_deref())?, &place::target()?.join("package"))?;
     println!("{}\n{}", packages.deb.display(), packages.tarball.display());

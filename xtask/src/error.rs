@@ -1,68 +1,64 @@
-//! What can go wrong in a chore, and how it is told.
+//! The error type of all tasks, and its messages.
 //!
-//! Invariant: every message says what was tried; a failed command carries its command line and what it printed.
+//! Invariant: every message names the operation; a failed command carries its command line and its output.
 
 use std::fmt;
 use std::io;
 
-/// Why a chore did not succeed.
+/// Why a task failed.
 #[derive(Debug)]
 pub enum Error {
-    /// The command line makes no sense.
+    /// The command line is invalid.
     Usage(String),
-    /// The machine lacks something that this program may not or cannot install.
+    /// A prerequisite is missing and cannot be installed.
     Missing(String),
     /// A command could not be started, failed, or took too long.
     Command {
-        /// What was wrong with it.
+        /// How it failed, such as its exit code.
         why: String,
-        /// The command as a person would type it.
+        /// The command line, quoted for a shell.
         command: String,
-        /// What it printed.
+        /// The command's output.
         output: String,
     },
-    /// A command ran, but what it showed is not what must be.
+    /// A command ran, but its result is wrong.
     Check {
-        /// What must be and is not.
+        /// The condition that was violated.
         why: String,
-        /// What was seen instead.
+        /// The output that violates it.
         seen: String,
     },
     /// A step of the demo failed.
     Step {
-        /// Its number.
         number: u32,
-        /// What it wanted to show.
         title: String,
-        /// Why it failed.
         cause: Box<Error>,
     },
-    /// Tests failed: the table and the summary were printed already.
+    /// Tests failed. The report and the summary line were printed already.
     TestsFailed,
-    /// ^C or a request to end.
+    /// SIGINT, SIGTERM or SIGHUP arrived.
     Interrupted,
-    /// The operating system refused something.
+    /// A system call failed.
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
-        /// What it answered.
         source: io::Error,
     },
 }
 
 impl Error {
-    /// A check that did not hold.
+    /// The error for a violated condition.
     pub fn check(why: impl Into<String>, seen: impl Into<String>) -> Self {
         Self::Check { why: why.into(), seen: seen.into() }
     }
 
-    /// An operation that the system refused.
+    /// Wraps an I/O error with the name of the operation, for `map_err`.
     pub fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::Io { what, source }
     }
 
-    /// True if somebody asked to stop; then no cause needs telling.
+    /// True if a signal interrupted the task, also inside a demo step.
     pub fn is_interruption(&self) -> bool {
         match self {
             Self::Interrupted => true,

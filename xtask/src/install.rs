@@ -1,18 +1,18 @@
-//! Installing what was built where the system's tools look for it.
+//! `cargo xtask install`: copies a build into the standard directories under a prefix.
 //!
 //! ```text
 //! PREFIX/bin/ssi, ssi-quick                    the daemons and the commands
 //! PREFIX/bin/ssirun, onnode, ...               links to ssi, as is PREFIX/sbin/mount.ssi
 //! PREFIX/lib/libssi.so.1, libssi.so            C programs: -lssi
 //! PREFIX/include/{ssi,sys}/cluster.h, ssi/process.h
-//! PREFIX/lib/ssi/libdlm{,_lt}.so.3             beside the distribution's, not over it: LD_LIBRARY_PATH=PREFIX/lib/ssi
+//! PREFIX/lib/ssi/libdlm{,_lt}.so.3             keeps the distribution's; use LD_LIBRARY_PATH=PREFIX/lib/ssi
 //! PREFIX/lib/ssi/pbs/qsub, qstat, ...          links to ssi, for a site to add to PATH
 //! PREFIX/lib/systemd/system/ssi{,-monitor}.service
 //! PREFIX/share/ssi/ssi-alerts.yml              alert rules for Prometheus
 //! PREFIX/share/man/man{1,3,7}, PREFIX/share/bash-completion/completions/ssi
 //! ```
 //!
-//! Invariant: a file is replaced as a whole, so a daemon or program that runs keeps the one that it has.
+//! Invariant: files are replaced by rename, so a running daemon or program keeps the old file.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::place;
 use crate::run::Run;
 
-/// As it was built, as it is installed.
+/// Each library's name in the build directory, and its path under the prefix.
 pub const LIBRARIES: [(&str, &str); 3] = [
     ("libssi.so", "lib/libssi.so.1"),
     ("liblibdlm.so", "lib/ssi/libdlm.so.3"),
@@ -62,7 +62,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
     let prefix = absolute(&options.prefix)?;
     install(&built(options.from.as_deref())?, &prefix)?;
     units(&prefix, &prefix.to_string_lossy())?;
-    // mount(8) looks for its helpers only there.
+    // mount(8) looks for its helpers only in /sbin.
     if prefix == Path::new("/usr/local") && crate::sys::is_root() {
         link("/usr/local/bin/ssi", Path::new("/sbin/mount.ssi"))?;
     }
@@ -129,7 +129,7 @@ pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     write(&prefix.join("share/bash-completion/completions/ssi"), &completion.stdout)
 }
 
-/// Each page in the directory of its section.
+/// Installs each man page in the directory of its section.
 fn manual(ssi: &Path, prefix: &Path) -> Result<(), Error> {
     let man = prefix.join("share/man");
     let fresh = man.join(".ssi-new");
@@ -152,7 +152,7 @@ pub fn put(from: &Path, to: &Path, mode: u32) -> Result<(), Error> {
         .map_err(Error::io(format!("give {} its mode", to.display())))
 }
 
-/// Beside its place first, then over what stands there.
+/// Replaces a file atomically, by writing a temporary file and renaming it.
 pub fn write(to: &Path, content: &[u8]) -> Result<(), Error> {
     let fresh = beside(to)?;
     fs::write(&fresh, content).map_err(Error::io(format!("write {}", fresh.display())))?;
@@ -167,7 +167,7 @@ fn link(target: &str, to: &Path) -> Result<(), Error> {
         .map_err(Error::io(format!("link {} to {target}", to.display())))
 }
 
-/// A new name in the directory of `to`, which is made if need be.
+/// A temporary path in the directory of `to`. Creates that directory if necessary.
 fn beside(to: &Path) -> Result<PathBuf, Error> {
     create(to.parent().unwrap_or(to))?;
     Ok(to.with_extension("ssi-new"))

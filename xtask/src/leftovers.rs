@@ -1,8 +1,8 @@
-//! Whether anything of a cluster is left: processes, namespaces, mounts, files.
+//! Finds and removes what a cluster left behind: processes, namespaces, mounts and files.
 //!
-//! Invariant: a process belongs to a cluster if it runs the cluster's program and its command line or environment names
-//! the cluster's directory, or if it is in a namespace that such a process or a descendant of one had. A person's shell
-//! that merely has SSI_DIR set never belongs to one, nor do this process and those that started it.
+//! Invariant: a process belongs to a cluster if it runs the cluster's program and its command line or environment names the
+//! cluster's directory, or if it is in a namespace that such a process or a descendant had. A user's shell that merely has
+//! SSI_DIR set never belongs to one, nor do this process and its ancestors.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 
 use crate::sys::{self, Signal, Whom};
 
-/// How long the kernel may take to let go of what was ended.
+/// How long the kernel may take to release the resources of killed processes.
 const GONE_LIMIT: Duration = Duration::from_secs(5);
-/// Between two looks: the end of somebody else's process tells nobody.
+/// We must poll, because only a parent is notified of a process's exit.
 const GLANCE: Duration = Duration::from_millis(50);
 const NAMESPACES: [&str; 6] = ["mnt", "net", "pid", "ipc", "uts", "user"];
 
-/// What a cluster that is up would leave if it did not clean up.
+/// The resources of a running cluster, recorded to detect leaks.
 pub struct Trace {
     program: PathBuf,
     dir: PathBuf,
@@ -25,7 +25,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Looks at a cluster of `program` in `dir` that is up.
+    /// Records the running cluster of `program` in `dir`.
     pub fn of(program: &Path, dir: &Path) -> Self {
         let own = namespaces_of("self");
         let all = with_descendants(members(program, dir));
@@ -34,24 +34,24 @@ impl Trace {
         Self { program: program.to_owned(), dir: dir.to_owned(), namespaces }
     }
 
-    /// How many namespaces the cluster's processes live in, beside our own.
+    /// The number of namespaces that the cluster's processes use, excluding ours.
     pub fn namespaces(&self) -> usize {
         self.namespaces.len()
     }
 
-    /// What is left when the kernel has had some time to let go of what was ended; also after ^C.
+    /// Waits a few seconds for everything to disappear, even after ^C, and returns what remains.
     pub fn settled(&self) -> Vec<String> {
         let until = Instant::now() + GONE_LIMIT;
         loop {
             let left = self.remains();
-            // A failed wait is a short one.
+            // If the sleep fails, stop waiting.
             if left.is_empty() || Instant::now() > until || sys::poll(&[], GLANCE).is_err() {
                 return left;
             }
         }
     }
 
-    /// What is left, a line each.
+    /// One line for each resource that still exists.
     pub fn remains(&self) -> Vec<String> {
         let mut left: Vec<String> = Vec::new();
         left.extend(members(&self.program, &self.dir).iter().map(|pid| told(*pid, "belongs to it")));
@@ -71,8 +71,8 @@ impl Trace {
     }
 }
 
-/// Ends and removes by force whatever is left of the cluster of `program` in `dir`. What lives in a view ends with the
-/// view's first process.
+/// Kills and removes whatever remains of the cluster of `program` in `dir`. The processes in a node's pid namespace die with its
+/// init.
 pub fn end(program: &Path, dir: &Path) {
     for pid in members(program, dir) {
         sys::send(Whom::Process(pid), Signal::Kill);
@@ -107,7 +107,7 @@ fn members(program: &Path, dir: &Path) -> Vec<u32> {
     pids().into_iter().filter(|pid| !ours.contains(pid)).filter(runs).filter(named).collect()
 }
 
-/// True if a link /proc/PID/exe leads to `program`, also if that was built anew since.
+/// True if the target of /proc/PID/exe is `program`, even if that has since been rebuilt.
 fn is_program(exe: &Path, program: &Path) -> bool {
     let exe = exe.as_os_str().as_encoded_bytes();
     exe.strip_suffix(b" (deleted)").unwrap_or(exe) == program.as_os_str().as_encoded_bytes()
@@ -127,7 +127,7 @@ fn with_descendants(mut family: Vec<u32>) -> Vec<u32> {
     family
 }
 
-/// This process, its parent, its parent's parent, ...
+/// This process and its ancestors.
 fn own_line() -> Vec<u32> {
     let mut line = vec![std::process::id()];
     while let Some(parent) = line.last().and_then(|pid| parent_of(*pid)).filter(|pid| *pid > 0) {
@@ -138,7 +138,7 @@ fn own_line() -> Vec<u32> {
 
 fn parent_of(pid: u32) -> Option<u32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name stands in parentheses and may hold anything; after it come the state and the parent.
+    // The command name is in parentheses and may contain anything. The state and the parent's pid follow it.
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
@@ -157,7 +157,7 @@ fn told(pid: u32, why: &str) -> String {
     format!("process {pid} ({}) {why}", cmdline.trim_end())
 }
 
-/// True if `text` holds the path of `dir`, not only that of a longer name.
+/// True if `text` contains the path `dir`, and not just as the prefix of a longer name.
 fn names(text: &[u8], dir: &Path) -> bool {
     let dir = dir.as_os_str().as_encoded_bytes();
     let goes_on = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
@@ -226,7 +226,7 @@ mod tests {
         let trace = Trace::of(&program, &dir);
         assert!(trace.namespaces() > 0);
         end(&program, &dir);
-        // The shell in the same namespace names nothing, but is seen.
+        // The shell does not name the directory, but is found by its namespace.
         let left = until(limit, || {
             let left = trace.remains().join("\n");
             Ok((!left.contains("belongs to it")).then_some(left))

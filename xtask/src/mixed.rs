@@ -20,7 +20,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The C programs in `mixed/`. Each is built as `NAME.ARCH` for both architectures.
 const PROGRAMS: [&str; 2] = ["exchange", "hello"];
 
-/// Runs the subcommand.
+/// Runs `cargo xtask test-mixed`.
 pub fn command() -> Result<(), Error> {
     let tally = test()?;
     print!("{}", tally.report());
@@ -28,7 +28,7 @@ pub fn command() -> Result<(), Error> {
     if tally.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
 }
 
-/// One test. It is skipped if a prerequisite cannot be had.
+/// Counts as one test, which is skipped if a prerequisite is unavailable.
 pub fn test() -> Result<Tally, Error> {
     if !cfg!(target_arch = "x86_64") {
         return Ok(verbs::skipped(TITLE, "the cross toolchain needs an x86-64 host"));

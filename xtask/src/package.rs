@@ -1,4 +1,4 @@
-//! Debian packages that are downloaded and unpacked, and never installed: some begin services when they are.
+//! Downloads and unpacks Debian packages without installing them, since installing some would start services.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,15 +8,15 @@ use crate::error::Error;
 use crate::run::Run;
 use crate::{place, sys};
 
-/// For 70 megabytes on a slow line.
+/// Enough for 70 megabytes on a slow line.
 pub const DOWNLOAD_LIMIT: Duration = Duration::from_secs(900);
 const UNPACK_LIMIT: Duration = Duration::from_secs(180);
 
 /// An apt index of packages.
 pub enum Index {
-    /// The host's own.
+    /// The host's index.
     Host,
-    /// A private one for arm64, from the host's sources. The host's dpkg does not learn of the architecture.
+    /// A private index for arm64, from the host's sources. The host's dpkg does not learn of the architecture.
     Arm64(PathBuf),
 }
 
@@ -66,7 +66,7 @@ impl Index {
         self.retrying(|| run.checked()).map(drop)
     }
 
-    /// The packages and those of their dependencies that are not installed. For arm64, none is.
+    /// The packages and those of their dependencies that are not installed. For arm64, that is all dependencies.
     pub fn with_dependencies(&self, packages: &[&str]) -> Result<Vec<String>, Error> {
         let simulate = self.command("apt-get install --simulate --reinstall --no-install-recommends");
         let simulate = simulate.args(packages);
@@ -86,8 +86,7 @@ pub fn unpack(directory: &Path, tree: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes `directory` unless it exists. `fill` gets a scratch directory and the tree to make, which then appears whole,
-/// by one rename.
+/// Creates `directory` unless it exists. `fill` gets a scratch directory and the tree to build, which is then renamed into place.
 pub fn staged(directory: &Path, fill: impl FnOnce(&Path, &Path) -> Result<(), Error>) -> Result<(), Error> {
     if directory.exists() {
         return Ok(());
@@ -96,7 +95,7 @@ pub fn staged(directory: &Path, fill: impl FnOnce(&Path, &Path) -> Result<(), Er
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
     let tree = stage.join("tree");
     let made = fill(&stage, &tree).and_then(|()| match fs::rename(&tree, directory) {
-        // Somebody else was faster.
+        // A concurrent run created it first.
         Err(_) if directory.exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", directory.display()))),
     });
@@ -104,12 +103,12 @@ pub fn staged(directory: &Path, fill: impl FnOnce(&Path, &Path) -> Result<(), Er
     made
 }
 
-/// Makes a directory of what is in the host's packages.
+/// Unpacks packages of the host's index into `directory`, unless it exists.
 pub fn unpacked(packages: &[impl AsRef<str>], directory: &Path) -> Result<(), Error> {
     staged(directory, |stage, tree| Index::Host.download(packages, stage).and_then(|()| unpack(stage, tree)))
 }
 
-/// As [`unpacked`], with those dependencies of the packages that are not installed.
+/// As `unpacked`, and includes the dependencies that are not installed.
 pub fn unpacked_with_dependencies(packages: &[&str], directory: &Path) -> Result<(), Error> {
     if directory.exists() {
         return Ok(());

@@ -1,6 +1,6 @@
-//! The demo's pictures: the plate to heat, and the result in colours.
+//! The demo's images: the heat simulation's input plate, and its result in colour.
 //!
-//! Invariant: what comes from a file is checked before it is used: size, depth and length.
+//! Invariant: a file's dimensions, depth and length are validated before use.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -8,25 +8,23 @@ use std::path::Path;
 
 use crate::error::Error;
 
-/// A picture of one brightness per point, 0 to 255.
+/// An 8-bit greyscale image.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Grey {
-    /// Points in a row.
     pub width: usize,
-    /// Rows.
     pub height: usize,
-    /// Row by row.
+    /// In row-major order.
     pub points: Vec<u8>,
 }
 
-/// The letters on the plate: a row of bits a line, seven wide.
+/// Bitmaps of the letters on the plate: nine rows of seven bits each.
 const LETTERS: [[u8; 9]; 3] = [
     [0b0111110, 0b1100011, 0b1100000, 0b1100000, 0b0111110, 0b0000011, 0b0000011, 0b1100011, 0b0111110],
     [0b0111110, 0b1100011, 0b1100000, 0b1100000, 0b0111110, 0b0000011, 0b0000011, 0b1100011, 0b0111110],
     [0b0111110, 0b0011100, 0b0011100, 0b0011100, 0b0011100, 0b0011100, 0b0011100, 0b0011100, 0b0111110],
 ];
 
-/// Neither a heater nor a heat sink: `heat` keeps white and black points as they are.
+/// Neither a heat source nor a sink: `heat` holds only white and black pixels constant.
 const LUKEWARM: u8 = 40;
 
 impl Grey {
@@ -54,14 +52,14 @@ impl Grey {
         }
     }
 
-    /// As a binary PGM file.
+    /// Encodes the image as a binary PGM file.
     pub fn to_pgm(&self) -> Vec<u8> {
         let mut file = format!("P5\n{} {}\n255\n", self.width, self.height).into_bytes();
         file.extend(&self.points);
         file
     }
 
-    /// From a PGM file, binary (P5) or plain (P2), of up to 65,535 levels.
+    /// Decodes a PGM file, binary (P5) or plain (P2), of up to 65,535 levels.
     pub fn from_pgm(file: &[u8]) -> Result<Self, Error> {
         let bad = |why: &str| Error::check(format!("the picture must be a PGM file, but {why}"), shown(file));
         let mut rest = file;
@@ -78,7 +76,7 @@ impl Grey {
         }
         let scaled = |value: usize| u8::try_from(value.min(levels) * 255 / levels).unwrap_or(255);
         let points: Vec<u8> = match (magic.as_str(), levels) {
-            // One white byte ends the header; `word` has taken it.
+            // One whitespace byte ends the header, and `next_token` has consumed it.
             ("P5", ..=255) => rest.iter().take(count).map(|byte| scaled(usize::from(*byte))).collect(),
             ("P5", _) => {
                 let pairs = rest.chunks_exact(2).take(count);
@@ -95,14 +93,14 @@ impl Grey {
         Ok(Self { width, height, points })
     }
 
-    /// The sum that `heat` prints: of the points, weighted by their place.
+    /// The checksum that `heat` prints: the sum of the pixels, weighted by position.
     pub fn heat_checksum(&self) -> u64 {
         let weighted =
             (0u64..).zip(&self.points).map(|(place, point)| u64::from(*point) * (place % 65_521 + 1));
         weighted.fold(0, u64::wrapping_add)
     }
 
-    /// Writes it as a PNG file in the colours of glowing iron.
+    /// Writes the image as a PNG file with a heat colour map.
     pub fn write_png(&self, path: &Path) -> Result<(), Error> {
         let what = format!("write {}", path.display());
         let file = File::create(path).map_err(Error::io(&what))?;
@@ -122,13 +120,13 @@ impl Grey {
     }
 }
 
-/// Black, red, yellow, white.
+/// The colour map: from black through red and yellow to white.
 fn glow(heat: u8) -> [u8; 3] {
     let third = |from: u32| u8::try_from((u32::from(heat) * 3).saturating_sub(from).min(255)).unwrap_or(255);
     [third(0), third(255), third(510)]
 }
 
-/// The next word of a PGM header and the one white byte after it; comments go to the end of their line.
+/// Consumes the next token of a PGM header and one whitespace byte after it, skipping comments.
 fn word(rest: &mut &[u8]) -> Option<String> {
     const WORD_BYTES_MAX: usize = 20;
     loop {

@@ -1,6 +1,6 @@
-//! Where things are: the repository, the build's results, cargo.
+//! The paths of the repository and the build output, and cargo commands.
 //!
-//! Invariant: every path is absolute, so no chore depends on where it was called.
+//! Invariant: every path is absolute, so no task depends on the working directory.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,15 +15,15 @@ pub fn root() -> PathBuf {
     here.parent().map_or(here.clone(), Path::to_path_buf)
 }
 
-/// Where the build that made this program puts its programs.
+/// The path of the program `name` in the directory of this executable.
 pub fn built(name: &str) -> Result<PathBuf, Error> {
     let own = std::env::current_exe().map_err(Error::io("find this program"))?;
     Ok(own.with_file_name(name))
 }
 
-/// The directory of everything that is built.
+/// Cargo's target directory.
 pub fn target() -> Result<PathBuf, Error> {
-    // Programs stand in target/debug or target/release, those of tests one deeper.
+    // Programs are in target/debug or target/release, and test binaries one level deeper.
     let own = built("")?;
     let target = own.ancestors().find(|path| path.join("CACHEDIR.TAG").exists());
     target
@@ -31,13 +31,13 @@ pub fn target() -> Result<PathBuf, Error> {
         .ok_or_else(|| Error::check("this program stands in cargo's target", own.display().to_string()))
 }
 
-/// Cargo, at the root of the repository.
+/// A cargo command that runs at the root of the repository.
 pub fn cargo(words: &str) -> Run {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     Run::new([cargo]).args(words.split_whitespace()).directory(root())
 }
 
-/// Builds something; says how long it took.
+/// Runs a cargo build on the terminal, and returns its duration.
 pub fn build(words: &str) -> Result<Duration, Error> {
     let begin = Instant::now();
     cargo(words).on_terminal()?;

@@ -1,8 +1,8 @@
-//! Running commands: with an end to every wait, all output kept, and nothing left running.
+//! Runs commands with a timeout, captures their output, and leaves none running.
 //!
-//! Invariant: a command of ours that captures output is the leader of a process group of its own. If it does not end
-//! by itself (a deadline, ^C, a dropped [`Background`]), the whole group is ended; what a command that has ended by
-//! itself leaves behind is its own affair (`ssi cluster up` leaves a cluster).
+//! Invariant: a command whose output is captured leads its own process group. On a timeout, on ^C, or when its `RunningCmd` is
+//! dropped, the whole group is killed. If the command exits by itself, its children are left alone (`ssi cluster up` leaves a
+//! cluster).
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, PipeReader, Read as _};
@@ -15,31 +15,28 @@ use std::time::{Duration, Instant};
 use crate::error::Error;
 use crate::sys::{self, Signal, Whom};
 
-/// How long a command may take if nobody says otherwise.
+/// The default timeout of a command.
 const LIMIT: Duration = Duration::from_secs(30);
-/// How long a command that was asked to end may take before it is killed.
+/// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(3);
-/// How long one look at the world lasts when no descriptor tells of a change.
+/// How often `until` checks its condition.
 const GLANCE: Duration = Duration::from_millis(40);
 
-/// What a finished command left.
+/// The exit status and output of a finished command.
 #[derive(Debug)]
 pub struct Output {
-    /// How it ended.
     pub status: ExitStatus,
-    /// What it wrote to its standard output.
     pub stdout: Vec<u8>,
-    /// What it wrote to its standard error.
     pub stderr: Vec<u8>,
 }
 
 impl Output {
-    /// Its standard output as text.
+    /// The standard output as text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
-    /// All that it wrote.
+    /// The standard output, followed by the standard error.
     pub fn all(&self) -> String {
         let mut text = self.text();
         if !text.is_empty() && !text.ends_with('\n') {
@@ -50,7 +47,7 @@ impl Output {
     }
 }
 
-/// A command to run.
+/// A builder for a command line, its environment and its timeout.
 #[derive(Debug, Clone)]
 pub struct Run {
     words: Vec<OsString>,
@@ -73,37 +70,37 @@ impl Run {
         Self::new(line.split_whitespace())
     }
 
-    /// More arguments.
+    /// Appends arguments.
     pub fn args<W: AsRef<OsStr>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
         self.words.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
         self
     }
 
-    /// One more variable of its environment.
+    /// Sets an environment variable.
     pub fn env(mut self, name: impl Into<OsString>, value: impl Into<OsString>) -> Self {
         self.env.push((name.into(), value.into()));
         self
     }
 
-    /// Where it runs.
+    /// Sets the working directory.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
         self.directory = Some(directory.into());
         self
     }
 
-    /// How long it may take.
+    /// Sets the timeout.
     pub fn limit(mut self, limit: Duration) -> Self {
         self.limit = limit;
         self
     }
 
-    /// It runs to its end even if somebody asks us to stop: it is part of cleaning up.
+    /// Lets the command finish even after ^C. For clean-up commands.
     pub fn uninterruptible(mut self) -> Self {
         self.interruptible = false;
         self
     }
 
-    /// The command as a person would type it.
+    /// The command line, quoted for a shell.
     pub fn shown(&self) -> String {
         let env = self.env.iter().map(|(name, value)| format!("{}={}", name.display(), quoted(value)));
         env.chain(self.words.iter().map(|word| quoted(word))).collect::<Vec<_>>().join(" ")
@@ -111,7 +108,8 @@ impl Run {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.words[0]);
-        // What cargo has said of this program. Build scripts watch it: all above them would be built anew between a chore and a plain `cargo build`.
+        // Cargo set these variables for xtask. Build scripts watch them, so passing them on would cause rebuilds whenever a task
+        // alternates with a plain `cargo build`.
         for (name, _) in std::env::vars_os() {
             if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|ours| name.to_string_lossy().starts_with(ours)) {
                 command.env_remove(name);
@@ -128,7 +126,7 @@ impl Run {
         Error::Command { why: why.into(), command: self.shown(), output: output.into() }
     }
 
-    /// Runs it to its end, whatever that is, and keeps what it writes.
+    /// Runs the command and captures its output, whatever its exit status.
     pub fn output(&self) -> Result<Output, Error> {
         let (stdout, stdout_end) = pipe()?;
         let (stderr, stderr_end) = pipe()?;
@@ -139,7 +137,7 @@ impl Run {
         Ok(Output { status, stdout, stderr })
     }
 
-    /// Runs it; anything but success is an error.
+    /// Runs the command. A non-zero exit status is an error.
     pub fn checked(&self) -> Result<Output, Error> {
         let output = self.output()?;
         if output.status.success() {
@@ -148,7 +146,7 @@ impl Run {
         Err(self.failed(ended(output.status), output.all()))
     }
 
-    /// Starts it; what it writes to both its outputs is kept together.
+    /// Starts the command, capturing its standard output and error in one stream.
     pub fn start(&self) -> Result<Background, Error> {
         let (reader, end) = pipe()?;
         let twin = end.try_clone().map_err(Error::io("duplicate a pipe"))?;
@@ -164,7 +162,7 @@ impl Run {
         let mut command = self.command();
         command.stdout(out).stderr(err).process_group(0);
         let child = command.spawn().map_err(|error| self.failed(format!("cannot start it: {error}"), ""))?;
-        // The writing ends live in `command`: ours must be closed, or we would never see the end.
+        // `command` holds our copies of the pipes' write ends. Without closing them, we would never read end-of-file.
         drop(command);
         let sources = pipes.into_iter().map(|pipe| Source { pipe: Some(pipe), taken: Vec::new() }).collect();
         let mut running =
@@ -176,7 +174,7 @@ impl Run {
         Ok(running)
     }
 
-    /// Runs it on our own terminal and in our own process group, so that it may ask; anything but success is an error.
+    /// Runs the command on our terminal and in our process group, so that it can prompt. A non-zero exit status is an error.
     pub fn on_terminal(&self) -> Result<(), Error> {
         let mut child = self
             .command()
@@ -215,7 +213,7 @@ struct Source {
 }
 
 impl Source {
-    /// Takes what is there now, and not more than a bound.
+    /// Reads the available output, up to a bound, without blocking.
     fn take(&mut self) {
         const ONE_TURN_BYTES: u64 = 4 << 20;
         let Some(pipe) = &mut self.pipe else { return };
@@ -227,29 +225,29 @@ impl Source {
     }
 }
 
-/// A command that runs beside us.
+/// A command that runs in the background. Dropping it stops the command.
 pub struct Background {
     run: Run,
     child: Child,
     pidfd: Option<OwnedFd>,
     sources: Vec<Source>,
     ended: Option<ExitStatus>,
-    /// Bytes of output that [`Background::writes_within`] has told of.
+    /// The bytes of output that `writes_within` has already reported.
     noticed: usize,
 }
 
 impl Background {
-    /// All that it has written so far and that [`Background::pump`] has taken.
+    /// The output that `pump` has read so far.
     pub fn text(&self) -> String {
         self.sources.iter().map(|source| String::from_utf8_lossy(&source.taken)).collect()
     }
 
-    /// The command as a person would type it.
+    /// The command line, quoted for a shell.
     pub fn shown(&self) -> String {
         self.run.shown()
     }
 
-    /// Takes output until there is more of it, the command has ended, or the time is over.
+    /// Waits for more output, the command's exit or the timeout, and reads what is available.
     pub fn pump(&mut self, limit: Duration, interruptible: bool) -> Result<(), Error> {
         let mut fds: Vec<_> = self.pidfd.iter().map(|fd| fd.as_fd()).collect();
         fds.extend(self.sources.iter().filter_map(|source| source.pipe.as_ref()).map(|pipe| pipe.as_fd()));
@@ -268,13 +266,13 @@ impl Background {
         Ok(())
     }
 
-    /// True once the command has ended.
+    /// True once the command has exited.
     pub fn has_ended(&mut self) -> Result<bool, Error> {
         self.pump(Duration::ZERO, true)?;
         Ok(self.ended.is_some())
     }
 
-    /// True if the command has written something since this was asked last, or writes something within `limit`.
+    /// True if the command has written output since the last call, or does so within the timeout.
     pub fn writes_within(&mut self, limit: Duration) -> Result<bool, Error> {
         let before = self.noticed;
         self.pump(Duration::ZERO, true)?;
@@ -294,7 +292,7 @@ impl Background {
         self.sources.iter().map(|source| source.taken.len()).sum()
     }
 
-    /// Waits for its end, whatever that is.
+    /// Waits for the command to exit, with any status.
     pub fn wait(&mut self, limit: Duration) -> Result<ExitStatus, Error> {
         self.finish(limit, true)
     }
@@ -313,7 +311,7 @@ impl Background {
         }
     }
 
-    /// Asks it to end, then ends it.
+    /// Sends SIGTERM to the process group, and SIGKILL after a grace period.
     pub fn stop(&mut self) {
         let group = Whom::Group(self.child.id());
         if self.ended.is_none() {
@@ -333,7 +331,7 @@ impl Drop for Background {
     }
 }
 
-/// Looks again and again until `look` finds something or the time is over.
+/// Polls `check` until it returns a value. `None` after the timeout.
 pub fn until<T>(
     limit: Duration,
     mut look: impl FnMut() -> Result<Option<T>, Error>,
@@ -353,7 +351,7 @@ pub fn until<T>(
     }
 }
 
-/// Whether somebody has asked us to stop.
+/// Fails with `Error::Interrupted` if a termination signal has arrived.
 pub fn stop_if_interrupted() -> Result<(), Error> {
     let fds: Vec<_> = sys::interruption().into_iter().collect();
     match sys::poll(&fds, Duration::ZERO).map_err(Error::io("poll"))?.contains(&true) {
@@ -362,7 +360,7 @@ pub fn stop_if_interrupted() -> Result<(), Error> {
     }
 }
 
-/// How a command ended, in words.
+/// Describes an exit status.
 pub fn ended(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("ended with exit code {code}"),

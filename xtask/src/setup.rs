@@ -204,14 +204,14 @@ pub fn promtool() -> Result<(), Error> {
     package::unpacked(&["prometheus"], &place::target()?.join("prometheus"))
 }
 
-/// Makes the machine ready, or says what it lacks.
+/// Installs the missing packages, and checks that FUSE and namespaces are available.
 pub fn ready_for(purpose: Purpose) -> Result<(), Error> {
     packages_for(purpose)?;
     fuse_device()?;
     namespaces()
 }
 
-/// Installs the packages that are missing, or says which they are.
+/// Installs the missing packages, or returns an error that lists them.
 pub fn packages_for(purpose: Purpose) -> Result<(), Error> {
     let missing = missing_packages(purpose, &found);
     if !missing.is_empty() {
@@ -225,7 +225,7 @@ pub fn packages_for(purpose: Purpose) -> Result<(), Error> {
     Ok(())
 }
 
-/// What is missing: (thing, package).
+/// Each missing program or file, with its packages.
 fn missing_packages(purpose: Purpose, found: &dyn Fn(&str) -> bool) -> Vec<(&'static str, &'static str)> {
     let needed = PREREQUISITES.iter().filter(|(what, _, set)| purpose.includes(*set) && !found(what));
     needed.map(|(what, packages, _)| (*what, *packages)).collect()
@@ -235,7 +235,7 @@ fn found(what: &str) -> bool {
     what.starts_with('/') && Path::new(what).exists() || program(what).is_some()
 }
 
-/// Where a program is. Looks beyond PATH too: an ordinary user's PATH lacks the sbin directories.
+/// Finds a program in PATH or in the sbin directories, which an ordinary user's PATH lacks.
 pub fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let more = ["/usr/local/sbin", "/usr/sbin", "/sbin"].map(PathBuf::from);
@@ -250,7 +250,7 @@ fn told(missing: &[(&str, &str)]) -> String {
         .join(", ")
 }
 
-/// True if /etc/os-release tells of Debian, Ubuntu or one of their children.
+/// True if /etc/os-release names Debian, Ubuntu or a derivative.
 fn knows_apt(os_release: &str) -> bool {
     let ids =
         os_release.lines().filter_map(|line| line.strip_prefix("ID=").or(line.strip_prefix("ID_LIKE=")));
@@ -283,7 +283,7 @@ fn install(missing: &[(&str, &str)], apt: bool) -> Result<(), Error> {
     Ok(())
 }
 
-/// `apt-get` that never asks; `sudo` may ask for a password, but only on a terminal.
+/// A non-interactive `apt-get`. `sudo` may prompt for a password, but only on a terminal.
 fn apt_get(words: &[&str], root: bool, terminal: bool) -> Run {
     let sudo: &[&str] = match (root, terminal) {
         (true, _) => &[],
@@ -293,7 +293,7 @@ fn apt_get(words: &[&str], root: bool, terminal: bool) -> Run {
     Run::new(sudo.iter().copied().chain(["env", "DEBIAN_FRONTEND=noninteractive", "apt-get"])).args(words)
 }
 
-/// The kernel's FUSE device must be there and open to us.
+/// Checks that this user can open /dev/fuse, loading the module if necessary.
 fn fuse_device() -> Result<(), Error> {
     const DEVICE: &str = "/dev/fuse";
     let open = || fs::OpenOptions::new().read(true).write(true).open(DEVICE);
@@ -302,7 +302,7 @@ fn fuse_device() -> Result<(), Error> {
     }
     if sys::is_root() && !Path::new(DEVICE).exists() {
         println!("setup: $ modprobe fuse");
-        // Whether it helped shows below.
+        // The next open shows whether this worked.
         let _ = Run::line("modprobe fuse").output();
     }
     let Err(error) = open() else { return Ok(()) };
@@ -314,7 +314,7 @@ fn fuse_device() -> Result<(), Error> {
     }))
 }
 
-/// Namespaces of every kind that a node lives in must be ours to make.
+/// Checks that this user can create every kind of namespace that a node uses.
 fn namespaces() -> Result<(), Error> {
     let kinds = if sys::is_root() { "-nmpfiu" } else { "-Urnmpfiu" };
     let Err(error) = Run::new(["unshare", kinds, "true"]).checked() else { return Ok(()) };
@@ -325,7 +325,7 @@ fn namespaces() -> Result<(), Error> {
     Err(Error::Missing(format!("{error}\n{}", namespace_advice(sys::is_root(), &read))))
 }
 
-/// What to enable, from what the kernel's switches say.
+/// Advice on enabling namespaces, based on the current sysctl values.
 fn namespace_advice(root: bool, read: &dyn Fn(&str) -> Option<String>) -> String {
     if root {
         return "root may not make namespaces here: in a container, start it with --privileged".to_owned();

@@ -1,6 +1,7 @@
-//! The simulations: production cores in virtual time, each crate's own and all together, so many seeds of each, or one seed again.
+//! `cargo xtask sim`: runs the deterministic simulations over a range of seeds, or replays one seed.
 //!
-//! Invariant: a simulation of which no test ran has failed; the seed of a failure and the command that replays it are the last lines.
+//! Invariant: a simulation whose filter matches no test fails. After a failure, the last line gives the seed and the replay
+//! command.
 
 use std::time::{Duration, Instant};
 
@@ -8,42 +9,41 @@ use crate::error::Error;
 use crate::place::{self, cargo};
 use crate::tally::Tally;
 
-/// How long one crate's simulations may take.
+/// The timeout of one crate's simulations.
 const LIMIT: Duration = Duration::from_secs(6 * 3600);
-/// Seeds of each simulation, if it is not said how many.
+/// The default number of seeds for each simulation.
 const SEEDS: u32 = 2_000;
 
-/// A simulation: of a crate's cores, or of all together.
+/// The simulation tests of one crate.
 struct Simulated {
-    /// What it is asked for by.
+    /// The name on the command line.
     name: &'static str,
-    /// Whose test it is.
     package: &'static str,
-    /// Where its tests are.
+    /// The arguments of `cargo test` that select the tests.
     place: &'static str,
-    /// What its variables begin with: `_SEED` is one seed, `_SEEDS` how many.
+    /// The prefix of its environment variables: `_SEED` is one seed, and `_SEEDS` their number.
     prefix: &'static str,
-    /// That of a large cluster; none of a log, which has seven voters at most.
+    /// The large-cluster variant. Raft has none, since a log has at most seven voters.
     large: Option<Large>,
-    /// Each of its seeds can have as many nodes as asked for (`_NODES`), up to this.
+    /// If the ordinary simulation takes a node count (`_NODES`), its maximum.
     sized_max: Option<u32>,
 }
 
-/// Whole nodes, with membership, log, locks and programs, are not simulated in larger numbers.
+/// The largest simulation of whole nodes, with membership, Raft, locks and programs.
 const WHOLE_NODES_MAX: u32 = 100;
 
-/// A simulation of a large cluster: one seed at a time.
+/// A simulation of a large cluster, which runs one seed at a time.
 struct Large {
-    /// Where the test is.
+    /// The arguments of `cargo test` that select the test.
     place: &'static str,
-    /// The variables for how many nodes, and which seed.
+    /// The names of the environment variables for the node count and the seed.
     nodes: &'static str,
     seed: &'static str,
-    /// More nodes than that are not simulated.
+    /// Larger requests are reduced to this.
     nodes_max: u32,
 }
 
-/// Where the simulations of a crate's own cores are.
+/// Selects the simulations among a crate's unit tests.
 const OWN: &str = "--lib sim::";
 
 const ALL: [Simulated; 5] = [
@@ -99,16 +99,16 @@ const ALL: [Simulated; 5] = [
     },
 ];
 
-/// One run of a crate's simulations.
+/// One invocation of `cargo test`.
 struct Run {
-    /// Where its tests are.
+    /// The arguments that select the tests.
     place: &'static str,
     variables: Vec<(String, u32)>,
-    /// For its line.
+    /// The description in the result line.
     what: String,
-    /// The flags that give this run again; `None`: of several seeds, only the one that failed.
+    /// The flags that repeat this run. `None` for a sweep, which is replayed by its failing seed.
     again: Option<String>,
-    /// What must be said besides its seed.
+    /// The flags that a replay needs besides the seed.
     besides: String,
 }
 
@@ -142,7 +142,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
 }
 
 impl Simulated {
-    /// What is asked for: a large cluster once a seed (one, if it is not said how many), the others all seeds in one run.
+    /// Plans the runs: one for each seed of a large cluster (by default one seed), otherwise a single run for all seeds.
     fn runs(&self, seeds: Option<u32>, nodes: Option<u32>, seed: Option<u32>) -> Vec<Run> {
         match (&self.large, nodes) {
             (Some(large), Some(nodes)) => {
@@ -192,13 +192,13 @@ fn chosen(operands: &[String]) -> Result<Vec<&'static Simulated>, Error> {
     names.iter().map(find).collect()
 }
 
-/// Runs one crate's; one line, and more if it fails. True if all went well.
+/// Executes a run and prints one line, with details if it fails. Returns true on success.
 fn simulate(simulated: &Simulated, run: &Run) -> Result<bool, Error> {
     let Simulated { name, package, .. } = simulated;
     let test = format!("test --release --package {package} {}", run.place);
     place::build(&format!("{test} --no-run"))?;
     let begin = Instant::now();
-    // Canaries fail on purpose, so of a sweep only the output of failed tests is kept.
+    // Canaries fail on purpose, so a sweep shows only the output of failed tests.
     let shown = if run.again.is_some() { "--nocapture" } else { "" };
     let command = cargo(&format!("{test} --quiet -- {shown}")).limit(LIMIT);
     let set =
@@ -220,7 +220,7 @@ fn simulate(simulated: &Simulated, run: &Run) -> Result<bool, Error> {
     Ok(is_good)
 }
 
-/// How to see a failure again.
+/// The line that gives the command to reproduce a failure.
 fn replay(simulated: &Simulated, run: &Run, text: &str) -> String {
     let Simulated { name, prefix, .. } = simulated;
     if let Some(again) = &run.again {

@@ -1,7 +1,7 @@
-//! The few system calls that the standard library does not offer: signals, poll, pidfd.
+//! The system calls that the standard library lacks: signals, poll and pidfd.
 //!
-//! Invariant: once [`catch_interrupts`] has run, ^C, a request to end and a hang-up never end this process by
-//! themselves; they make [`interruption`] readable, for ever. Children start with the default dispositions again.
+//! Invariant: after `catch_interrupts`, SIGINT, SIGTERM and SIGHUP no longer terminate this process. They make the descriptor of
+//! `interruption` permanently readable instead. Children start with the default dispositions.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -12,10 +12,9 @@ use std::time::Duration;
 /// The descriptor that a signal handler writes to; -1 before [`catch_interrupts`].
 static INTERRUPTION: AtomicI32 = AtomicI32::new(-1);
 
-/// The signals by which somebody asks this program to end.
 const REQUESTS_TO_END: [libc::c_int; 3] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP];
 
-/// From now on a request to end is an event, not an end.
+/// Installs handlers that turn termination signals into an eventfd event.
 pub fn catch_interrupts() -> io::Result<()> {
     // SAFETY: eventfd takes no pointer.
     let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
@@ -43,19 +42,20 @@ extern "C" fn note_interruption(_signal: libc::c_int) {
     unsafe { libc::write(INTERRUPTION.load(Ordering::SeqCst), (&raw const one).cast(), 8) };
 }
 
-/// Readable once somebody has asked this program to end. `None` before [`catch_interrupts`].
+/// A descriptor that is readable once a termination signal has arrived. `None` before `catch_interrupts`.
 pub fn interruption() -> Option<BorrowedFd<'static>> {
     let fd = INTERRUPTION.load(Ordering::SeqCst);
     // SAFETY: the descriptor was opened by `catch_interrupts` and is never closed.
     (fd >= 0).then(|| unsafe { BorrowedFd::borrow_raw(fd) })
 }
 
-/// Waits until one of `fds` is readable or hung up, or the time is over; says which are. A signal ends the wait early.
+/// Waits until one of `fds` is readable or hung up, or for the timeout, and returns which are ready. A signal ends the wait
+/// early.
 pub fn poll(fds: &[BorrowedFd<'_>], limit: Duration) -> io::Result<Vec<bool>> {
     let mut polled: Vec<libc::pollfd> =
         fds.iter().map(|fd| libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLIN, revents: 0 }).collect();
     let limit = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
-    // SAFETY: the array is as long as we say and lives through the call.
+    // SAFETY: the length is that of the array, which outlives the call.
     let outcome = unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, limit) };
     match (outcome, io::Error::last_os_error()) {
         (-1, error) if error.kind() != io::ErrorKind::Interrupted => Err(error),
@@ -64,18 +64,18 @@ pub fn poll(fds: &[BorrowedFd<'_>], limit: Duration) -> io::Result<Vec<bool>> {
     }
 }
 
-/// A descriptor that becomes readable when our child `pid` ends.
+/// A descriptor that becomes readable when our child `pid` exits.
 pub fn open_pidfd(pid: u32) -> io::Result<OwnedFd> {
     // SAFETY: pidfd_open takes no pointer.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid as libc::pid_t, 0) };
     match i32::try_from(fd) {
-        // SAFETY: the kernel has just given us this descriptor; nobody else has it.
+        // SAFETY: the kernel has just created this descriptor, so it has no other owner.
         Ok(fd) if fd >= 0 => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// Reads of `fd` that would wait fail with `WouldBlock` from now on.
+/// Sets `O_NONBLOCK`.
 pub fn unblock(fd: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: F_GETFL and F_SETFL take no pointer.
     let outcome = unsafe {
@@ -85,25 +85,24 @@ pub fn unblock(fd: BorrowedFd<'_>) -> io::Result<()> {
     if outcome < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Whom a signal is for.
+/// The recipient of a signal.
 #[derive(Clone, Copy)]
 pub enum Whom {
-    /// One process.
     Process(u32),
-    /// Every process of a group.
+    /// A process group.
     Group(u32),
 }
 
 /// A signal that this program sends.
 #[derive(Clone, Copy)]
 pub enum Signal {
-    /// Please end.
+    /// SIGTERM.
     Terminate,
-    /// End.
+    /// SIGKILL.
     Kill,
 }
 
-/// Sends a signal. That nobody is there any more is not an error.
+/// Sends a signal. It is no error if the target has already exited.
 pub fn send(whom: Whom, signal: Signal) {
     let signal = match signal {
         Signal::Terminate => libc::SIGTERM,
@@ -113,13 +112,13 @@ pub fn send(whom: Whom, signal: Signal) {
         Whom::Process(pid) => pid as libc::pid_t,
         Whom::Group(group) => -(group as libc::pid_t),
     };
-    // 0 and -1 would mean ourselves and everybody.
+    // 0 would signal our own process group, and -1 every process.
     assert!(!(-1..=1).contains(&target), "a child has a number of its own");
     // SAFETY: kill takes no pointer.
     unsafe { libc::kill(target, signal) };
 }
 
-/// True if this process may do what root may.
+/// True if the effective user is root.
 pub fn is_root() -> bool {
     // SAFETY: geteuid takes nothing and cannot fail.
     unsafe { libc::geteuid() == 0 }

@@ -5,14 +5,12 @@
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
-/// The outcome of some test runs.
+/// The combined results of test runs.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Tally {
-    /// Tests that passed.
     pub passed: usize,
-    /// Tests that failed.
     pub failed: usize,
-    /// Tests that did not run, or said that they could not.
+    /// Tests that were ignored or skipped themselves.
     pub skipped: usize,
     /// Name and output of each failed test.
     pub failures: Vec<(String, String)>,
@@ -31,12 +29,12 @@ impl AddAssign<Tally> for Tally {
 }
 
 impl Tally {
-    /// The line that ends every run of the tests.
+    /// The summary line that ends every test run.
     pub fn line(&self) -> String {
         format!("{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped)
     }
 
-    /// A run that went wrong as a whole.
+    /// One failure, for a run that produced no usable result.
     pub fn broken(name: &str, output: &str) -> Self {
         Self { failed: 1, failures: vec![(name.to_owned(), output.to_owned())], ..Self::default() }
     }
@@ -62,7 +60,7 @@ impl Tally {
         lines.concat()
     }
 
-    /// Counts what the standard test runner printed. `None`: there is no result in it.
+    /// Parses libtest's output. `None` if it has no result line.
     pub fn of_libtest(text: &str) -> Option<Self> {
         let results: Vec<&str> = text.lines().filter(|line| line.starts_with("test result: ")).collect();
         if results.is_empty() {
@@ -82,7 +80,7 @@ impl Tally {
         Some(tally)
     }
 
-    /// Takes in what one test printed.
+    /// Records one test's output: a failure, or a reason for skipping.
     pub fn note(&mut self, name: &str, body: &str, failed: bool) {
         if failed {
             self.failures.push((name.to_owned(), body.to_owned()));
@@ -98,7 +96,7 @@ impl Tally {
     }
 }
 
-/// The number that stands directly before a word: 3 in `.. 3 passed (1 slow), ..`.
+/// The number directly before a word: 3 in `.. 3 passed (1 slow), ..`.
 fn number_before(text: &str, word: &str) -> Option<usize> {
     let words: Vec<&str> = text.split([' ', ',', ';', '(', ')']).filter(|part| !part.is_empty()).collect();
     let at = words.iter().position(|part| *part == word)?;
@@ -111,7 +109,7 @@ fn grouped<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>
     groups
 }
 
-/// `---- name stdout ----`, then what it printed, up to the next list or section.
+/// The name and captured output of each `---- name stdout ----` section.
 fn libtest_sections(text: &str) -> Vec<(&str, String)> {
     let mut sections: Vec<(&str, String)> = Vec::new();
     let mut inside = false;

@@ -48,7 +48,7 @@ pub struct Options {
     no_lint: bool,
 }
 
-/// Runs the subcommand.
+/// Runs `cargo xtask test`.
 pub fn command(options: &Options) -> Result<(), Error> {
     let begin = Instant::now();
     let rounds = options.rounds.unwrap_or(if options.long { LONG_ROUNDS } else { 1 });

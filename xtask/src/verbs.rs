@@ -1,6 +1,6 @@
-//! The verbs for real: the fabric's tests, and the figures of others, on Soft-RoCE in a virtual machine.
+//! `cargo xtask test-verbs`: the fabric's tests and the RDMA benchmarks, on Soft-RoCE in a virtual machine.
 //!
-//! Invariant: a machine that cannot do this says why and skips it; whatever else goes wrong is a failure.
+//! Invariant: a host that cannot run the virtual machine skips the tests and prints why. Any other problem is a failure.
 
 mod figures;
 mod main_job;
@@ -17,17 +17,17 @@ use suite::Suite;
 
 /// Only a hung machine takes this long for the tests, even on a slow host.
 const TESTS_LIMIT: Duration = Duration::from_secs(20 * 60);
-/// How long it may run for storms and soaks.
+/// The timeout with the fault and soak tests of `--long`.
 const LONG_LIMIT: Duration = Duration::from_secs(45 * 60);
-/// Of a limit: what booting and ending may take, so that what hangs inside is ended, and told, inside.
+/// The share of a timeout reserved for boot and shutdown, so that the guest itself kills and reports a hung script.
 const BOOT_LIMIT: Duration = Duration::from_secs(40);
-/// How long it may run for the figures beside, in time and in instructions each.
+/// The timeout of each benchmark pass: wall time, and instruction counts.
 const FIGURES_LIMIT: Duration = Duration::from_secs(400);
-/// How long a command of a person may run.
+/// The timeout of a command given on the command line.
 const COMMAND_LIMIT: Duration = Duration::from_secs(600);
-/// Two talk; the third is whom they do not talk to.
+/// Two nodes communicate, and the third takes no part.
 const NODES: u32 = 3;
-/// What the tests are called as a whole.
+/// The name under which a skip or failure of the whole machine is reported.
 const WHOLE: &str = "verbs in a virtual machine";
 
 #[derive(Debug, clap::Args)]
@@ -63,7 +63,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
         return run_command(&machine, &options.command);
     }
     let begin = Instant::now();
-    // Only what tells of a test: the rest is shown again where it matters.
+    // Show only the tests' progress lines. The final report repeats the output of failed tests.
     let print = &mut |line: &str| {
         if line.starts_with("test ") && !line.starts_with("test result:") {
             println!("{line}");
@@ -79,7 +79,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
     if all.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
 }
 
-/// The tests that `filters` choose, as a part of a greater run, which prints what failed and what was skipped.
+/// Runs the tests that `filters` select, for `cargo xtask test`, which prints the failures and skips.
 pub fn conformance(filters: &[String], long: bool, limit: Duration) -> Result<Tally, Error> {
     if !filters.is_empty() && Suite::built(filters, long)?.is_empty() {
         return Ok(Tally::default());
@@ -92,7 +92,7 @@ pub fn conformance(filters: &[String], long: bool, limit: Duration) -> Result<Ta
     }
 }
 
-/// A machine, or why there can be none here.
+/// Prepares a virtual machine, or returns why this host cannot run one.
 fn machine(nodes: u32) -> Result<Result<Machine, String>, Error> {
     if !cfg!(target_arch = "x86_64") {
         return Ok(Err(format!("the emulated machine is an x86-64, and this is {}", std::env::consts::ARCH)));
@@ -109,12 +109,12 @@ pub fn skipped(name: &str, why: &str) -> Tally {
     Tally { skipped: 1, reasons: [(name.to_owned(), why.to_owned())].into(), ..Tally::default() }
 }
 
-/// What went wrong as a whole is one failure, but an interruption stays one.
+/// Counts an error of the whole machine as one failed test. An interruption stays an error.
 fn broken(error: Error) -> Result<Tally, Error> {
     if error.is_interruption() { Err(error) } else { Ok(Tally::broken(WHOLE, &error.to_string())) }
 }
 
-/// Runs every test: the fabric's in one machine, and a whole node in another beside it.
+/// Runs the fabric's tests in one machine, and a whole node in a second one in parallel.
 fn tests(
     machine: &Machine,
     filters: &[String],
@@ -136,7 +136,7 @@ fn tests(
     })
 }
 
-/// Runs one part as a test, in a machine of its own.
+/// Runs one script as a test, in a machine of its own.
 pub fn alone(part: &Part) -> Result<Tally, Error> {
     match machine(2)? {
         Ok(machine) => on_one_processor(&machine, part),
@@ -150,11 +150,11 @@ fn on_one_processor(machine: &Machine, part: &Part) -> Result<Tally, Error> {
     outcomes.map(|outcomes| one_test(part, &outcomes[0])).or_else(broken)
 }
 
-/// Runs what a person asks for.
+/// Runs the user's command in the machine.
 fn run_command(machine: &Machine, words: &[String]) -> Result<(), Error> {
     let here = std::env::current_dir().unwrap_or_else(|_| root());
     let line: Vec<String> = words.iter().map(quoted).collect();
-    // One word is a line for the shell; several are a command and its arguments.
+    // A single argument is a shell line; several are a command and its arguments.
     let line = if words.len() == 1 { words[0].clone() } else { line.join(" ") };
     let line = format!("cd {} 2> /dev/null || cd /\n{line}", quoted(&here));
     let part = Part { title: words.join(" "), line, limit: COMMAND_LIMIT };
@@ -189,7 +189,7 @@ pub fn bench_fabric() -> Result<(), Error> {
     if all.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
 }
 
-/// Runs one part, which must succeed, and prints its output.
+/// Runs one script, which must succeed, and prints its output.
 fn run_printing(machine: &Machine, part: Part) -> Result<(), Error> {
     let command = part.title.clone();
     let outcomes = machine.run(&[part], COMMAND_LIMIT, &mut |_, line| println!("{line}"))?;
@@ -202,7 +202,7 @@ fn run_printing(machine: &Machine, part: Part) -> Result<(), Error> {
     }
 }
 
-/// How a part ended, in words.
+/// Describes a script's exit code.
 fn ended(code: Option<i32>) -> String {
     match code {
         Some(137) => "was not over in time, or was killed".to_owned(),
@@ -211,7 +211,7 @@ fn ended(code: Option<i32>) -> String {
     }
 }
 
-/// A part that is one test: it passes with exit code 0.
+/// Counts a script as one test, which passes with exit code 0.
 pub fn one_test(part: &Part, outcome: &Outcome) -> Tally {
     match outcome.code {
         Some(0) => Tally { passed: 1, ..Tally::default() },

@@ -1,10 +1,10 @@
-//! A virtual machine with Soft-RoCE, whose files are those of this machine, or of a tree of another architecture: nothing
-//! is installed in it.
+//! A QEMU virtual machine with Soft-RoCE. Its root is the host's filesystem, or a tree of another architecture, so nothing is
+//! installed in it.
 //!
-//! Invariant: the machine sees this machine's files read-only, ends when its job or its time is over, and everything that
-//! outlives a run stands in one directory under the build's.
+//! Invariant: the guest sees the host's files read-only, and stops when its scripts end or time out. Everything that outlives a
+//! run is in one directory under `target/`.
 //!
-//! `kernel` (downloaded once) -> `guest` (what happens inside) -> `machine` (boots it, reads its report).
+//! `kernel` downloads the kernel once, `guest` builds the initramfs, and `machine` boots it and reads its report.
 
 mod arch;
 mod cable;

@@ -12,7 +12,6 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 /// A member of the workspace.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Package {
-    /// Its package name.
     pub name: String,
     /// Its directory, relative to the repository.
     pub directory: PathBuf,

@@ -1,4 +1,4 @@
-//! Starting things elsewhere: `onnode` beside ssh, `ssirun` beside Hydra, job arrays beside Slurm.
+//! Launch times: `onnode` against ssh, `ssirun` against Hydra, and job arrays against Slurm.
 
 mod arrays;
 mod jobs;

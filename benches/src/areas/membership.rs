@@ -1,7 +1,7 @@
-//! Who is in the cluster: how soon every node knows that a daemon, a node or the master is gone; beside corosync.
+//! Failure detection: how soon every node learns that a daemon, a node or the master has failed, against corosync.
 //!
-//! Every node that is asked is followed over one connection that tells each view as the node learns it; a run is timed from
-//! just before the signal (or `ip link set down`) to the moment at which the last of them told it. Nothing is polled.
+//! Each observed node streams its membership views over one connection, so nothing is polled. A run is timed from just before the
+//! signal (or `ip link set down`) until the last node has reported the change.
 
 mod field;
 mod ring;
@@ -15,9 +15,9 @@ use ssi_benches::{Blocks, Figure, Spread, Target, Unit, alternate};
 use ssi_tests::faults::Load;
 use std::time::Duration;
 
-/// Turns of ours and the peer's.
+/// Alternating blocks of each side.
 const TURNS: usize = 6;
-/// Runs of ours in one turn; the peer, which takes ten times as long, has one.
+/// Our runs in one block. The peer takes ten times as long, and has one.
 const RUNS: usize = 4;
 /// Runs where there is no peer.
 const RUNS_ALONE: usize = 24;
@@ -25,14 +25,14 @@ const RUNS_ALONE: usize = 24;
 const RUNS_MANY: usize = 8;
 /// How long the cores are kept busy.
 const BUSY: Duration = Duration::from_secs(60);
-/// How long the idle cluster is looked at.
+/// The length of one measurement of an idle cluster.
 const IDLE: Duration = Duration::from_secs(10);
 const IDLE_RUNS: usize = 3;
 
 const SECOND: f64 = 1e6;
 const PEER: &str = "corosync";
 
-/// Measures and prints all figures whose names contain `part`.
+/// Measures and prints the results whose names contain `part`.
 pub fn run(part: &str) -> Result<(), Error> {
     println!(
         "# p99 of all runs (of fewer than 100 that is nearly the greatest), with the least and the greatest; every third victim is \
@@ -46,7 +46,7 @@ pub fn run(part: &str) -> Result<(), Error> {
     thousands::run(part)
 }
 
-/// Ends of nodes in a cluster of three, ours and the peer's by turns.
+/// Node failures in a cluster of three, alternating between SSI and corosync.
 fn beside_corosync(part: &str) -> Result<(), Error> {
     let kinds: Vec<End> =
         [End::Killed, End::Cut].into_iter().filter(|end| end.figure(3).contains(part)).collect();
@@ -79,12 +79,12 @@ fn beside_corosync(part: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// What has no peer.
+/// The results that have no peer.
 fn alone(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
     let stalled = format!("membership.daemon_killed.{nodes}.p99");
     let serves = format!("membership.master_killed.{nodes}.p99");
     let alarms = format!("membership.busy.{nodes}.false_alarms");
-    // With three nodes these stand beside the peer.
+    // With three nodes, these were already measured against the peer.
     let ends: Vec<End> = [End::Killed, End::Cut].into_iter().filter(|_| nodes > 3).collect();
     let names = [&stalled, &serves, &alarms].into_iter().cloned();
     if !names.chain(ends.iter().map(|end| end.figure(nodes))).any(|name| name.contains(part)) {
@@ -118,7 +118,7 @@ fn alone(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// All runs together, and those apart whose victim was the master and the others have to elect another one.
+/// Prints all runs together, then split by whether the victim was the master, whose loss needs an election.
 fn daemons_killed(field: &mut Field, name: &str, victims: impl Iterator<Item = u32>) -> Result<(), Error> {
     let runs: Vec<(f64, bool)> = victims.map(|victim| field.daemon_killed(victim)).collect();
     let of = |wanted: &[bool]| -> Vec<f64> {
@@ -153,12 +153,12 @@ fn idle_costs(part: &str, nodes: u32) -> Result<(), Error> {
     Ok(())
 }
 
-/// How a node ends.
+/// An injected node failure.
 #[derive(Clone, Copy)]
 enum End {
-    /// All its processes at once.
+    /// All the node's processes are killed at once.
     Killed,
-    /// Its link.
+    /// The node's link is cut.
     Cut,
 }
 
@@ -186,7 +186,7 @@ impl End {
     }
 }
 
-/// The 99th percentile of all runs, between the least and the greatest.
+/// The range of all runs, with their 99th percentile in place of the median.
 fn tail(values: &[f64]) -> Result<Spread, Error> {
     let spread = Spread::of(values).ok_or("no runs")?;
     let mut sorted = values.to_vec();

@@ -1,4 +1,4 @@
-//! Migration: how long a process stands still, how fast its memory travels, and what automatic levelling costs against placing by hand.
+//! Migration: a process's freeze time, the transfer rate of its memory, and automatic load levelling against manual placement.
 
 use super::cluster::cluster;
 use super::fabric::peers::iperf;
@@ -34,7 +34,7 @@ pub fn worker(words: &[&str]) -> Result<(), Error> {
     }
 }
 
-/// Fills memory and keeps rewriting it. Answers each line with the longest time in microseconds that it has not run since the last one.
+/// Fills memory and keeps dirtying it. For each input line, prints the longest pause in microseconds since the previous line.
 fn hold(mib: usize, mib_per_second: usize) -> Result<(), Error> {
     let mut memory = vec![1u8; mib << 20];
     println!("{}", std::process::id());
@@ -47,7 +47,7 @@ fn hold(mib: usize, mib_per_second: usize) -> Result<(), Error> {
         longest = longest.max(last.elapsed());
         last = Instant::now();
         let due = (began.elapsed().as_secs_f64() * ((mib_per_second << 20) / PAGE) as f64) as usize;
-        // Scattered over all of it, and never so many at once that it would look like a freeze.
+        // Scatter the writes over all memory, in batches too small to look like a freeze.
         for page in (written..due).take(16) {
             black_box(&mut memory)[page * 7_919 % ((mib << 20) / PAGE) * PAGE] = page as u8;
             written += 1;

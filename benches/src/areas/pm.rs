@@ -1,5 +1,5 @@
-//! Processes: what the view costs a local system call, what a foreign kill and another foreign call take, how fast commands start elsewhere, what reading
-//! /proc takes, and what the death of a node costs the others.
+//! Process management: the overhead on local system calls, calls on remote processes, remote starts, /proc, pipes, and the cost
+//! of a node's death.
 
 mod origin;
 mod pipe;
@@ -16,7 +16,7 @@ use std::process::Stdio;
 
 const BLOCKS: usize = 9;
 
-/// Measures and prints those groups of figures of which one has `part` in its name.
+/// Measures and prints each group in which a result's name contains `part`.
 pub fn run(part: &str) -> Result<(), Error> {
     type Group = fn() -> Result<(), Error>;
     let groups: [(&[&str], Group); 4] = [

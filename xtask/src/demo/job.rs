@@ -1,7 +1,7 @@
-//! The main job: an MPI program that is run, seen from every node, stopped, continued and killed.
+//! The demo's MPI job, which is started, listed from every node, stopped, continued and killed.
 //!
-//! Invariant: each finding is checked against a second source: one node's `ps` against another's, `where_pid` against
-//! what each node alone sees, the state in `ps` against whether the job goes on.
+//! Invariant: each observation is checked against a second source: one node's `ps` against another's, `where_pid` against each
+//! node's local processes, and the state in `ps` against the job's progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,15 +11,14 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::run::{self, Background};
 
-/// Where the job's files are, in every view.
+/// The job's directory in the shared filesystem.
 pub const FOLDER: &str = "/ssi/demo";
-/// The job's program.
 const PROGRAM: &str = "/ssi/demo/heat";
-/// How its processes are called in `ps`.
+/// The ranks' command name in `ps`.
 const NAME: &str = "heat";
-/// How long anything that should happen at once may take on a busy machine.
+/// The timeout for effects that should be immediate, allowing for a busy machine.
 const SOON: Duration = Duration::from_secs(15);
-/// A job that writes nothing for so long, and for several times the pace at which it wrote before, stands still.
+/// The job counts as stalled after it has printed nothing for this long, and for several of its usual intervals.
 const STILL: Duration = Duration::from_millis(1_200);
 
 /// A running job.
@@ -29,7 +28,7 @@ pub struct Job<'a> {
     ranks: usize,
 }
 
-/// What was seen of a running job.
+/// What `ps` and `where_pid` showed of a running job.
 pub struct Seen {
     /// Pid and node of each rank.
     pub places: BTreeMap<u32, u32>,
@@ -49,12 +48,12 @@ impl<'a> Job<'a> {
         Ok(Self { cluster, running: cluster.start(1, &words)?, ranks })
     }
 
-    /// True if it has ended, with success.
+    /// True if the job has exited successfully.
     pub fn has_succeeded(&mut self) -> Result<bool, Error> {
         Ok(self.running.has_ended()? && self.running.wait(Duration::ZERO)?.success())
     }
 
-    /// Its end, which must be success; gives what it printed.
+    /// Waits for the job to succeed, and returns its output.
     pub fn finish(mut self, limit: Duration) -> Result<String, Error> {
         let status = self.running.wait(limit)?;
         let text = self.running.text();
@@ -83,7 +82,7 @@ impl<'a> Job<'a> {
         shown.ok_or_else(|| Error::check(why, last))
     }
 
-    /// Looks at the job from every node.
+    /// Checks that every node lists the same ranks.
     pub fn look(&mut self) -> Result<Seen, Error> {
         let all = self.appears(2)?;
         let ranks = rows::of(&all, NAME);
@@ -108,7 +107,7 @@ impl<'a> Job<'a> {
         Ok(Seen { places, rows, others: all.len() - ranks.len() })
     }
 
-    /// Where each rank runs: what `where_pid` says must be what each node alone sees.
+    /// The node of each rank. `where_pid` must agree with each node's local process list.
     fn places(&self, pids: &BTreeSet<u32>) -> Result<BTreeMap<u32, u32>, Error> {
         let words: Vec<String> = pids.iter().map(u32::to_string).collect();
         let words: Vec<&str> = ["where_pid"].into_iter().chain(words.iter().map(String::as_str)).collect();
@@ -137,9 +136,9 @@ impl<'a> Job<'a> {
         Ok(places)
     }
 
-    /// Stops a rank from another node, sees the job stand still, continues it, sees it go on.
+    /// Stops a rank from another node and checks that the job stalls, then continues it and checks that the job resumes.
     pub fn stop_and_continue(&mut self, rank: u32, from: u32) -> Result<(), Error> {
-        // The first only takes what was written long ago; the second begins a turn, the third shows how long it is.
+        // The first call consumes old output, the second waits for the start of a progress interval, and the third measures it.
         self.goes_on("before the stop")?;
         self.goes_on("before the stop")?;
         let begin = Instant::now();
@@ -167,7 +166,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// The state that a third node's `ps` shows.
+    /// Waits until `ps` on a third node shows the wanted state.
     fn state_becomes(&mut self, pid: &str, wanted: fn(char) -> bool, name: &str) -> Result<(), Error> {
         let mut last = String::new();
         let reached = run::until(SOON, || {
@@ -179,7 +178,8 @@ impl<'a> Job<'a> {
         })
     }
 
-    /// Kills a rank of node 1 from another node; the job must end at once and say why. Gives the message and the time.
+    /// Kills a rank of node 1 from another node. The job must end promptly and report the cause. Returns the message and the
+    /// delay.
     pub fn kill_one(mut self, from: u32) -> Result<(String, Duration), Error> {
         let all = self.appears(from)?;
         let pids: BTreeSet<u32> = rows::of(&all, NAME).iter().map(|row| row.pid).collect();
@@ -205,7 +205,7 @@ impl<'a> Job<'a> {
         Ok((message.trim().to_owned(), took))
     }
 
-    /// The rank that a process is, from its environment, read on another node.
+    /// The rank of a process, from its environment as read on another node.
     fn rank_of(&self, pid: u32, from: u32) -> Result<u32, Error> {
         let environ = self.cluster.at(from, &["cat", &format!("/proc/{pid}/environ")])?.text();
         let rank = environ.split('\0').find_map(|variable| variable.strip_prefix("PMI_RANK=")?.parse().ok());
@@ -214,7 +214,7 @@ impl<'a> Job<'a> {
         })
     }
 
-    /// No rank is left on any node.
+    /// Waits until no rank is left on any node.
     fn vanishes(&self) -> Result<(), Error> {
         let mut last = String::new();
         let gone = run::until(SOON, || {

@@ -1,13 +1,12 @@
-//! What `ps -ef` prints, read.
+//! Parses the output of `ps -ef`.
 //!
-//! Invariant: a row is a process; its command is matched by its first word, so `ssirun .. heat` is no heat.
+//! A process is matched by the first word of its command, so `ssirun .. heat` does not count as `heat`.
 
 /// One row of `ps -ef`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// The process.
     pub pid: u32,
-    /// Its command line.
+    /// The command line.
     pub command: String,
     /// The row as it was printed.
     pub line: String,
@@ -41,7 +40,7 @@ fn row(line: &str) -> Option<Row> {
     Some(Row { pid, command: rest.trim().to_owned(), line: line.trim_end().to_owned() })
 }
 
-/// The processes that run the program of this name, in the order of their pids.
+/// The processes that run the program of this name, sorted by pid.
 pub fn of<'a>(rows: &'a [Row], name: &str) -> Vec<&'a Row> {
     let mut found: Vec<&Row> = rows.iter().filter(|row| row.runs(name)).collect();
     found.sort_by_key(|row| row.pid);

@@ -1,6 +1,6 @@
-//! The steps of the demo after the job: its files on every node, its picture, and the least loaded node.
+//! The demo's steps after the job: its result files on every node, its picture, and the least loaded node.
 //!
-//! Invariant: what a step prints was checked; nothing is printed that was only hoped for.
+//! Invariant: everything that a step prints was checked.
 
 use std::fs;
 use std::path::Path;
@@ -12,10 +12,10 @@ use crate::error::Error;
 use crate::picture::Grey;
 use crate::run::{self, Run};
 
-/// How soon the loads must tell of a node that has become busy.
+/// How soon `loads` must show that a node has become busy.
 const LOADS_LIMIT: Duration = Duration::from_secs(20);
 
-/// The files of the job, from every node; the result as a picture in `out`.
+/// Checks that every node reads the same result, and writes it as a picture into `out`.
 pub fn files(cluster: &Cluster, printed: &str, out: &Path) -> Result<Vec<String>, Error> {
     let last = cluster.nodes();
     let result = format!("{FOLDER}/result.pgm");
@@ -62,7 +62,7 @@ pub fn loads(cluster: &Cluster, nodes: &[NodeRow]) -> Result<Vec<String>, Error>
     let before = fastest(cluster)?;
     let cores = nodes.iter().find(|row| row.id == before).map(|row| row.cpus);
     let cores = cores.ok_or_else(|| Error::check("`fastnode` must name a node", before.to_string()))?;
-    // `timeout` takes all its children along when it is told to end.
+    // On SIGTERM, `timeout` also terminates all its children.
     let spin = format!("for core in $(seq {cores}); do while :; do :; done & done; wait");
     let words = ["onnode", &before.to_string(), "timeout", "100", "sh", "-c", &spin];
     let mut spinner = cluster.start(1, &words)?;

@@ -17,7 +17,7 @@ use crate::{sys, verbs};
 const TITLE: &str = "vm the packages install and run under systemd";
 const LIMIT: Duration = Duration::from_secs(900);
 
-/// One test.
+/// Installs and uses both packages. Counts as one test.
 pub fn test(packages: &Packages) -> Result<Tally, Error> {
     if !sys::is_root() {
         return Ok(verbs::skipped(TITLE, "only root can make a Debian root"));

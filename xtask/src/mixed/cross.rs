@@ -53,7 +53,6 @@ impl Sysroot {
         Ok(Self(root))
     }
 
-    /// Its directory.
     pub fn path(&self) -> &Path {
         &self.0
     }

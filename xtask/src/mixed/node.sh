@@ -1,4 +1,4 @@
-# What both machines do. $SSI is the program, and $PROGRAMS the x86-64 machine's directory of test programs.
+# Shared by both machines. $SSI is the program, and $PROGRAMS the x86-64 machine's directory of test programs.
 set -eu
 export SSI_DIR=/tmp/node
 FIRST=10.79.0.1

@@ -14,9 +14,9 @@ use crate::tally::Tally;
 
 /// Prefixes of `PACKAGE TEST` for tests that saturate the machine or need it idle.
 const ALONE: &[&str] = &["ssi-tests storms::on_a_machine_with_every_core_busy"];
-/// The same at full length, where clusters are large and latency limits exact.
+/// Further prefixes that run alone with `--long`, where clusters are large and latency limits exact.
 const ALONE_IF_LONG: &[&str] = &["ssi-tests ", "fabric load::", "fabric storm::"];
-/// The same for tests in virtual time, which no delay can disturb.
+/// Prefixes of tests in virtual time, which no delay can disturb. They run at the lowest priority.
 const BACKGROUND: &[&str] = &["ssi-sim ", "replog sim::", "membership sim::", "dlm sim::", "dlm shapes::"];
 /// Cluster tests that keep their state on the disk in the default run too, since they are about storage.
 const ON_DISK: &[&str] = &["ssi-tests files::"];
@@ -43,7 +43,7 @@ enum Class {
     Background,
 }
 
-/// How much each test does.
+/// How thoroughly the tests run.
 #[derive(Clone, Copy)]
 pub enum Length {
     /// A few fixed seeds and rounds.

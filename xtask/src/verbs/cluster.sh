@@ -9,9 +9,9 @@ fail() {
     for log in /tmp/n*/*.log /tmp/keeper*; do echo "--- $log"; tail -n 5 "$log"; done
     exit 1
 }
-told() { echo "test vm main job: $* ($(($(cut -d. -f1 /proc/uptime) - begun)) s)"; }
-# `within SECONDS WHAT COMMAND..`: the command succeeds within that time. Looking costs an emulated machine so much that the nodes would
-# miss each other's heartbeats if it never paused.
+progress() { echo "test vm main job: $* ($(($(cut -d. -f1 /proc/uptime) - begun)) s)"; }
+# `within SECONDS WHAT COMMAND..`: retries the command until it succeeds. Polling without a pause would load an emulated machine so much
+# that the nodes would miss heartbeats.
 within() {
     limit=$(($(cut -d. -f1 /proc/uptime) + $1)); what=$2; shift 2
     until "$@"; do

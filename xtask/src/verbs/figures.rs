@@ -1,6 +1,6 @@
-//! The fabric's figures beside perftest's, between two nodes of the machine.
+//! Runs the fabric's benchmark against perftest, between two nodes of the virtual machine.
 //!
-//! Invariant: only what was built with all optimisations is measured; what cannot be measured is a failed test.
+//! Invariant: only a release build is measured, and a benchmark that cannot run counts as a failed test.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::place;
 use crate::tally::Tally;
 use crate::vm::{Machine, Part, quoted};
 
-/// Measures and prints a line a figure: in time, where both ends look without pause, and in instructions, where they sleep (on one
-/// processor who looks without pause looks for a whole slice of time).
+/// Prints one line per result: wall time with both ends polling, then instruction counts with both ends sleeping. Counting uses
+/// one processor, on which a polling process would spin for its whole time slice.
 pub fn measured(machine: &Machine, limit: Duration) -> Result<Tally, Error> {
     place::build(crate::bench::BUILD)?;
     println!("in time: noisy, for the processors are emulated");

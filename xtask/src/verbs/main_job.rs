@@ -1,6 +1,6 @@
-//! The main job over verbs: a cluster of real nodes in the machine, each with its own devices, and what people do with it.
+//! End-to-end tests in the virtual machine: real nodes, each with its own RDMA devices, running files, processes and jobs.
 //!
-//! Invariant: whether verbs carried it is what the nodes' own `ssi fabric status` says.
+//! Invariant: the nodes' own `ssi fabric status` must show that verbs carried the traffic.
 
 use std::time::Duration;
 
@@ -10,17 +10,17 @@ use crate::run::Run;
 use crate::setup::{self, Purpose};
 use crate::vm::{Part, quoted};
 
-/// What it is called as a test.
+/// The test's name in reports and filters.
 pub const TITLE: &str = "vm the main job over verbs: files, processes, an MPI job";
 const SCRIPT: &str = include_str!("main_job.sh");
-/// Two minutes on an idle machine.
+/// The test takes two minutes on an idle machine.
 const LIMIT: Duration = Duration::from_secs(900);
 const ONE_NODE_LIMIT: Duration = Duration::from_secs(400);
 
-/// The main job as a test.
+/// Builds the script of the cluster test.
 ///
 /// # Errors
-/// `Missing` if there is no MPICH; nothing else is optional.
+/// `Missing` if MPICH or Python is unavailable; nothing else is optional.
 pub fn part() -> Result<Part, Error> {
     setup::packages_for(Purpose::Mpi)?;
     setup::packages_for(Purpose::Python)?;
@@ -44,7 +44,7 @@ pub fn with_heat(title: &str, script: &str) -> Result<Part, Error> {
     on_cluster(title, &format!("HEAT={}\n{script}", quoted(&heat)))
 }
 
-/// What there is time for in every run: one node under the distribution's kernel.
+/// The short test of the default run: one node under the distribution's kernel.
 pub fn one_node() -> Result<Part, Error> {
     place::build(crate::test::BUILD)?;
     let line = format!("SSI={}\n{}", quoted(place::built("ssi")?), include_str!("one_node.sh"));

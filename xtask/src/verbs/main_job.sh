@@ -1,6 +1,6 @@
-# Follows cluster.sh: files, processes and an MPI job between the nodes. In the end the fabric itself must say that verbs carried
-# all of it. $HEAT and $HISTORY are set.
-told "$nodes nodes are UP"
+# Follows cluster.sh: files, processes and an MPI job across the nodes. At the end, `ssi fabric status` must show that verbs carried
+# the traffic. $HEAT and $HISTORY are set.
+progress "$nodes nodes are UP"
 
 # --- one file system
 on 1 mkdir /ssi/job
@@ -11,7 +11,7 @@ for node in $(seq 2 "$nodes"); do
     [ "$(on "$node" sha256sum /ssi/job/bytes)" = "$sum" ] || fail "node $node reads other bytes than node 1 wrote"
 done
 on "$nodes" cmp /ssi/job/heat "$HEAT" || fail "the program was copied wrongly"
-told "4 MiB that node 1 wrote are read on every node"
+progress "4 MiB that node 1 wrote are read on every node"
 
 # --- the cache on this kernel: random operations on all nodes, shared mappings among them, while a daemon is killed
 on 1 mkdir /ssi/history
@@ -27,7 +27,7 @@ within 240 "the history test goes on" operations $(($(cat /tmp/history? | wc -l)
 on 1 touch /ssi/history/stop
 for program in $programs; do wait "$program" || fail "the history test: exit code $?"; done
 reads=$(cat /tmp/history? | /usr/bin/python3 "$HISTORY" check) || fail "a result was stale"
-told "none of $reads reads was stale"
+progress "none of $reads reads was stale"
 
 # --- one pid space
 [ "$(on 1 onnode 2 hostname)" = node2 ] || fail "onnode 2 hostname"
@@ -40,17 +40,17 @@ on "$nodes" ps -ef | grep -q '[s]leep 7654' || fail "ps -ef on node $nodes does 
 on "$nodes" kill -TERM "$pid"
 code=0; wait "$sleeper" || code=$?
 [ "$code" = 143 ] || fail "its onnode on node 1 ended with $code, not by SIGTERM"
-told "process $pid of node 2: seen and killed from node $nodes, its end told on node 1"
+progress "process $pid of node 2: seen and killed from node $nodes, its end told on node 1"
 
-# --- one job: a rank a node. What its ranks say to each other is MPI's own affair, and UCX must not find the devices: Soft-RoCE's datagrams
-# are too unsure for it.
+# --- an MPI job with one rank on each node. UCX must not use the RDMA devices for MPI's own messages: Soft-RoCE's datagrams are too
+# unreliable for it.
 plate() { printf 'P5\n48 32\n255\n'; head -c 768 /dev/zero | tr '\0' '\377'; head -c 768 /dev/zero | tr '\0' '\200'; }
 plate > /tmp/plate.pgm
 on 1 cp /tmp/plate.pgm /ssi/job/plate.pgm
 on 1 env UCX_TLS=tcp,self ssirun -n "$nodes" -ppn 1 /ssi/job/heat -s 40 -k 20 -o /ssi/job/result /ssi/job/plate.pgm ||
     fail "ssirun: exit code $?"
 results=$(on "$nodes" sh -c 'ls /ssi/job/result*') || fail "the job left no result"
-told "an MPI job of $nodes ranks, one a node:" $results
+progress "an MPI job of $nodes ranks, one a node:" $results
 
 # --- a job whose own messages use RDMA. It is no MPI job: on Soft-RoCE, UCX aborts under Debian's MPICH, and the openib transport of
 # Debian's Open MPI has no connection manager for RoCE.
@@ -58,9 +58,9 @@ pingpong='ibv_rc_pingpong -g 1 -n 20 -e -c -d'
 on 1 ssirun --timeout 120 -host node1 sh -c "$pingpong rxe1a" \
     : -host node2 sh -c "until $pingpong rxe2a node1 2> /dev/null; do sleep 1; done" > /tmp/pingpong || fail "ibv_rc_pingpong: exit code $?"
 [ "$(grep -c '^20 iters' /tmp/pingpong)" = 2 ] || fail "ibv_rc_pingpong: $(cat /tmp/pingpong)"
-told "two ranks of ibv_rc_pingpong exchanged messages over RDMA"
+progress "two ranks of ibv_rc_pingpong exchanged messages over RDMA"
 
-# --- who carried it: node, provider, state, bytes sent and received, a line a rail to another node
+# --- which provider carried the traffic: one line for each rail to another node, with node, provider, state and bytes
 rails() {
     for node in $(seq "$nodes"); do
         "$SSI" --dir "/tmp/n$node" fabric status --json | awk -v node="$node" '
@@ -85,11 +85,11 @@ for node in $(seq "$nodes"); do
     grep -q "^$node verbs calls" /tmp/rails || fail "no calls of node $node go over verbs"
 done
 if grep ' calls ' /tmp/rails | grep -v ' verbs '; then fail "calls between nodes go another way"; fi
-# By TCP went what could not wait until a device was ready; the rest is 4 MiB of files, twice at least.
+# TCP carried only the traffic before the devices were ready. Verbs must have carried the 4 MiB file at least twice.
 awk '{ bytes[$2] += $4 } END { exit !(bytes["verbs"] > 8388608 && bytes["tcp"] < bytes["verbs"] / 20) }' /tmp/rails ||
     fail "verbs did not carry nearly all bytes"
 
-# --- the end
+# --- shutdown
 for node in $(seq "$nodes"); do "$SSI" --dir "/tmp/n$node" node stop; done
 wait
-told "verbs carried all of it; the nodes have ended"
+progress "verbs carried all of it; the nodes have ended"

@@ -1,4 +1,4 @@
-# What depends on the kernel, which here is the distribution's: control groups of version 2 alone, no PR_GET_AUXV, FUSE that does not resend.
+# Tests what depends on the kernel, here the distribution's: cgroup v2 only, no PR_GET_AUXV, FUSE that does not resend.
 # $SSI is set.
 set -eux
 export SSI_DIR=/tmp/alone
@@ -22,7 +22,7 @@ grep 'using TCP: .*--security authenticated' /tmp/alone/ssid.log
     grep "150000 100000" "/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/cpu.max"
     ! sh -c "for i in 1 2 3 4; do sleep 5 > /dev/null 2>&1 & done"'
 
-# The daemon has a request of the writer nearly all the time.
+# Kill the data daemon under a writer that nearly always has a request in flight.
 mkfifo /tmp/writes
 "$SSI" shell -- sh -ec 'until [ -e /tmp/enough ]; do echo line >> /ssi/log; echo; done' > /tmp/writes &
 writer=$!

@@ -1,7 +1,7 @@
-//! Which tests run in the machine, and what they say.
+//! Selects the tests that run in the virtual machine, and counts their results.
 //!
-//! Invariant: every test of the program `verbs`, and of the fabric's other test programs those with "verbs" in their
-//! name; each is counted once. What takes an emulated machine long waits for `--long`, or to be asked for by name; so does the main job.
+//! Invariant: it selects every test of the binary `verbs`, and from the fabric's other test binaries those with "verbs" in their
+//! name; each is counted once. Tests that are slow under emulation, such as the cluster test, need `--long` or a filter.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,15 +14,15 @@ use crate::tally::Tally;
 use crate::test::{BUILD, names, test_program};
 use crate::vm::{Outcome, Part, quoted};
 
-/// The package, and the test program of which every test is about verbs.
+/// The package, and its test binary that is entirely about verbs.
 const PACKAGE: &str = "fabric";
 const PROGRAM: &str = "verbs";
 /// Of the suites that every provider must pass, the default run has this one on verbs. The program `verbs` covers the rest more briefly.
 const QUICK_SUITE: &str = "calls::verbs::";
-/// To tell what was built already, behind another build of somebody else.
+/// Cargo only lists finished artifacts here, but may have to wait for another build's lock.
 const BUILD_LIMIT: Duration = Duration::from_secs(300);
 
-/// The machine itself first: if these fail, no test of ours can pass.
+/// Sanity checks of the machine, which run first: if they fail, none of our tests can pass.
 const SOUND: [(&str, &str); 2] = [
     (
         "vm every cable has a device that is up",
@@ -30,33 +30,32 @@ const SOUND: [(&str, &str); 2] = [
     ),
     ("vm two nodes play ping-pong", PING_PONG),
 ];
-/// The client asks again until the server is there.
+/// The client retries until the server listens.
 const PING_PONG: &str = "ibv_rc_pingpong -d rxe1a -g 1 -n 200 & server=$!
 until ibv_rc_pingpong -d rxe2a -g 1 -n 200 127.0.0.1; do kill -0 $server || exit 1; done
 wait $server";
 
-/// A test program and those of its tests that were chosen.
+/// A test binary and its selected tests.
 #[derive(Debug, PartialEq, Eq)]
 struct Program {
     path: PathBuf,
     tests: Vec<String>,
 }
 
-/// The chosen tests.
+/// The selected tests.
 pub struct Suite {
     programs: Vec<Program>,
-    /// Unless tests are chosen by name. It gets a machine of its own.
+    /// The single-node test, omitted when there are filters. It gets a machine of its own.
     pub one_node: Option<Part>,
     main_job: MainJob,
 }
 
-/// Whether the main job is run too.
+/// Whether the end-to-end cluster test runs too.
 enum MainJob {
-    /// Nobody asked for it.
     Not,
-    /// As the last part.
+    /// It runs as the last script.
     Last(Box<Part>),
-    /// Something is missing here.
+    /// A prerequisite is missing, for this reason.
     Skipped(String),
 }
 
@@ -92,7 +91,7 @@ fn program_names() -> Vec<String> {
 }
 
 impl Suite {
-    /// Builds the test programs and asks them for their tests.
+    /// Builds the test binaries and lists their tests.
     pub fn built(filters: &[String], long: bool) -> Result<Self, Error> {
         if !is_there() {
             return Ok(Self { programs: Vec::new(), one_node: None, main_job: MainJob::Not });
@@ -117,7 +116,7 @@ impl Suite {
         self.programs.is_empty() && self.one_node.is_none() && matches!(self.main_job, MainJob::Not)
     }
 
-    /// What the machine is to run.
+    /// The scripts for the machine to run.
     pub fn parts(&self, long: bool, limit: Duration) -> Vec<Part> {
         let folder = quoted(root().join(PACKAGE));
         let long = if long { "SSI_TEST_LONG=1 " } else { "" };
@@ -142,7 +141,7 @@ impl Suite {
         sound.chain(programs).chain(main_job).collect()
     }
 
-    /// Counts what came of it.
+    /// Counts the scripts' results.
     pub fn counted(&self, parts: &[Part], outcomes: &[Outcome]) -> Tally {
         let mut all = Tally::default();
         for (at, (part, outcome)) in parts.iter().zip(outcomes).enumerate() {
@@ -156,7 +155,7 @@ impl Suite {
     }
 }
 
-/// A part that runs a test program.
+/// Counts the results of a script that runs a test binary.
 fn many_tests(part: &Part, outcome: &Outcome) -> Tally {
     match (outcome.code, Tally::of_libtest(&outcome.text)) {
         (Some(0), Some(tally)) => tally,
@@ -165,13 +164,13 @@ fn many_tests(part: &Part, outcome: &Outcome) -> Tally {
     }
 }
 
-/// `verbs-0123456789abcdef`
+/// True for a binary named like `verbs-0123456789abcdef`.
 fn is_all_about_verbs(path: &std::path::Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.rsplit_once('-'));
     name.is_some_and(|(name, _)| name == PROGRAM)
 }
 
-/// Those of the tests that run in the machine.
+/// Selects the tests that run in the machine.
 fn chosen(names: &[impl AsRef<str>], all: bool, long: bool, filters: &[String]) -> Vec<String> {
     let is_short = |name: &str| name.starts_with(QUICK_SUITE);
     names

@@ -6,7 +6,7 @@ use crate::package::Index;
 /// A guest's architecture. The host is an x86-64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arch {
-    /// The host's own.
+    /// The host's architecture.
     X86_64,
     /// Always emulated.
     Aarch64,
@@ -21,7 +21,7 @@ impl Arch {
         }
     }
 
-    /// The index of its packages.
+    /// The apt index for this architecture.
     pub(super) fn index(self) -> Result<Index, Error> {
         match self {
             Self::X86_64 => Ok(Index::Host),
@@ -29,7 +29,7 @@ impl Arch {
         }
     }
 
-    /// The package that depends on its newest kernel.
+    /// The metapackage that depends on the newest kernel.
     pub(super) fn kernel_package(self) -> &'static str {
         match self {
             Self::X86_64 => "linux-image-amd64",
@@ -46,8 +46,8 @@ impl Arch {
         }
     }
 
-    /// Its part of the kernel's command line. An emulated TSC is even, but the kernel does not trust it, and every read of
-    /// a timer of the board costs programs a system call and the emulator its lock.
+    /// The architecture's kernel arguments. An emulated TSC is stable, but the kernel distrusts it, and every read of a board
+    /// timer costs a system call and QEMU's global lock.
     pub(super) fn kernel_arguments(self) -> &'static str {
         match self {
             Self::X86_64 => "console=ttyS0 tsc=reliable clocksource=tsc",

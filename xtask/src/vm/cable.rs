@@ -18,12 +18,12 @@ pub struct Plug {
 }
 
 impl Cable {
-    /// A new cable.
+    /// Creates the directory for the sockets.
     pub fn new() -> Result<Self, Error> {
         RunDirectory::new(&super::cache()?).map(Self)
     }
 
-    /// Its two ends.
+    /// The cable's two ends.
     pub fn plugs(&self) -> [Plug; 2] {
         [(1, 2), (2, 1)].map(|(own, other)| Plug { directory: self.0.path().to_owned(), own, other })
     }

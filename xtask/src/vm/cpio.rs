@@ -1,33 +1,32 @@
-//! The archive that a kernel unpacks as its first file system: cpio, format "newc".
+//! Writes an initramfs: a cpio archive in the "newc" format.
 //!
-//! Invariant: every header is 110 bytes, and every header with its name, and every content, ends at a multiple of four.
+//! Invariant: a header has 110 bytes. A header with its name, and a file's content, are each padded to a multiple of four.
 
 const DIRECTORY: u32 = 0o040_755;
 const PROGRAM: u32 = 0o100_755;
 
-/// An archive that grows entry by entry.
+/// A cpio archive under construction.
 pub struct Archive {
     bytes: Vec<u8>,
     entries: u32,
 }
 
 impl Archive {
-    /// An empty archive.
     pub fn new() -> Self {
         Self { bytes: Vec::new(), entries: 0 }
     }
 
-    /// Adds a directory; those above it come first.
+    /// Adds a directory. Its parents must have been added before.
     pub fn directory(&mut self, path: &str) {
         self.entry(path, DIRECTORY, &[]);
     }
 
-    /// Adds a file that may be executed.
+    /// Adds an executable file.
     pub fn file(&mut self, path: &str, content: &[u8]) {
         self.entry(path, PROGRAM, content);
     }
 
-    /// The whole archive.
+    /// Appends the trailer and returns the bytes.
     pub fn finish(mut self) -> Vec<u8> {
         self.entry("TRAILER!!!", 0, &[]);
         self.bytes
@@ -36,7 +35,7 @@ impl Archive {
     fn entry(&mut self, path: &str, mode: u32, content: &[u8]) {
         self.entries += 1;
         let size = u32::try_from(content.len()).expect("a file of a first file system has less than 4 GiB");
-        // Inode, mode, links, user, group, time, size, device (two), device it stands for (two), name, checksum.
+        // Inode, mode, link count, uid, gid, mtime, size, device (major, minor), rdev (major, minor), name length, checksum.
         let fields = [self.entries, mode, 1, 0, 0, 0, size, 0, 0, 0, 0, path.len() as u32 + 1, 0];
         self.bytes.extend(b"070701");
         fields.iter().for_each(|field| self.bytes.extend(format!("{field:08x}").bytes()));

@@ -1,7 +1,7 @@
-//! What happens inside the machine: its first file system, its network, the parts of a job and their report.
+//! The guest side of the virtual machine: its initramfs, its network, the scripts that it runs, and their report.
 //!
-//! Invariant: whatever a part prints, a line of ours is told from it by its first word, and a part that was not told to
-//! have ended has no exit code.
+//! Invariant: init's control lines are distinguished from script output by a prefix. A script whose end was not reported has no
+//! exit code.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
@@ -13,34 +13,34 @@ use super::cpio::Archive;
 use crate::error::Error;
 
 const INIT: &str = include_str!("init.sh");
-/// How a line of ours begins.
+/// The prefix of init's control lines.
 const MARK: &str = "ssi-vm: ";
-/// Rails a node: its name, and the second byte of its addresses.
+/// Each node's network rails: the name, and the second byte of the addresses.
 const RAILS: [(char, u32); 2] = [('a', 77), ('b', 78)];
-/// What fits a packet of 4096 bytes with all its headers.
+/// Enough for an RDMA packet of 4096 bytes with all its headers.
 const MTU: u32 = 4_200;
 
-/// One command of a job.
+/// A shell script that runs in the guest.
 #[derive(Debug, Clone)]
 pub struct Part {
-    /// What it shows.
+    /// The name in reports.
     pub title: String,
-    /// A line for the host's shell.
+    /// The script's text, run by the shell of the guest's root filesystem.
     pub line: String,
-    /// How long it may take.
+    /// The guest kills the script after this long.
     pub limit: Duration,
 }
 
-/// What became of a part.
+/// The output and exit code of a script.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// What it wrote to both its outputs.
+    /// Its standard output and error, interleaved.
     pub text: String,
-    /// Its exit code (137: its time was over). `None`: the machine ended before it did.
+    /// 137 after a timeout. `None` if the machine stopped before the script did.
     pub code: Option<i32>,
 }
 
-/// The first file system: programs and modules of `kernel`, and the job.
+/// Builds the initramfs from the programs and modules in `kernel`, and the scripts.
 pub fn first_files(kernel: &Path, nodes: u32, parts: &[Part], kept: &[&Path]) -> Result<Vec<u8>, Error> {
     let read = |path: &Path| fs::read(path).map_err(Error::io(format!("read {}", path.display())));
     let mut archive = Archive::new();
@@ -68,11 +68,11 @@ pub fn first_files(kernel: &Path, nodes: u32, parts: &[Part], kept: &[&Path]) ->
     Ok(archive.finish())
 }
 
-/// For `ip -batch`: a switch a rail, and a cable from it to each node.
+/// Commands for `ip -batch`: one bridge for each rail, and a veth pair from it to each node.
 ///
-/// All nodes live in one network namespace, because rxe knows no other. A packet to an address of this machine would
-/// never leave it: so what is bound to a device (and only rxe binds) looks its route up in that device's table, before
-/// the table of local addresses.
+/// All nodes share one network namespace, because rxe supports no other. A packet to a local address would never cross the
+/// bridge, so sockets bound to a device (only rxe binds) look up their route in that device's table, before the table of local
+/// addresses.
 fn network(nodes: u32) -> String {
     let mut batch = String::from("link set lo up\nrule add pref 100 lookup local\nrule del pref 0\n");
     for (rail, net) in RAILS {
@@ -104,32 +104,32 @@ fn hardware_address(net: u32, node: u32) -> String {
     format!("02:00:00:00:{net}:{node:02}")
 }
 
-/// For `rdma -b`: a device for each cable.
+/// Commands for `rdma -b`: one rxe device for each link.
 fn devices(nodes: u32) -> String {
     let cables = RAILS.iter().flat_map(|(rail, _)| (1..=nodes).map(move |node| format!("{node}{rail}")));
     cables.map(|cable| format!("link add rxe{cable} type rxe netdev e{cable}\n")).collect()
 }
 
-/// A word as the shell reads it back.
+/// Quotes a word for the shell.
 pub fn quoted(word: impl AsRef<OsStr>) -> String {
     format!("'{}'", word.as_ref().to_string_lossy().replace('\'', r"'\''"))
 }
 
-/// Makes the outcomes of a job out of the lines that come from it.
+/// Splits the guest's output into the results of its scripts.
 pub struct Report {
     outcomes: Vec<Outcome>,
     current: Option<usize>,
-    /// What was printed outside of every part.
+    /// The output outside of any script.
     pub stray: String,
 }
 
 impl Report {
-    /// Of so many parts.
+    /// A parser for this many scripts.
     pub fn new(parts: usize) -> Self {
         Self { outcomes: vec![Outcome::default(); parts], current: None, stray: String::new() }
     }
 
-    /// Takes one line in. Gives it back with its part if the part printed it.
+    /// Consumes one line. If a script printed it, returns the script's index and the line.
     pub fn line<'a>(&mut self, line: &'a str) -> Option<(usize, &'a str)> {
         if let Some(ours) = line.strip_prefix(MARK) {
             self.note(ours);
@@ -152,7 +152,7 @@ impl Report {
             (Some("end"), Some(part)) => {
                 let outcome = &mut self.outcomes[part];
                 outcome.code = words.get(2).and_then(|code| code.parse().ok());
-                // The line end that stands before our line in any case.
+                // Drop the newline that init always prints before a control line.
                 if outcome.text.ends_with("\n\n") || outcome.text == "\n" {
                     outcome.text.pop();
                 }
@@ -162,12 +162,12 @@ impl Report {
         }
     }
 
-    /// The part that is running.
+    /// The index of the running script.
     pub fn current(&self) -> Option<usize> {
         self.current
     }
 
-    /// What became of every part.
+    /// The result of every script.
     pub fn outcomes(self) -> Vec<Outcome> {
         self.outcomes
     }

@@ -1,6 +1,6 @@
 #!/bin/busybox sh
-# The first process of the virtual machine. It mounts the host's files, read-only, makes the network and runs the parts
-# of the job in them, one after the other; then the machine is switched off. What stands on descriptor 3 reaches xtask.
+# Init of the virtual machine. It mounts the host's files read-only, sets up the network, runs the scripts in order, and powers
+# off. Output on descriptor 3 reaches xtask.
 b=/bin/busybox
 now() { read -r up _ < /proc/uptime; echo "ssi-vm: $1 at $up s" > /dev/console; }
 
@@ -12,7 +12,7 @@ while read -r module; do
 done < /modules/order
 
 $b mount -t 9p -o ro,trans=virtio,version=9p2000.L,msize=524288,cache=loose host /host || { now "no host"; $b poweroff -f; }
-# What is needed of the host's /tmp or /run would vanish below the new ones.
+# Keep the needed paths under the host's /tmp or /run, which the new mounts would hide.
 n=0
 while read -r path; do
     $b mkdir -p "/kept/$n"
@@ -45,7 +45,7 @@ for switch in accept_local:1 rp_filter:0 arp_ignore:1; do
 done
 for port in /sys/class/virtio-ports/vport*; do :; done
 exec 3> "/dev/${port##*/}"
-# By the host's shell: busybox would take its own `ip`.
+# Use the host's shell: busybox would run its own `ip`.
 in_host() { $b chroot /host /bin/sh -c "$1"; }
 if ! { in_host "ip -batch -" < /job/network && in_host "rdma -b -" < /job/devices; } >&3 2>&3; then
     $b poweroff -f

@@ -1,6 +1,6 @@
-//! The kernel of the machine: Debian's, with Soft-RoCE. Downloaded and unpacked, never installed.
+//! The guest's kernel: Debian's, which has Soft-RoCE. It is downloaded and unpacked, never installed.
 //!
-//! Invariant: the directory of a kernel appears whole, by one rename, or not at all.
+//! Invariant: a kernel's directory appears atomically, by one rename.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,11 +13,11 @@ use crate::error::Error;
 use crate::package::{self, Index};
 use crate::run::Run;
 
-/// Brings the few programs of the first file system.
+/// Provides the programs of the initramfs.
 const BUSYBOX: &str = "busybox-static";
 const UNPACK_LIMIT: Duration = Duration::from_secs(180);
 
-/// What the machine needs; that which these need comes with them. The last line is for a whole cluster inside.
+/// The modules to load; their dependencies are added. `fuse` and `overlay` are for running whole nodes in the guest.
 const MODULES: [&str; 14] = [
     "virtio_pci",
     "virtio_console",
@@ -25,7 +25,7 @@ const MODULES: [&str; 14] = [
     "9p",
     "9pnet_virtio",
     "rdma_rxe",
-    // Without it a device cannot be added; no module says that it needs it.
+    // Adding an rxe device needs it, but no module declares that dependency.
     "crc32_generic",
     "ib_uverbs",
     "rdma_ucm",
@@ -36,9 +36,10 @@ const MODULES: [&str; 14] = [
     "overlay",
 ];
 
-/// A kernel in a directory: `vmlinux`, `busybox`, modules, and `order`, which names the modules in loading order.
+/// Returns the directory with `vmlinux`, `busybox`, the modules, and `order`, which lists them in loading order. Downloads them
+/// on first use.
 pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
-    // Another list of modules, another directory.
+    // Raise the number in this name whenever `MODULES` changes.
     let kernel = cache.join(format!("kernel-2-{}", arch.name()));
     if kernel.join("order").exists() {
         return Ok(kernel);
@@ -46,7 +47,7 @@ pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
     let stage = cache.join(format!("stage.{}", std::process::id()));
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
     let outcome = fetch(&stage, arch).and_then(|whole| match fs::rename(&whole, &kernel) {
-        // Somebody else was faster.
+        // A concurrent run created it first.
         Err(_) if kernel.join("order").exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", kernel.display()))),
     });
@@ -54,7 +55,7 @@ pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
     outcome.map(|()| kernel)
 }
 
-/// Downloads and unpacks in `stage`; gives the directory that holds what is needed.
+/// Downloads and unpacks in `stage`, and returns the directory of the needed files.
 fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
     let kernel = downloaded(stage, arch)?;
     let (tree, whole) = (stage.join("tree"), stage.join("whole"));
@@ -76,7 +77,7 @@ fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
     Ok(whole)
 }
 
-/// Downloads the packages; gives the name of the kernel's. Without them there can be no machine, which is no failure.
+/// Downloads the packages and returns the kernel package's name. A failure is `Error::Missing`, so the tests are skipped.
 fn downloaded(stage: &Path, arch: Arch) -> Result<String, Error> {
     let index = arch.index()?;
     index.retrying(|| download(&index, arch.kernel_package(), stage)).map_err(|error| match error {
@@ -94,7 +95,7 @@ fn download(index: &Index, newest: &str, stage: &Path) -> Result<String, Error> 
     Ok(kernel.to_owned())
 }
 
-/// `  Depends: linux-image-6.1.0-56-amd64`
+/// Finds the name in a line such as `  Depends: linux-image-6.1.0-56-amd64`.
 fn kernel_package(depends: &str) -> Option<&str> {
     depends
         .lines()
@@ -106,8 +107,8 @@ fn copy(from: &Path, to: &Path) -> Result<(), Error> {
     fs::copy(from, to).map(drop).map_err(Error::io(format!("copy {} to {}", from.display(), to.display())))
 }
 
-/// Takes the kernel itself out of its self-unpacking file: unpacking takes an emulated processor four seconds. Where
-/// that is not possible the file as it is boots too.
+/// Extracts the kernel from its self-decompressing image, which would take an emulated processor four seconds. Falls back to the
+/// image, which boots too.
 fn uncompress(packed: &Path, whole: &Path) -> Result<(), Error> {
     const XZ: &[u8] = b"\xfd7zXZ\0";
     let bytes = fs::read(packed).map_err(Error::io(format!("read {}", packed.display())))?;
@@ -143,8 +144,8 @@ fn take_modules(modules: &Path, whole: &Path) -> Result<(), Error> {
     fs::write(whole.join("order"), names).map_err(Error::io("write the list of modules"))
 }
 
-/// The modules' files, each after those that it needs. `dep` has a line `file: file file ..` for each, in which what is
-/// loaded first stands last.
+/// The modules' files, each after its dependencies. `dep` is modules.dep: lines of `file: dependency ..`, to be loaded from right
+/// to left.
 fn loading_order<'a>(dep: &'a str, builtin: &str, wanted: &[&str]) -> Result<Vec<&'a str>, Error> {
     let stem = |path: &str| {
         path.rsplit('/').next().and_then(|name| name.split('.').next()).map(|n| n.replace('-', "_"))

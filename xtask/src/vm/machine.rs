@@ -1,7 +1,7 @@
-//! Booting the machine, with hardware acceleration where a machine was seen to boot with it, else emulated.
+//! Boots the virtual machine: with KVM if a trial boot succeeded with it, otherwise emulated.
 //!
-//! Invariant: the emulator ends with us: by ^C, by a deadline, by an error, and by the kernel's hand if we are killed. Its
-//! directory is gone after every run; one that a killed run has left goes with the next.
+//! Invariant: QEMU never outlives xtask. It is stopped on ^C, a timeout or an error, and gets a parent-death signal if xtask is
+//! killed. Each run removes its directory, and the next run removes one that a killed run left.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,30 +17,30 @@ use crate::error::Error;
 use crate::place;
 use crate::run::{Background, Run};
 
-/// A machine with hardware acceleration is up in a second or two, if it comes up at all.
+/// With working KVM, a machine boots in a second or two.
 const PROBE_LIMIT: Duration = Duration::from_secs(15);
 /// The links to 1,000 peers take 1.3 GiB, half of it in rxe.
 const MEMORY_MIB: u32 = 2_048;
 const CONSOLE_LINES_SHOWN: usize = 30;
 /// Enough for the stacks of a hung guest.
 const DUMP_LINES_SHOWN: usize = 250;
-/// The guest ends a part at its limit. If it has not reported that after this long, the guest itself hangs.
+/// The guest kills a script at its timeout. If it has not reported that after this long, the guest itself hangs.
 const OVERDUE: Duration = Duration::from_secs(30);
 
 const KVM: &str = "kvm";
-/// A translated block cache that the kernel and a test program fit into; one host thread a processor.
+/// Emulation with one host thread for each processor, and a translation cache that holds the kernel and a test binary.
 const EMULATED: &str = "tcg,thread=multi,tb-size=512";
 
-/// A kernel that is damaged ends at once, with its reason on the console.
+/// An oops stops the machine at once, with its reason on the console.
 const KERNEL_WORDS: &str =
     "quiet loglevel=4 oops=panic panic=-1 mitigations=off nokaslr random.trust_cpu=on sysrq_always_enabled";
 
-/// One processor whose clock is the count of its instructions, one a nanosecond (while it waits, real time). What
-/// is measured inside is then the same on an idle machine and on a busy one. A program that spins until another has done
-/// something would spin for a whole slice of time: only sleeping and one-sided figures make sense.
+/// One processor whose clock advances 1 ns for each instruction, and in real time while idle. Measurements in the guest then do
+/// not depend on the host's load. A spinning program would use its whole time slice, so only sleeping and one-sided benchmarks
+/// make sense.
 const COUNTING: &str = "tcg,thread=single,tb-size=512";
 
-/// A machine that can be booted.
+/// The configuration of a virtual machine.
 #[derive(Clone)]
 pub struct Machine {
     arch: Arch,
@@ -55,7 +55,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Gets what a machine with so many nodes needs: a kernel, and the verdict on hardware acceleration.
+    /// Prepares a machine with RDMA devices for this many nodes: gets the kernel, and probes for KVM.
     pub fn ready(nodes: u32) -> Result<Self, Error> {
         let mut machine = Self::emulated(Arch::X86_64, Path::new("/"))?;
         machine.nodes = nodes;
@@ -85,7 +85,7 @@ impl Machine {
         Self { plug: Some(plug), ..self.clone() }
     }
 
-    /// How fast it is: `kvm`, `tcg`, or `tcg, counting instructions`.
+    /// The accelerator's name: `kvm`, `tcg`, or `tcg, counting instructions`.
     pub fn accelerator(&self) -> &str {
         match self.accelerator {
             COUNTING => "tcg, counting instructions",
@@ -93,7 +93,7 @@ impl Machine {
         }
     }
 
-    /// The same machine with the count of its instructions as its clock.
+    /// The same machine with its instruction count as its clock.
     pub fn counting(&self) -> Self {
         Self { accelerator: COUNTING, ..self.uniprocessor() }
     }
@@ -105,7 +105,7 @@ impl Machine {
         Self { processors: 1, ..self.clone() }
     }
 
-    /// Whether acceleration works: tried once a kernel of the host, by a boot.
+    /// Chooses the accelerator by a trial boot. The result is cached for each host kernel release.
     fn probed(&self) -> Result<&'static str, Error> {
         let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let verdict = self.cache.join("acceleration");
@@ -132,8 +132,8 @@ impl Machine {
         Ok(found)
     }
 
-    /// Boots it, runs the parts one after the other, and tells each line as it comes. An error means that there was no
-    /// machine, or that it was not over in time; a part that did not end has no exit code.
+    /// Boots the machine, runs the scripts in order, and passes each output line to `on_line`. An error means that the machine
+    /// did not start or timed out. A script that did not finish has no exit code.
     pub fn run(
         &self,
         parts: &[Part],
@@ -234,7 +234,7 @@ impl Machine {
     }
 }
 
-/// Takes the report in until the machine has ended (true) or the time is over (false).
+/// Feeds QEMU's output to the parser until the machine stops (true) or times out (false).
 fn follow(
     running: &mut Background,
     report: &mut Report,
@@ -272,7 +272,7 @@ fn last_lines(text: &str, count: usize) -> String {
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
-/// The directory of one run; gone with it.
+/// The directory of one run, removed on drop.
 pub(super) struct RunDirectory(PathBuf);
 
 impl RunDirectory {
@@ -296,7 +296,7 @@ impl Drop for RunDirectory {
     }
 }
 
-/// Removes what runs that were killed have left in the cache.
+/// Removes the directories that killed runs left in the cache.
 fn remove_leftovers(cache: &Path) {
     for entry in fs::read_dir(cache).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -363,7 +363,7 @@ mod tests {
     fn what_dead_runs_left_is_removed_and_what_living_ones_use_is_not() {
         let cache = std::env::temp_dir().join(format!("ssi-vm-cache-{}", std::process::id()));
         let ours = RunDirectory::new(&cache).unwrap();
-        // No process has this number: the kernel's highest is 2^22.
+        // No process has this pid: the kernel's maximum is 2^22.
         let dead = cache.join("run.4194305.0");
         fs::create_dir_all(&dead).unwrap();
         fs::create_dir_all(cache.join("kernel-1")).unwrap();

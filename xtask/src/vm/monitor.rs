@@ -25,7 +25,7 @@ impl Monitor {
         Ok(monitor)
     }
 
-    /// QEMU's arguments for it.
+    /// QEMU's arguments for this monitor.
     pub fn arguments(&self) -> [String; 2] {
         ["-monitor".to_owned(), format!("pipe:{}", self.0.display())]
     }

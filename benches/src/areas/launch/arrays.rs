@@ -1,4 +1,4 @@
-//! Job arrays of empty tasks, from the submission until all have ended, beside Slurm on the same nodes.
+//! The time from submitting an array of empty tasks until all have ended, against Slurm on the same nodes.
 
 use crate::Error;
 use crate::areas::cluster::cluster;
@@ -10,7 +10,7 @@ use ssi_tests::{Cluster, let_pass};
 use std::time::{Duration, Instant};
 
 const BLOCKS: usize = 5;
-/// Slurm is asked by a command, so more rarely.
+/// Ours and Slurm's. Polling Slurm starts a process, so it is done less often.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(250)];
 
 fn ours(cluster: &Cluster, tasks: u32) -> Result<f64, Error> {

@@ -1,4 +1,4 @@
-//! `ssirun` beside Hydra, Open MPI's mpirun and srun.
+//! `ssirun` against Hydra, Open MPI's mpirun and srun.
 
 use super::BLOCKS;
 use crate::Error;

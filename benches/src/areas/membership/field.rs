@@ -1,6 +1,6 @@
-//! A local cluster whose nodes are ended and brought back, again and again.
+//! A local cluster whose nodes are repeatedly failed and restarted.
 //!
-//! Invariant: between two runs every node is UP in the views of all.
+//! Invariant: between two runs, every node is UP in every node's membership view.
 
 use crate::Error;
 use crate::areas::cluster::cluster;
@@ -11,12 +11,12 @@ use ssi_tests::views::{Watch, is};
 use ssi_tests::{Cluster, run, ssi_binary, wait_until};
 use std::time::{Duration, Instant};
 
-/// How long anything may take before the measurement is given up.
+/// The timeout of any single wait.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Nothing may change for so long before a run begins.
+/// The settling time before each run.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// The cluster.
+/// The cluster, with the handles needed to restart its nodes.
 pub struct Field {
     cluster: Cluster,
     nodes: u32,
@@ -25,20 +25,19 @@ pub struct Field {
 }
 
 impl Field {
-    /// Starts it.
     pub fn start(nodes: u32) -> Result<Field, Error> {
         Field::start_with(nodes, &[])
     }
 
-    /// The same with further flags of `ssi cluster up`.
+    /// Starts the cluster with additional flags for `ssi cluster up`.
     pub fn start_with(nodes: u32, flags: &[&str]) -> Result<Field, Error> {
-        // Memory shared between the nodes would be a link that no `ip link` cuts.
+        // `ip link` could not cut a shared-memory link.
         let cluster = cluster(nodes, &[&["--no-shm"], flags].concat())?;
         let networks = (1..=nodes).map(|k| cluster.network(k)).collect();
         Ok(Field { cluster, nodes, networks, probes: 0 })
     }
 
-    /// Follows all nodes but one, when nothing moves any more.
+    /// Subscribes to the membership views of all nodes but `victim`, and waits until the cluster has settled.
     fn others(&self, victim: u32) -> Watch {
         let nodes = self.nodes;
         let mut watch = Watch::on(&self.cluster, (1..=nodes).filter(|k| *k != victim), PATIENCE);
@@ -48,11 +47,11 @@ impl Field {
         watch
     }
 
-    /// Microseconds from the death of a node's `ssid` until all others say STALLED, and whether it was the master's.
+    /// Microseconds from killing a node's `ssid` until all others report STALLED, and whether it was the master.
     pub fn daemon_killed(&mut self, victim: u32) -> (f64, bool) {
         let mut watch = self.others(victim);
         let master = watch.nodes[0].last().master == victim;
-        // The keeper would have it back before the last node could tell.
+        // Pause the supervisor, which would restart the daemon before the last node had reported.
         let unkept = self.cluster.unkept(victim);
         let ssid = self.cluster.process(victim, "ssid");
         let kill = || signal(&ssid, Signal::KILL);
@@ -62,7 +61,7 @@ impl Field {
         (micros(took), master)
     }
 
-    /// Microseconds from the death of all processes of a node until all others say DOWN.
+    /// Microseconds from killing all processes of a node until all others report DOWN.
     pub fn node_killed(&mut self, victim: u32) -> f64 {
         let mut watch = self.others(victim);
         let all = self.cluster.pids(victim);
@@ -73,7 +72,7 @@ impl Field {
         micros(took)
     }
 
-    /// Microseconds from the cut of a node's link until all others say DOWN.
+    /// Microseconds from cutting a node's link until all others report DOWN.
     pub fn link_cut(&mut self, victim: u32) -> f64 {
         let mut watch = self.others(victim);
         let cut = || self.cluster.set_link(victim, false);
@@ -83,8 +82,8 @@ impl Field {
         micros(took)
     }
 
-    /// Microseconds from the death of all processes of the master's node until another has carried out a change: a machine
-    /// joins, asked of a survivor with `ssi node join`, again and again until it is done.
+    /// Microseconds from killing all processes of the master's node until a new master has committed a change. The change is an
+    /// `ssi node join` through a survivor, retried until it succeeds.
     pub fn master_killed(&mut self) -> Result<f64, Error> {
         let master = self.others(0).nodes[0].last().master;
         let survivor = master % self.nodes + 1;
@@ -116,7 +115,7 @@ impl Field {
         Ok(micros(took))
     }
 
-    /// How many (node, state) other than UP any node told within a length of time.
+    /// The number of (node, state) pairs other than UP that any node reports within `span`.
     pub fn alarms(&mut self, span: Duration) -> usize {
         let mut watch = self.others(0);
         watch.listen(span);
@@ -124,7 +123,7 @@ impl Field {
         watch.troubles().into_iter().filter(|(node, _)| *node <= nodes).count()
     }
 
-    /// Cores that one node uses while nothing is asked of it.
+    /// The cores that one idle node uses.
     pub fn idle_cores(&self, span: Duration) -> f64 {
         self.others(0);
         let pids: Vec<i32> = (1..=self.nodes).flat_map(|k| self.cluster.pids(k)).collect();
@@ -149,7 +148,7 @@ impl Field {
         self.cluster.start_node(&self.networks[victim as usize - 1]);
     }
 
-    /// Waits until all nodes are UP for all; checks that all told one table an epoch.
+    /// Waits until every node is UP everywhere, and checks that all nodes reported the same table for each epoch.
     fn rest(&self, watch: &mut Watch) {
         let nodes = self.nodes;
         watch.wait("all nodes are UP again", PATIENCE, |view| all_up(view, nodes));
@@ -157,7 +156,7 @@ impl Field {
     }
 }
 
-/// Only the nodes themselves: a machine that joined and was never started stays DOWN.
+/// Checks only the original nodes: one that joined and was never started stays DOWN.
 fn all_up(view: &View, nodes: u32) -> bool {
     (1..=nodes).all(|k| is(view, k, NodeState::Up))
 }
@@ -166,7 +165,7 @@ fn micros(took: Duration) -> f64 {
     took.as_secs_f64() * 1e6
 }
 
-/// Nanoseconds that the threads of a process have run. (The ticks in /proc/PID/stat miss who runs for less than one.)
+/// The run time of a process's threads in nanoseconds. The ticks in /proc/PID/stat miss runs shorter than a tick.
 fn ran_ns(pid: i32) -> f64 {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let ran = |thread: std::fs::DirEntry| {

@@ -1,7 +1,7 @@
-//! The peer: corosync on nodes that are namespaces on a bridge, as ours are.
+//! A corosync cluster whose nodes are network namespaces on a bridge, like those of our local cluster.
 //!
-//! Invariant: nothing of the host's own corosync is touched: each node has its own /run, /dev/shm and state; every process
-//! dies with us, and with the last of them the network.
+//! Invariant: the host's own corosync is untouched, since each node has a private /run, /dev/shm and state. Every process dies
+//! with us, and the network disappears with the last one.
 
 use crate::Error;
 use std::io::{BufRead, BufReader, Write};
@@ -14,14 +14,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Looked up in `PATH`.
 const DAEMON: &str = "corosync";
 
-/// What corosync says in the log when a membership is ready: `[QUORUM] Members[2]: 1 2`.
+/// A node's log line for a new membership: `[QUORUM] Members[2]: 1 2`.
 struct Formed {
     node: usize,
     at: Instant,
     members: Vec<usize>,
 }
 
-/// The nodes.
+/// The running nodes, killed on drop.
 pub struct Ring {
     hub: Child,
     nodes: Vec<Option<Child>>,
@@ -32,7 +32,7 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Starts it; returns when all nodes have formed one membership.
+    /// Starts the nodes, and waits until they have formed one membership.
     pub fn start(nodes: usize) -> Result<Ring, Error> {
         if !rustix::process::geteuid().is_root() {
             return Err("corosync runs as root only: measure as root".into());
@@ -59,7 +59,7 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Its configuration: the package's, with the nodes in it and the log on standard error.
+    /// Debian's default configuration, plus the nodes, a private state directory, and logging to standard error.
     pub fn config(&self) -> String {
         let node = |k: usize| {
             format!("  node {{\n    name: node{k}\n    nodeid: {k}\n    ring0_addr: 10.78.0.{k}\n  }}\n")
@@ -72,7 +72,7 @@ impl Ring {
         )
     }
 
-    /// How a node is started.
+    /// A node's command line, for printing.
     pub fn shown(&self) -> String {
         format!("{DAEMON} -f -c corosync.conf")
     }
@@ -105,7 +105,7 @@ impl Ring {
         Ok((self.wait(&others, &others)? - begin).as_secs_f64() * 1e6)
     }
 
-    /// Waits until all of `who` have formed the membership `members`; the moment at which the last of them said so.
+    /// Waits until all of `nodes` have formed the membership `members`, and returns when the last of them logged it.
     fn wait(&mut self, who: &[usize], members: &[usize]) -> Result<Instant, Error> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -133,7 +133,7 @@ impl Ring {
         let pid = child.id();
         self.last[k - 1].clear();
         self.nodes[k - 1] = Some(child);
-        // It is in its namespaces once it says something.
+        // Its first line shows that it has entered its namespaces.
         let mut line = String::new();
         log.read_line(&mut line)?;
         let plug = format!(
@@ -166,24 +166,24 @@ fn all(nodes: usize) -> Vec<usize> {
     (1..=nodes).collect()
 }
 
-/// A shell script in new namespaces, that ends with us.
+/// A shell script in new namespaces, killed if we die.
 fn namespaces(kinds: &[&str], script: &str) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare"]).args(kinds).args(["--", "sh", "-c", script]);
     command
 }
 
-/// Reads a node's log to its end and tells every membership in it.
+/// Reads a node's log until it closes, and sends an event for every membership.
 fn listen(node: usize, log: BufReader<ChildStderr>, tell: &Sender<Formed>) {
     for line in log.lines().map_while(Result::ok) {
         if let Some(members) = members(&line) {
-            // Whoever measured may have ended.
+            // The receiver may have been dropped.
             let _ = tell.send(Formed { node, at: Instant::now(), members });
         }
     }
 }
 
-/// The members in a line of the log, if it tells of a membership that is ready.
+/// The members in a log line, if it announces a new membership.
 fn members(line: &str) -> Option<Vec<usize>> {
     let (_, list) = line.split_once("[QUORUM] Members[")?.1.split_once("]: ")?;
     list.split_whitespace().map(|word| word.parse().ok()).collect()

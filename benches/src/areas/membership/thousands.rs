@@ -1,5 +1,5 @@
-//! The simulated cluster of ten thousand nodes: the production machines that watch one another, in virtual time, of which a hundred are cut
-//! off at once. It is the world of the membership crate's own tests, and gives the same figures for the same seed on any machine.
+//! Cuts off 100 of 10,000 simulated nodes at once. It runs the production failure detector in virtual time, with the simulator of
+//! the membership crate's tests, so a seed gives the same results on any machine.
 
 #[path = "../../../../membership/tests/scale/agenda.rs"]
 mod agenda;
@@ -21,12 +21,12 @@ use ssi_benches::{Figure, Target, Unit};
 
 const NODES: u32 = 10_000;
 const LOST: usize = 100;
-/// How long the world is looked at after the cut, milliseconds.
+/// The simulated time after the cut.
 const LENGTH_MS: u32 = 4_000;
-/// Until all others know, microseconds of virtual time.
+/// The target for all other nodes to learn of the cut, in microseconds of virtual time.
 const LIMIT: f64 = 2e6;
 
-/// Simulates one cut and prints its figures, if the name of one contains `part`.
+/// Simulates one cut and prints its results, if any of their names contains `part`.
 pub fn run(part: &str) -> Result<(), Error> {
     let name = |what: &str| format!("membership.simulated_cut.{NODES}.{what}");
     let names = ["transitions", "known", "messages"].map(name);

@@ -1,4 +1,4 @@
-//! What the death of a node costs those who have processes there, and what knowing a foreign process costs the daemon.
+//! How soon parents learn that their children's node has died, and the daemon's memory for each remote process.
 
 use crate::Error;
 use crate::areas::cluster::cluster;
@@ -14,10 +14,11 @@ use std::time::{Duration, Instant};
 const BLOCKS: usize = 3;
 const PROCESSES: usize = 1_000;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// After this nothing is kept of what a reader of /proc has seen (a silent node is shown as it was for 10 s).
+/// After this long, nothing that a reader of /proc caused to be cached remains. An unresponsive node's last state is shown for 10
+/// s.
 const FORGOTTEN: Duration = Duration::from_secs(21);
 
-/// Measures and prints the figures whose names contain `part`.
+/// Measures and prints the results whose names contain `part`.
 pub fn run(part: &str) -> Result<(), Error> {
     let told = Target::Limit(100_000.0);
     figure(part, "pm.death.told1000", told_after_detection, Unit::Micros, told)?;
@@ -44,7 +45,7 @@ fn sleeping(cluster: &Cluster, k: u32) {
     ssi_tests::wait_until("all processes run", PATIENCE, all);
 }
 
-/// From the view that says DOWN until a shell has waited for all its tasks there: microseconds.
+/// Microseconds from the membership view that marks a node DOWN until a shell has reaped all its children there.
 fn told_after_detection() -> Result<f64, Error> {
     let cluster = cluster(3, &[])?;
     let start = "onnode 3 sleep 1000 < /dev/null > /dev/null 2>&1 &";
@@ -63,7 +64,7 @@ fn told_after_detection() -> Result<f64, Error> {
     Ok(told.saturating_duration_since(down).as_secs_f64() * 1e6)
 }
 
-/// What `ssid` of one node has grown by for each process of another one that ps(1) has shown there, when it has forgotten what that ps(1) saw: KiB.
+/// The growth of `ssid` in KiB for each remote process that ps(1) has listed, after the /proc caches have expired.
 fn grown_by_each() -> Result<f64, Error> {
     let cluster = cluster(2, &[])?;
     let shown = || {

@@ -1,4 +1,4 @@
-//! A pipe from a command on one node to a command on another one, over TCP, beside iperf3 between the same network namespaces.
+//! The throughput of a pipe between two nodes over TCP, against iperf3 between the same network namespaces.
 
 use crate::Error;
 use crate::areas::cluster::cluster;
@@ -12,7 +12,6 @@ const BLOCKS: usize = 5;
 const PIPE: &str = "head -c 1G /dev/zero | onnode 2 sh -c 'cat > /dev/null'";
 const BACK: &str = "onnode 2 head -c 1G /dev/zero | cat > /dev/null";
 
-/// Measures and prints.
 pub fn run() -> Result<(), Error> {
     println!("# {PIPE}; back: {BACK}; peer: iperf3 -s -1 on node 2, iperf3 -c 10.77.0.2 -t 1 on node 1");
     for (security, least) in [("authenticated", 0.35), ("encrypted", 0.2)] {

@@ -1,4 +1,4 @@
-//! Reading /proc of the view beside reading the kernel's: a list of a thousand processes, and one file of another node's.
+//! The cluster-wide /proc against the kernel's: listing a thousand processes, and reading one file of a remote process.
 
 use crate::Error;
 use crate::areas::cluster::{cluster, in_view, number};
@@ -11,9 +11,8 @@ use std::process::{Child, Command, Stdio};
 
 const BLOCKS: usize = 5;
 
-/// Measures and prints.
 pub fn run() -> Result<(), Error> {
-    // Between machines: over the network.
+    // Use TCP, as separate machines would.
     let cluster = cluster(2, &["--no-shm"])?;
     println!("# ps -e: median of 7, beside 1,000 sleeping processes; outside: alone in a pid namespace");
     let blocks = alternate(BLOCKS, || in_view(&cluster, 1, &["ps", "1000"]), outside)?;
@@ -29,7 +28,7 @@ pub fn run() -> Result<(), Error> {
     Ok(())
 }
 
-/// The same list where the kernel's own procfs shows it.
+/// The time of the same listing on the kernel's procfs, in a private pid namespace.
 fn outside() -> Result<f64, Error> {
     let mut command = Command::new("unshare");
     command.args(["--user", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]);
@@ -37,7 +36,7 @@ fn outside() -> Result<f64, Error> {
     number(command)
 }
 
-/// So many processes on node 2, and the pid of one.
+/// Starts `count` sleeping processes on node 2. Returns their parent and the pid of one.
 fn idle(cluster: &Cluster, count: u32) -> Result<(Child, String), Error> {
     let mut command = cluster.command(2, &[own_path()?.as_str(), "probe", "idle", &count.to_string()]);
     let mut holder = command.stdout(Stdio::piped()).spawn()?;

@@ -1,4 +1,4 @@
-//! A command on another node beside one that is started here: alone, a hundred at once, and by libssi's rexec.
+//! Starting a command on another node against starting it locally: one at a time, a hundred at once, and by libssi's `rexec`.
 
 use crate::Error;
 use crate::areas::cluster::{cluster, in_view, number};
@@ -10,7 +10,7 @@ use std::process::Command;
 
 const BLOCKS: usize = 7;
 
-/// Measures and prints; node 2 is the other one.
+/// Measures from node 1 to node 2, and prints the results.
 pub fn run() -> Result<(), Error> {
     let cluster = cluster(2, &[])?;
     let probe = |words: &'static [&'static str]| || in_view(&cluster, 1, words);
@@ -35,7 +35,7 @@ fn rexec(cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// The program that forks and has its children execute `true`.
+/// Compiles rexec.c in `dir`. `None` if there is no compiler.
 fn compile(dir: &Path) -> Result<Option<String>, Error> {
     let own = std::env::current_exe()?;
     let beside = own.parent().ok_or("a program has a directory")?;

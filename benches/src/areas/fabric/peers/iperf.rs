@@ -1,10 +1,10 @@
-//! iperf3 itself, one stream.
+//! Runs iperf3 with one stream.
 
 use crate::Error;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-/// MiB a second that this client sends to this server.
+/// Runs both commands, and returns the throughput in MiB a second.
 pub fn between(server: Command, mut client: Command) -> Result<f64, Error> {
     let mut server = Server::start(server)?;
     let client = client.stdin(Stdio::null()).output()?;
@@ -15,7 +15,7 @@ pub fn between(server: Command, mut client: Command) -> Result<f64, Error> {
     Ok(bits.ok_or_else(why)? / 8.0 / f64::from(1 << 20))
 }
 
-/// A server for one client; gone at the end.
+/// A server for one client, killed on drop.
 struct Server(Child);
 
 impl Server {
@@ -31,7 +31,7 @@ impl Server {
         if !lines.any(|line| line.contains("listening")) {
             return Err("the server of iperf3 ended".into());
         }
-        // What else it says is not wanted, but a closed pipe would end it.
+        // Keep draining its output: a closed pipe would kill it.
         std::thread::spawn(move || lines.for_each(drop));
         Ok(server)
     }
@@ -39,7 +39,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -1,4 +1,4 @@
-//! perftest's programs, a server and a client on a device each: the least that RDMA verbs cost.
+//! Runs a perftest server and client, each on an RDMA device. They show the cost of raw verbs.
 
 use crate::Error;
 use std::io::{BufRead, BufReader};
@@ -6,18 +6,16 @@ use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// A device and its address that an end uses.
+/// An RDMA device, and the address that one end uses on it.
 #[derive(Clone, Debug)]
 pub struct Device {
-    /// Its name.
     pub name: String,
-    /// The index of the address (gid).
+    /// The index of the address in the port's GID table.
     pub gid: u32,
-    /// The address.
     pub address: IpAddr,
 }
 
-/// The devices of this machine that have an IP address on their first port, by name.
+/// The devices that have an IP address on their first port, sorted by name.
 pub fn devices() -> Vec<Device> {
     let entries = std::fs::read_dir("/sys/class/infiniband").into_iter().flatten().flatten();
     let mut devices: Vec<Device> =
@@ -26,7 +24,7 @@ pub fn devices() -> Vec<Device> {
     devices
 }
 
-/// Its first IPv4 address for RoCE version 2, else any that others can reach.
+/// Picks the device's first RoCE v2 address that is IPv4, or else any that is not link-local.
 fn found(path: &Path, name: &str) -> Option<Device> {
     let port = path.join("ports/1");
     let told = |part: &str, gid: u32| std::fs::read_to_string(port.join(part).join(gid.to_string())).ok();
@@ -40,20 +38,19 @@ fn found(path: &Path, name: &str) -> Option<Device> {
     usable.min_by_key(|device| (device.address.is_ipv6(), device.gid))
 }
 
-/// One of perftest's programs, and what is read of its report.
+/// A perftest program, and the value to take from its report.
 pub struct Program {
-    /// Its name.
     pub name: &'static str,
-    /// Its words, but for those that name the device.
+    /// Its arguments, without those that select the device.
     pub words: &'static str,
-    /// The column.
+    /// The heading of the report's column to read.
     pub column: &'static str,
-    /// What one of ours is in terms of it.
+    /// The factor that makes the column comparable with our result.
     pub times: f64,
 }
 
 impl Program {
-    /// The command lines of both ends, for the reader.
+    /// The command lines of the server and the client, for printing.
     pub fn shown(&self, sleeps: bool, ends: &[Device; 2]) -> String {
         let [server, client] = ends.each_ref().map(|device| self.command(sleeps, device).join(" "));
         format!("{server}; {client} 127.0.0.1")
@@ -63,18 +60,18 @@ impl Program {
         let mut words = vec![self.name.to_owned()];
         words.extend(self.words.split_whitespace().map(str::to_owned));
         words.extend(["-F", "-d", &device.name, "-x", &device.gid.to_string()].map(str::to_owned));
-        // Who measures how fast bytes go looks without pause whatever one says.
+        // The bandwidth tests always poll, whatever their flags.
         if sleeps && self.name.ends_with("_lat") {
             words.push("-e".to_owned());
         }
         words
     }
 
-    /// Runs it once between two devices: the column, as one of ours is counted.
+    /// Runs the program once between two devices, and returns the scaled column.
     pub fn once(&self, sleeps: bool, ends: &[Device; 2]) -> Result<f64, Error> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string();
         let command = |device: &Device| {
-            // Its output comes by lines, so that it is seen when the server listens.
+            // Line buffering lets us see when the server listens.
             let mut command = Command::new("stdbuf");
             command.arg("-oL").args(self.command(sleeps, device)).args(["-p", &port]).stdin(Stdio::null());
             command
@@ -89,11 +86,11 @@ impl Program {
     }
 }
 
-/// The last value of a column, which is named by the line that begins with `#bytes`.
+/// The value of a column in the last table. The headings are in the line that begins with `#bytes`.
 fn read(report: &str, column: &str) -> Option<f64> {
     let lines: Vec<&str> = report.lines().map(str::trim).collect();
     let title = lines.iter().rposition(|line| line.starts_with("#bytes"))?;
-    // Units stand in brackets behind the names; `99% percentile[usec]` holds a space too.
+    // Units follow the names in brackets, and `99% percentile[usec]` contains a space.
     let titles = lines[title].replace("% percentile", "%");
     let place = titles.split_whitespace().position(|title| title.starts_with(column))?;
     // `BW peak[MB/sec]` and `BW average[MB/sec]` are two words each.
@@ -101,7 +98,7 @@ fn read(report: &str, column: &str) -> Option<f64> {
     lines.get(title + 1)?.split_whitespace().nth(place - before)?.parse().ok()
 }
 
-/// A server for one client; gone at the end.
+/// A server for one client, killed on drop.
 struct Server(Child);
 
 impl Server {
@@ -123,7 +120,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
