@@ -6,7 +6,7 @@
 //! [`alternate`] runs the blocks, and [`Figure`] formats the result.
 
 pub mod blocks;
-pub mod figure;
+pub mod result;
 
 pub use blocks::{BLOCKS_MIN, Blocks, Spread, alternate};
-pub use figure::{Figure, Target, Unit};
+pub use result::{Figure, Target, Unit};

@@ -14,7 +14,7 @@ use std::time::Instant;
 pub fn run(name: &str, rest: &[&str]) -> Result<(), Error> {
     let value = match (name, rest) {
         ("time", [count, command @ ..]) if !command.is_empty() => time(count.parse()?, command)?,
-        ("storm", [count, command @ ..]) if !command.is_empty() => storm(count.parse()?, command)?,
+        ("burst", [count, command @ ..]) if !command.is_empty() => burst(count.parse()?, command)?,
         ("call", [call]) => per_call(call)?,
         ("kill", [pid]) => of_process(pid, test_kill_process)?,
         ("getpriority", [pid]) => of_process(pid, |pid| getpriority_process(Some(pid)).map(drop))?,
@@ -43,7 +43,7 @@ fn time(count: usize, command: &[&str]) -> Result<f64, Error> {
 }
 
 /// Commands a second, when all are started at once.
-fn storm(count: usize, command: &[&str]) -> Result<f64, Error> {
+fn burst(count: usize, command: &[&str]) -> Result<f64, Error> {
     let start = Instant::now();
     let mut one = Command::new(command[0]);
     one.args(&command[1..]).stdin(Stdio::null());

@@ -3,7 +3,7 @@
 //! It is not part of `test`: it needs the network, and new advisories would make an unchanged commit fail.
 
 use crate::error::Error;
-use crate::place::cargo;
+use crate::paths::cargo;
 
 /// Runs `cargo xtask audit`.
 pub fn command() -> Result<(), Error> {

@@ -3,9 +3,9 @@
 //! Invariant: only release builds are measured.
 
 use crate::error::Error;
-use crate::run::Run;
-use crate::setup::{self, Purpose};
-use crate::{peers, place};
+use crate::run::Cmd;
+use crate::setup::{self, Prerequisites};
+use crate::{paths, peers};
 
 const AREAS: [&str; 7] = ["launch", "pm", "migrate", "fs", "membership", "dlm", "fabric"];
 /// Must enable the same features of all dependencies as the builds of `demo` and `install`, or cargo compiles everything again.
@@ -26,7 +26,7 @@ pub struct Options {
 pub fn command(options: &Options) -> Result<(), Error> {
     let areas = chosen(&options.areas)?;
     areas.iter().try_for_each(|area| set_up(area))?;
-    let took = place::build(BUILD)?;
+    let took = paths::build(BUILD)?;
     println!("build {:.1} s", took.as_secs_f32());
     let rows: Vec<&str> = options.only.as_ref().map_or(Vec::new(), |rows| rows.split(',').collect());
     for area in areas {
@@ -38,7 +38,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
         let (in_vm, here): (Vec<&str>, Vec<&str>) =
             rows.iter().partition(|row| (area, **row) == ("fs", "rdma"));
         if rows.is_empty() || !here.is_empty() {
-            let benches = Run::new([place::target()?.join("release/ssi-benches")]).directory(place::root());
+            let benches = Cmd::new([paths::target()?.join("release/ssi-benches")]).directory(paths::root());
             benches.env("PATH", peers::search_path()?).args([area]).args(here).on_terminal()?;
         }
         if area == "fs" && (rows.is_empty() || !in_vm.is_empty()) {
@@ -52,21 +52,21 @@ pub fn command(options: &Options) -> Result<(), Error> {
 fn set_up(area: &str) -> Result<(), Error> {
     match area {
         "launch" => {
-            setup::ready_for(Purpose::BenchLaunch)?;
+            setup::ready_for(Prerequisites::BenchLaunch)?;
             setup::slurm()?;
             peers::OPENSSH.provide()
         }
-        "pm" | "migrate" => setup::ready_for(Purpose::Cluster).and_then(|()| peers::IPERF.provide()),
-        "fs" => setup::ready_for(Purpose::BenchFs).and_then(|()| peers::MOOSEFS.provide()),
-        "membership" => setup::ready_for(Purpose::Cluster).and_then(|()| peers::COROSYNC.provide()),
+        "pm" | "migrate" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::IPERF.provide()),
+        "fs" => setup::ready_for(Prerequisites::BenchFs).and_then(|()| peers::MOOSEFS.provide()),
+        "membership" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::COROSYNC.provide()),
         "fabric" => Ok(()),
-        _ => setup::ready_for(Purpose::Cluster),
+        _ => setup::ready_for(Prerequisites::Cluster),
     }
 }
 
-fn chosen(operands: &[String]) -> Result<Vec<&str>, Error> {
+fn chosen(args: &[String]) -> Result<Vec<&str>, Error> {
     let known = || AREAS.join(", ");
-    match operands {
+    match args {
         [] => Err(Error::Usage(format!("which area? One of {}, or all", known()))),
         [all] if all == "all" => Ok(AREAS.to_vec()),
         named => named
@@ -94,10 +94,10 @@ mod tests {
     #[test]
     fn the_benchmarks_enable_no_feature_that_the_node_lacks() {
         let features = |packages: &str| {
-            let tree = place::cargo(&format!(
+            let tree = paths::cargo(&format!(
                 "tree --edges normal,build --prefix none --no-dedupe {packages} --format"
             ));
-            tree.args(["{p} [{f}]"]).limit(std::time::Duration::from_secs(600)).checked().unwrap().text()
+            tree.args(["{p} [{f}]"]).timeout(std::time::Duration::from_secs(600)).checked().unwrap().text()
         };
         let both = features(BUILD.strip_prefix("build --release ").unwrap());
         let (node, both) = (features("--package node"), std::collections::BTreeSet::from_iter(both.lines()));

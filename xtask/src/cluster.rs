@@ -7,19 +7,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::leftovers::{self, Trace};
-use crate::run::{Background, Output, Run};
-use crate::sys::{self, Signal, Whom};
+use crate::leftovers::{self, ClusterFootprint};
+use crate::run::{Cmd, Output, RunningCmd};
+use crate::sys::{self, Signal, SignalTarget};
 
-const UP_LIMIT: Duration = Duration::from_secs(60);
-const DOWN_LIMIT: Duration = Duration::from_secs(30);
+const UP_TIMEOUT: Duration = Duration::from_secs(60);
+const DOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running local cluster, stopped on drop.
 pub struct Cluster {
     ssi: PathBuf,
     dir: PathBuf,
     nodes: u32,
-    ours: bool,
+    stop_on_drop: bool,
 }
 
 /// One row of `ssi nodes`.
@@ -41,19 +41,19 @@ impl Cluster {
                 dir.display().to_string(),
             ));
         }
-        let cluster = Self { ssi, dir, nodes, ours: true };
+        let cluster = Self { ssi, dir, nodes, stop_on_drop: true };
         let count = nodes.to_string();
         cluster
             .ssi(["cluster", "up", "--nodes", &count, "--dir"])
             .args([&cluster.dir])
-            .limit(UP_LIMIT)
+            .timeout(UP_TIMEOUT)
             .checked()?;
         Ok(cluster)
     }
 
     /// Records the cluster's resources, to check for leaks after it stops.
-    pub fn trace(&self) -> Trace {
-        Trace::of(&self.ssi, &self.dir)
+    pub fn footprint(&self) -> ClusterFootprint {
+        ClusterFootprint::of(&self.ssi, &self.dir)
     }
 
     /// The number of nodes at start.
@@ -61,28 +61,28 @@ impl Cluster {
         self.nodes
     }
 
-    fn ssi<W: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = W>) -> Run {
-        Run::new([&self.ssi]).args(words)
+    fn ssi<W: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Cmd {
+        Cmd::new([&self.ssi]).args(args)
     }
 
-    fn shell(&self, node: u32, words: &[&str]) -> Run {
+    fn shell(&self, node: u32, args: &[&str]) -> Cmd {
         let node = node.to_string();
-        self.ssi(["shell", "--node", &node, "--"]).args(words).env("SSI_DIR", &self.dir)
+        self.ssi(["shell", "--node", &node, "--"]).args(args).env("SSI_DIR", &self.dir)
     }
 
     /// Runs a command on a node, under `ssi shell`. A non-zero exit status is an error.
-    pub fn at(&self, node: u32, words: &[&str]) -> Result<Output, Error> {
-        self.shell(node, words).checked()
+    pub fn run_on(&self, node: u32, args: &[&str]) -> Result<Output, Error> {
+        self.shell(node, args).checked()
     }
 
     /// Runs a command on a node, and returns its trimmed standard output.
-    pub fn says(&self, node: u32, words: &[&str]) -> Result<String, Error> {
-        Ok(self.at(node, words)?.text().trim().to_owned())
+    pub fn stdout_of(&self, node: u32, args: &[&str]) -> Result<String, Error> {
+        Ok(self.run_on(node, args)?.text().trim().to_owned())
     }
 
     /// Starts a command on a node in the background.
-    pub fn start(&self, node: u32, words: &[&str]) -> Result<Background, Error> {
-        self.shell(node, words).start()
+    pub fn start(&self, node: u32, args: &[&str]) -> Result<RunningCmd, Error> {
+        self.shell(node, args).start()
     }
 
     /// The output of `ssi nodes`, and its parsed rows.
@@ -97,7 +97,7 @@ impl Cluster {
     /// Kills all processes of a node.
     pub fn kill_node(&self, node: u32) -> Result<(), Error> {
         let pids = leftovers::of_node(&self.ssi, &self.dir, node);
-        pids.iter().for_each(|pid| sys::send(Whom::Process(*pid), Signal::Kill));
+        pids.iter().for_each(|pid| sys::send(SignalTarget::Process(*pid), Signal::Kill));
         if pids.is_empty() {
             Err(Error::check(format!("node {node} must be running"), String::new()))
         } else {
@@ -107,14 +107,14 @@ impl Cluster {
 
     /// Stops the cluster.
     pub fn down(&mut self) -> Result<(), Error> {
-        self.ours = false;
+        self.stop_on_drop = false;
         let run = self.ssi(["cluster", "down", "--dir"]).args([&self.dir]);
-        run.limit(DOWN_LIMIT).uninterruptible().checked().map(|_| ())
+        run.timeout(DOWN_TIMEOUT).uninterruptible().checked().map(|_| ())
     }
 
     /// Leaves the cluster running, and returns the commands that enter and stop it.
     pub fn keep(mut self) -> String {
-        self.ours = false;
+        self.stop_on_drop = false;
         let (ssi, dir) = (self.ssi.display(), self.dir.display());
         format!(
             "    enter it:  SSI_DIR={dir} {ssi} shell --node 2\n    end it:    {ssi} cluster down --dir {dir}"
@@ -124,14 +124,14 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if !self.ours {
+        if !self.stop_on_drop {
             return;
         }
         if let Err(error) = self.down() {
             eprintln!("xtask: {error}");
         }
         // `cluster down` itself may be broken, so remove any remains by force.
-        leftovers::end(&self.ssi, &self.dir);
+        leftovers::remove_by_force(&self.ssi, &self.dir);
     }
 }
 

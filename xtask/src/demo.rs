@@ -6,8 +6,8 @@ mod checkpoint;
 mod failover;
 mod job;
 mod levelling;
-mod rows;
-mod shown;
+mod ps;
+mod results;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, NodeRow};
 use crate::error::Error;
-use crate::leftovers::Trace;
-use crate::picture::Grey;
-use crate::place;
+use crate::leftovers::ClusterFootprint;
+use crate::paths;
+use crate::picture::GreyImage;
 use crate::run;
-use crate::setup::{self, Purpose};
-use job::{FOLDER, Job, Seen};
+use crate::setup::{self, Prerequisites};
+use job::{JOB_DIR, Job, JobSnapshot};
 
-const RANKS_A_NODE: u32 = 2;
+const RANKS_PER_NODE: u32 = 2;
 /// The job's time steps in the first attempt: about ten seconds on two cores.
 const STEPS: u32 = 800;
 /// The limit for lengthening a job that ends before it has been inspected.
@@ -31,7 +31,7 @@ const STEPS_MAX: u32 = STEPS * 256;
 const REPORTS: u32 = 32;
 /// The time steps of the job that gets killed, which must not finish first.
 const STEPS_ENDLESS: u32 = 100_000_000;
-const JOB_LIMIT: Duration = Duration::from_secs(300);
+const JOB_TIMEOUT: Duration = Duration::from_secs(300);
 /// Width and height of the plate.
 const PLATE: (usize, usize) = (620, 300);
 
@@ -58,10 +58,10 @@ pub fn command(options: &Options) -> Result<(), Error> {
         Some(dir) => std::path::absolute(dir).map_err(Error::io("find the directory"))?,
         None => std::env::temp_dir().join(format!("ssi-demo-{}", std::process::id())),
     };
-    setup::ready_for(Purpose::Mpi)?;
-    let built = place::build("build --release --package node")?;
+    setup::ready_for(Prerequisites::Mpi)?;
+    let built = paths::build("build --release --package node")?;
     run::stop_if_interrupted()?;
-    let out = place::root().join("demo-out");
+    let out = paths::root().join("demo-out");
     fs::create_dir_all(&out).map_err(Error::io(format!("create {}", out.display())))?;
 
     let begin = Instant::now();
@@ -69,8 +69,8 @@ pub fn command(options: &Options) -> Result<(), Error> {
         crate::verbs::checkpoint_demo(nodes)?;
         nodes
     } else {
-        tell(nodes, dir, &out, options.keep)?;
-        nodes * RANKS_A_NODE
+        run_steps(nodes, dir, &out, options.keep)?;
+        nodes * RANKS_PER_NODE
     };
     let took = begin.elapsed().as_secs_f32();
     println!("build {:.1} s, demo {took:.1} s", built.as_secs_f32());
@@ -79,19 +79,19 @@ pub fn command(options: &Options) -> Result<(), Error> {
 }
 
 /// Runs all steps in order.
-fn tell(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
+fn run_steps(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
     let begin = Instant::now();
-    let cluster = step(1, "a cluster", || Cluster::up(place::target()?.join("release/ssi"), dir, nodes))?;
+    let cluster = step(1, "a cluster", || Cluster::up(paths::target()?.join("release/ssi"), dir, nodes))?;
     let table = step(1, "a cluster", || up(&cluster))?;
     let title =
         format!("a local cluster of {nodes} nodes, up in {:.1} s: ssi nodes", begin.elapsed().as_secs_f32());
     show(1, &title, table.0.lines());
-    let trace = cluster.trace();
+    let footprint = cluster.footprint();
 
-    let told = job_and_files(&cluster, &table.1, out, keep);
-    if let Err(error) = told {
+    let result = job_and_files(&cluster, &table.1, out, keep);
+    if let Err(error) = result {
         drop(cluster);
-        let left = trace.settled();
+        let left = footprint.settled();
         let all = if left.is_empty() { "nothing of it is left" } else { "but this is left:" };
         eprintln!("the cluster was taken down; {all}");
         left.iter().for_each(|line| eprintln!("    {line}"));
@@ -102,31 +102,31 @@ fn tell(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
         println!("{}", cluster.keep());
         return Ok(());
     }
-    let namespaces = trace.namespaces();
-    step(8, "all is gone", || gone(cluster, &trace))?;
+    let namespaces = footprint.namespaces();
+    step(8, "all is gone", || stop_and_check(cluster, &footprint))?;
     show(8, &format!("all is gone: processes, mounts, {namespaces} namespaces, files"), [] as [&str; 0]);
     Ok(())
 }
 
 /// Steps 2 to 7. A cluster that is to be kept loses no node.
 fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -> Result<(), Error> {
-    let ranks = (cluster.nodes() * RANKS_A_NODE) as usize;
+    let ranks = (cluster.nodes() * RANKS_PER_NODE) as usize;
     let last = cluster.nodes();
     step(2, "the job", || compile(cluster, out))?;
-    let (job, seen, steps) = watched(cluster, ranks)?;
+    let (job, seen, steps) = start_and_inspect(cluster, ranks)?;
     let started = format!(
-        "ssirun -n {ranks} -ppn 2 {FOLDER}/heat: an unmodified MPI program, two ranks a node, {steps} steps"
+        "ssirun -n {ranks} -ppn 2 {JOB_DIR}/heat: an unmodified MPI program, two ranks a node, {steps} steps"
     );
     show(2, &started, [] as [&str; 0]);
-    let places: Vec<String> = seen.places.iter().map(|(pid, node)| format!("{pid}:{node}")).collect();
+    let placement: Vec<String> = seen.placement.iter().map(|(pid, node)| format!("{pid}:{node}")).collect();
     let title = format!("ps -ef on node 2 (the same pids on every node; {} other processes)", seen.others);
-    let places = format!("where_pid (pid:node): {}", places.join(" "));
-    show(3, &title, seen.rows.iter().chain([&places]));
+    let placement = format!("where_pid (pid:node): {}", placement.join(" "));
+    show(3, &title, seen.rows.iter().chain([&placement]));
     let stopped = format!(
         "kill -STOP from node {last}: the rank on node 1 stops (state T on node 2), the job stands still"
     );
     show(4, &stopped, ["kill -CONT: it goes on"]);
-    let printed = step(2, "the job", || job.finish(JOB_LIMIT))?;
+    let printed = step(2, "the job", || job.finish(JOB_TIMEOUT))?;
 
     let (message, took) = step(4, "a killed rank", || {
         Job::start(cluster, ranks, STEPS_ENDLESS, STEPS / REPORTS)?.kill_one(last)
@@ -134,10 +134,10 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -
     let killed =
         format!("kill -KILL from node {last}: the job ended in {:.2} s, exit code 137", took.as_secs_f32());
     show(4, &killed, [message]);
-    show(5, "the files on every node", step(5, "the files", || shown::files(cluster, &printed, out))?);
+    show(5, "the files on every node", step(5, "the files", || results::files(cluster, &printed, out))?);
     let (restarted, checksum) = step(5, "the checkpoint", || checkpoint::write_and_restart(cluster))?;
     show(5, "MPI-IO to one shared file, and a restart from it with another rank count", restarted);
-    show(6, "the least loaded node", step(6, "the least loaded node", || shown::loads(cluster, nodes))?);
+    show(6, "the least loaded node", step(6, "the least loaded node", || results::loads(cluster, nodes))?);
     let spread = step(6, "load levelling", || levelling::spread(cluster, nodes))?;
     show(6, "load levelling: running programs move, and keep their pids", spread);
     if !keep {
@@ -148,12 +148,12 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -
 }
 
 /// Starts the job and inspects it while it runs. Retries with more time steps if it finishes too early.
-fn watched(cluster: &Cluster, ranks: usize) -> Result<(Job<'_>, Seen, u32), Error> {
+fn start_and_inspect(cluster: &Cluster, ranks: usize) -> Result<(Job<'_>, JobSnapshot, u32), Error> {
     let mut steps = STEPS;
     loop {
         let mut job = step(2, "the job", || Job::start(cluster, ranks, steps, steps / REPORTS))?;
-        let seen = step(3, "one view of all processes", || job.look()).and_then(|seen| {
-            let rank = seen.places.iter().rfind(|(_, node)| **node == 1).map_or(0, |(pid, _)| *pid);
+        let seen = step(3, "one view of all processes", || job.inspect()).and_then(|seen| {
+            let rank = seen.placement.iter().rfind(|(_, node)| **node == 1).map_or(0, |(pid, _)| *pid);
             step(4, "stop and continue", || job.stop_and_continue(rank, cluster.nodes()))?;
             Ok(seen)
         });
@@ -180,21 +180,21 @@ fn compile(cluster: &Cluster, out: &Path) -> Result<(), Error> {
     let (width, height) = PLATE;
     let plate = out.join("plate.pgm");
     let what = format!("write {}", plate.display());
-    fs::write(&plate, Grey::plate(width, height).to_pgm()).map_err(Error::io(what))?;
-    let source = place::root().join("examples/heat/heat.c").display().to_string();
-    cluster.at(1, &["mkdir", "-p", FOLDER])?;
-    let copied = cluster.at(1, &["cp", &plate.display().to_string(), &format!("{FOLDER}/plate.pgm")]);
+    fs::write(&plate, GreyImage::plate(width, height).to_pgm()).map_err(Error::io(what))?;
+    let source = paths::root().join("examples/heat/heat.c").display().to_string();
+    cluster.run_on(1, &["mkdir", "-p", JOB_DIR])?;
+    let copied = cluster.run_on(1, &["cp", &plate.display().to_string(), &format!("{JOB_DIR}/plate.pgm")]);
     fs::remove_file(&plate).map_err(Error::io(format!("remove {}", plate.display())))?;
     copied?;
     // Plain `mpicc` may be Open MPI's, if that is installed too.
-    cluster.at(1, &["mpicc.mpich", "-O2", "-o", &format!("{FOLDER}/heat"), &source, "-lm"])?;
+    cluster.run_on(1, &["mpicc.mpich", "-O2", "-o", &format!("{JOB_DIR}/heat"), &source, "-lm"])?;
     Ok(())
 }
 
 /// Stops the cluster, and checks that it left nothing behind.
-fn gone(mut cluster: Cluster, trace: &Trace) -> Result<(), Error> {
+fn stop_and_check(mut cluster: Cluster, footprint: &ClusterFootprint) -> Result<(), Error> {
     cluster.down()?;
-    let left = trace.settled();
+    let left = footprint.settled();
     if left.is_empty() {
         Ok(())
     } else {

@@ -1,8 +1,8 @@
 //! `cargo xtask package`: a Debian package and a tarball, from the files of `install` and of `packaging/`.
 
-mod trial;
+mod install_test;
 
-pub use trial::test;
+pub use install_test::test;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::install;
-use crate::place::{self, root};
-use crate::run::Run;
-use crate::setup::{self, Purpose};
+use crate::paths::{self, root};
+use crate::run::Cmd;
+use crate::setup::{self, Prerequisites};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const COMPRESS_LIMIT: Duration = Duration::from_secs(600);
+const COMPRESS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The two files that `package` writes.
 pub struct Packages {
@@ -35,13 +35,13 @@ pub struct Options {
 
 /// Runs `cargo xtask package`.
 pub fn command(options: &Options) -> Result<(), Error> {
-    let packages = build(&install::built(options.from.as_deref())?, &place::target()?.join("package"))?;
+    let packages = build(&install::built(options.from.as_deref())?, &paths::target()?.join("package"))?;
     println!("{}\n{}", packages.deb.display(), packages.tarball.display());
     if options.test {
-        let tally = test(&packages)?;
-        print!("{}", tally.report());
-        println!("{}", tally.line());
-        if tally.failed > 0 {
+        let summary = test(&packages)?;
+        print!("{}", summary.report());
+        println!("{}", summary.line());
+        if summary.failed > 0 {
             return Err(Error::TestsFailed);
         }
     }
@@ -50,7 +50,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
 
 /// Packs the programs and libraries in `built` into the directory `out`.
 pub fn build(built: &Path, out: &Path) -> Result<Packages, Error> {
-    setup::packages_for(Purpose::Package)?;
+    setup::packages_for(Prerequisites::Package)?;
     let stage = out.join("stage");
     // It may be left from an interrupted run.
     let _ = fs::remove_dir_all(&stage);
@@ -65,18 +65,18 @@ fn fill(built: &Path, tree: &Path, prefix: &str) -> Result<(), Error> {
     install::install(built, tree)?;
     install::units(tree, prefix)?;
     let binaries = ["bin/ssi", "bin/ssi-quick"].into_iter().chain(install::LIBRARIES.map(|(_, to)| to));
-    Run::line("strip --strip-debug").args(binaries.map(|name| tree.join(name))).checked()?;
+    Cmd::line("strip --strip-debug").args(binaries.map(|name| tree.join(name))).checked()?;
     for name in ["README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE", "packaging/logrotate"] {
         let to = tree.join("share/doc/ssi").join(name.trim_start_matches("packaging/"));
         install::put(&root().join(name), &to, 0o644)?;
     }
-    Run::line("cp -r").args([root().join("docs"), tree.join("share/doc/ssi")]).checked()?;
+    Cmd::line("cp -r").args([root().join("docs"), tree.join("share/doc/ssi")]).checked()?;
     Ok(())
 }
 
 /// Makes the modes independent of our umask.
 fn normalise(tree: &Path) -> Result<(), Error> {
-    Run::line("chmod -R u=rwX,go=rX").args([tree]).checked().map(drop)
+    Cmd::line("chmod -R u=rwX,go=rX").args([tree]).checked().map(drop)
 }
 
 fn tarball(built: &Path, stage: &Path, out: &Path) -> Result<PathBuf, Error> {
@@ -85,8 +85,8 @@ fn tarball(built: &Path, stage: &Path, out: &Path) -> Result<PathBuf, Error> {
     normalise(&stage.join(&name))?;
     let file = out.join(format!("{name}.tar.gz"));
     let tar =
-        Run::line("tar --owner=0 --group=0 --numeric-owner --sort=name -czf").args([&file]).args([name]);
-    tar.directory(stage).limit(COMPRESS_LIMIT).checked()?;
+        Cmd::line("tar --owner=0 --group=0 --numeric-owner --sort=name -czf").args([&file]).args([name]);
+    tar.directory(stage).timeout(COMPRESS_TIMEOUT).checked()?;
     Ok(file)
 }
 
@@ -102,18 +102,18 @@ fn deb(built: &Path, tree: &Path, out: &Path) -> Result<PathBuf, Error> {
     let source = root().join("packaging");
     install::put(&source.join("logrotate"), &tree.join("etc/logrotate.d/ssi"), 0o644)?;
     install::put(&source.join("debian/copyright"), &tree.join("usr/share/doc/ssi/copyright"), 0o644)?;
-    let word = |run: Run, at: usize| {
+    let word = |run: Cmd, at: usize| {
         run.checked().map(|output| output.text().split_whitespace().nth(at).unwrap_or_default().to_owned())
     };
-    let arch = word(Run::line("dpkg --print-architecture"), 0)?;
+    let arch = word(Cmd::line("dpkg --print-architecture"), 0)?;
     let control =
         fs::read_to_string(source.join("debian/control")).map_err(Error::io("read debian/control"))?;
     let control = control
         .replace("@VERSION@", VERSION)
         .replace("@EMAIL@", &maintainer_address())
         .replace("@ARCH@", &arch)
-        .replace("@GLIBC@", &word(Run::line("getconf GNU_LIBC_VERSION"), 1)?)
-        .replace("@KIB@", &word(Run::line("du -sk").args([tree]), 0)?);
+        .replace("@GLIBC@", &word(Cmd::line("getconf GNU_LIBC_VERSION"), 1)?)
+        .replace("@KIB@", &word(Cmd::line("du -sk").args([tree]), 0)?);
     let debian = tree.join("DEBIAN");
     install::write(&debian.join("control"), control.as_bytes())?;
     install::write(&debian.join("conffiles"), b"/etc/logrotate.d/ssi\n")?;
@@ -123,9 +123,9 @@ fn deb(built: &Path, tree: &Path, out: &Path) -> Result<PathBuf, Error> {
     }
     normalise(tree)?;
     let file = out.join(format!("ssi_{VERSION}_{arch}.deb"));
-    Run::line("dpkg-deb --root-owner-group -Zgzip --build")
+    Cmd::line("dpkg-deb --root-owner-group -Zgzip --build")
         .args([tree, &file])
-        .limit(COMPRESS_LIMIT)
+        .timeout(COMPRESS_TIMEOUT)
         .checked()?;
     Ok(file)
 }

@@ -29,11 +29,7 @@ pub enum Error {
         seen: String,
     },
     /// A step of the demo failed.
-    Step {
-        number: u32,
-        title: String,
-        cause: Box<Error>,
-    },
+    Step { number: u32, title: String, cause: Box<Error> },
     /// Tests failed. The report and the summary line were printed already.
     TestsFailed,
     /// SIGINT, SIGTERM or SIGHUP arrived.

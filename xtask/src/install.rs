@@ -20,8 +20,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::error::Error;
-use crate::place;
-use crate::run::Run;
+use crate::paths;
+use crate::run::Cmd;
 
 /// Each library's name in the build directory, and its path under the prefix.
 pub const LIBRARIES: [(&str, &str); 3] = [
@@ -83,14 +83,14 @@ pub fn built(from: Option<&Path>) -> Result<PathBuf, Error> {
     if let Some(from) = from {
         return absolute(from);
     }
-    place::build("build --release -p node -p libssi -p libdlm -p libdlm_lt")?;
-    Ok(place::target()?.join("release"))
+    paths::build("build --release -p node -p libssi -p libdlm -p libdlm_lt")?;
+    Ok(paths::target()?.join("release"))
 }
 
 /// Writes the systemd units into `tree`, for programs that will be found below `prefix`.
 pub fn units(tree: &Path, prefix: &str) -> Result<(), Error> {
     for name in ["ssi.service", "ssi-monitor.service"] {
-        let unit = fs::read_to_string(place::root().join("packaging").join(name));
+        let unit = fs::read_to_string(paths::root().join("packaging").join(name));
         let unit = unit.map_err(Error::io(format!("read {name}")))?.replace("@PREFIX@", prefix);
         write(&tree.join("lib/systemd/system").join(name), unit.as_bytes())?;
     }
@@ -106,13 +106,13 @@ pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     }
     link("libssi.so.1", &prefix.join("lib/libssi.so"))?;
     for header in HEADERS {
-        let source = place::root().join("capi/libssi/include").join(header);
+        let source = paths::root().join("capi/libssi/include").join(header);
         put(&source, &prefix.join("include").join(header), 0o644)?;
     }
-    put(&place::root().join("packaging/ssi-alerts.yml"), &prefix.join("share/ssi/ssi-alerts.yml"), 0o644)?;
+    put(&paths::root().join("packaging/ssi-alerts.yml"), &prefix.join("share/ssi/ssi-alerts.yml"), 0o644)?;
     let ssi = prefix.join("bin/ssi");
     manual(&ssi, prefix)?;
-    let completion = Run::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;
+    let completion = Cmd::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;
     link("../bin/ssi", &prefix.join("sbin/mount.ssi"))?;
     for command in PBS_COMMANDS {
         link("../../../bin/ssi", &prefix.join("lib/ssi/pbs").join(command))?;
@@ -134,7 +134,7 @@ fn manual(ssi: &Path, prefix: &Path) -> Result<(), Error> {
     let man = prefix.join("share/man");
     let fresh = man.join(".ssi-new");
     create(&fresh)?;
-    Run::new([ssi.as_os_str(), "man".as_ref(), fresh.as_os_str()]).checked()?;
+    Cmd::new([ssi.as_os_str(), "man".as_ref(), fresh.as_os_str()]).checked()?;
     let pages = fs::read_dir(&fresh).map_err(Error::io("read the manual's pages"))?;
     for page in pages.flatten().map(|page| page.path()) {
         let section = page.extension().and_then(OsStr::to_str).unwrap_or("1").to_owned();
@@ -154,13 +154,13 @@ pub fn put(from: &Path, to: &Path, mode: u32) -> Result<(), Error> {
 
 /// Replaces a file atomically, by writing a temporary file and renaming it.
 pub fn write(to: &Path, content: &[u8]) -> Result<(), Error> {
-    let fresh = beside(to)?;
+    let fresh = temporary_path(to)?;
     fs::write(&fresh, content).map_err(Error::io(format!("write {}", fresh.display())))?;
     fs::rename(&fresh, to).map_err(Error::io(format!("write {}", to.display())))
 }
 
 fn link(target: &str, to: &Path) -> Result<(), Error> {
-    let fresh = beside(to)?;
+    let fresh = temporary_path(to)?;
     let _ = fs::remove_file(&fresh);
     symlink(target, &fresh)
         .and_then(|()| fs::rename(&fresh, to))
@@ -168,7 +168,7 @@ fn link(target: &str, to: &Path) -> Result<(), Error> {
 }
 
 /// A temporary path in the directory of `to`. Creates that directory if necessary.
-fn beside(to: &Path) -> Result<PathBuf, Error> {
+fn temporary_path(to: &Path) -> Result<PathBuf, Error> {
     create(to.parent().unwrap_or(to))?;
     Ok(to.with_extension("ssi-new"))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::error::Error;
-use crate::place::root;
+use crate::paths::root;
 use crate::workspace::{self, Package};
 
 /// Directories of development tools. They may use any crate, and no product crate may use them.

@@ -9,22 +9,22 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::sys::{self, Signal, Whom};
+use crate::sys::{self, Signal, SignalTarget};
 
 /// How long the kernel may take to release the resources of killed processes.
-const GONE_LIMIT: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// We must poll, because only a parent is notified of a process's exit.
-const GLANCE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NAMESPACES: [&str; 6] = ["mnt", "net", "pid", "ipc", "uts", "user"];
 
 /// The resources of a running cluster, recorded to detect leaks.
-pub struct Trace {
+pub struct ClusterFootprint {
     program: PathBuf,
     dir: PathBuf,
     namespaces: BTreeSet<PathBuf>,
 }
 
-impl Trace {
+impl ClusterFootprint {
     /// Records the running cluster of `program` in `dir`.
     pub fn of(program: &Path, dir: &Path) -> Self {
         let own = namespaces_of("self");
@@ -41,11 +41,11 @@ impl Trace {
 
     /// Waits a few seconds for everything to disappear, even after ^C, and returns what remains.
     pub fn settled(&self) -> Vec<String> {
-        let until = Instant::now() + GONE_LIMIT;
+        let until = Instant::now() + RELEASE_TIMEOUT;
         loop {
             let left = self.remains();
             // If the sleep fails, stop waiting.
-            if left.is_empty() || Instant::now() > until || sys::poll(&[], GLANCE).is_err() {
+            if left.is_empty() || Instant::now() > until || sys::poll(&[], POLL_INTERVAL).is_err() {
                 return left;
             }
         }
@@ -54,15 +54,17 @@ impl Trace {
     /// One line for each resource that still exists.
     pub fn remains(&self) -> Vec<String> {
         let mut left: Vec<String> = Vec::new();
-        left.extend(members(&self.program, &self.dir).iter().map(|pid| told(*pid, "belongs to it")));
+        left.extend(
+            members(&self.program, &self.dir).iter().map(|pid| describe_process(*pid, "belongs to it")),
+        );
         for pid in pids() {
             let inside = namespaces_of(&pid.to_string());
             if let Some(namespace) = inside.intersection(&self.namespaces).next() {
-                left.push(told(pid, &format!("is in its namespace {}", namespace.display())));
+                left.push(describe_process(pid, &format!("is in its namespace {}", namespace.display())));
             }
         }
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let named = mounts.lines().filter(|line| names(line.as_bytes(), &self.dir));
+        let named = mounts.lines().filter(|line| mentions(line.as_bytes(), &self.dir));
         left.extend(named.map(|line| format!("mount {line}")));
         if self.dir.exists() {
             left.push(format!("file {}", self.dir.display()));
@@ -73,9 +75,9 @@ impl Trace {
 
 /// Kills and removes whatever remains of the cluster of `program` in `dir`. The processes in a node's pid namespace die with its
 /// init.
-pub fn end(program: &Path, dir: &Path) {
+pub fn remove_by_force(program: &Path, dir: &Path) {
     for pid in members(program, dir) {
-        sys::send(Whom::Process(pid), Signal::Kill);
+        sys::send(SignalTarget::Process(pid), Signal::Kill);
     }
     if dir.exists()
         && let Err(error) = fs::remove_dir_all(dir)
@@ -95,13 +97,13 @@ pub fn of_node(program: &Path, dir: &Path, node: u32) -> Vec<u32> {
 
 /// Processes that run `program` and name `dir`.
 fn members(program: &Path, dir: &Path) -> Vec<u32> {
-    let ours = own_line();
+    let ours = self_and_ancestors();
     let runs =
         |pid: &u32| fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| is_program(&exe, program));
     let named = |pid: &u32| {
         ["cmdline", "environ"].iter().any(|file| {
             let text = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-            names(&text, dir)
+            mentions(&text, dir)
         })
     };
     pids().into_iter().filter(|pid| !ours.contains(pid)).filter(runs).filter(named).collect()
@@ -128,7 +130,7 @@ fn with_descendants(mut family: Vec<u32>) -> Vec<u32> {
 }
 
 /// This process and its ancestors.
-fn own_line() -> Vec<u32> {
+fn self_and_ancestors() -> Vec<u32> {
     let mut line = vec![std::process::id()];
     while let Some(parent) = line.last().and_then(|pid| parent_of(*pid)).filter(|pid| *pid > 0) {
         line.push(parent);
@@ -151,31 +153,35 @@ fn namespaces_of(pid: &str) -> BTreeSet<PathBuf> {
     NAMESPACES.iter().filter_map(|kind| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok()).collect()
 }
 
-fn told(pid: u32, why: &str) -> String {
+fn describe_process(pid: u32, why: &str) -> String {
     let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let cmdline = String::from_utf8_lossy(&cmdline).replace('\0', " ");
     format!("process {pid} ({}) {why}", cmdline.trim_end())
 }
 
 /// True if `text` contains the path `dir`, and not just as the prefix of a longer name.
-fn names(text: &[u8], dir: &Path) -> bool {
+fn mentions(text: &[u8], dir: &Path) -> bool {
     let dir = dir.as_os_str().as_encoded_bytes();
-    let goes_on = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
+    let continues_name = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
     text.windows(dir.len())
         .enumerate()
-        .any(|(at, part)| part == dir && !text.get(at + dir.len()).is_some_and(goes_on))
+        .any(|(at, part)| part == dir && !text.get(at + dir.len()).is_some_and(continues_name))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::{Run, until};
+    use crate::run::{Cmd, until};
 
     #[test]
     fn a_path_is_not_found_in_a_longer_one() {
         let dir = Path::new("/tmp/ssi-demo-12");
-        assert!(names(b"ssid\0--dir\0/tmp/ssi-demo-12\0", dir) && names(b"a=/tmp/ssi-demo-12/node1", dir));
-        assert!(!names(b"/tmp/ssi-demo-123", dir) && !names(b"/tmp/ssi-demo-1", dir) && !names(b"", dir));
+        assert!(
+            mentions(b"ssid\0--dir\0/tmp/ssi-demo-12\0", dir) && mentions(b"a=/tmp/ssi-demo-12/node1", dir)
+        );
+        assert!(
+            !mentions(b"/tmp/ssi-demo-123", dir) && !mentions(b"/tmp/ssi-demo-1", dir) && !mentions(b"", dir)
+        );
     }
 
     fn sleep() -> PathBuf {
@@ -189,67 +195,67 @@ mod tests {
     #[test]
     fn a_process_that_names_the_directory_is_left_over_until_it_is_ended() {
         let (program, dir) = (sleep(), unused("process"));
-        let mut running = Run::line("sleep 100").env("SSI_DIR", &dir).start().unwrap();
-        let limit = Duration::from_secs(10);
-        let seen = until(limit, || Ok((!members(&program, &dir).is_empty()).then_some(()))).unwrap();
+        let mut running = Cmd::line("sleep 100").env("SSI_DIR", &dir).start().unwrap();
+        let timeout = Duration::from_secs(10);
+        let seen = until(timeout, || Ok((!members(&program, &dir).is_empty()).then_some(()))).unwrap();
         assert_eq!(seen, Some(()));
-        let trace = Trace::of(&program, &dir);
-        let left = trace.remains().join("\n");
+        let footprint = ClusterFootprint::of(&program, &dir);
+        let left = footprint.remains().join("\n");
         assert!(left.contains("(sleep 100) belongs to it"), "{left}");
-        end(&program, &dir);
-        running.wait(limit).unwrap();
-        assert_eq!(trace.settled(), Vec::<String>::new());
+        remove_by_force(&program, &dir);
+        running.wait(timeout).unwrap();
+        assert_eq!(footprint.settled(), Vec::<String>::new());
     }
 
     #[test]
     fn a_shell_that_only_has_the_variable_is_left_alone() {
         let dir = unused("shell");
         let mut running =
-            Run::new(["sh", "-c", "echo here; read forever"]).env("SSI_DIR", &dir).start().unwrap();
+            Cmd::new(["sh", "-c", "echo here; read forever"]).env("SSI_DIR", &dir).start().unwrap();
         running.writes_within(Duration::from_secs(10)).unwrap();
-        assert!(Trace::of(&sleep(), &dir).remains().is_empty());
+        assert!(ClusterFootprint::of(&sleep(), &dir).remains().is_empty());
     }
 
     #[test]
     fn a_process_in_a_namespace_of_the_cluster_is_left_over() {
         let (program, dir) = (sleep(), unused("namespace"));
         let kinds = if sys::is_root() { "-n" } else { "-Urn" };
-        if Run::new(["unshare", kinds, "true"]).checked().is_err() {
+        if Cmd::new(["unshare", kinds, "true"]).checked().is_err() {
             println!("skipped: no network namespaces here");
             return;
         }
         let script = format!("SSI_DIR={} sleep 100 & echo both; read forever; sleep 101", dir.display());
-        let mut running = Run::new(["unshare", kinds, "sh", "-c", &script]).start().unwrap();
-        let limit = Duration::from_secs(10);
-        let seen = until(limit, || Ok((!members(&program, &dir).is_empty()).then_some(()))).unwrap();
+        let mut running = Cmd::new(["unshare", kinds, "sh", "-c", &script]).start().unwrap();
+        let timeout = Duration::from_secs(10);
+        let seen = until(timeout, || Ok((!members(&program, &dir).is_empty()).then_some(()))).unwrap();
         assert_eq!(seen, Some(()));
-        let trace = Trace::of(&program, &dir);
-        assert!(trace.namespaces() > 0);
-        end(&program, &dir);
+        let footprint = ClusterFootprint::of(&program, &dir);
+        assert!(footprint.namespaces() > 0);
+        remove_by_force(&program, &dir);
         // The shell does not name the directory, but is found by its namespace.
-        let left = until(limit, || {
-            let left = trace.remains().join("\n");
+        let left = until(timeout, || {
+            let left = footprint.remains().join("\n");
             Ok((!left.contains("belongs to it")).then_some(left))
         });
         running.stop();
         let left = left.unwrap().unwrap();
         assert!(left.contains("is in its namespace"), "{left}");
-        assert_eq!(trace.settled(), Vec::<String>::new());
+        assert_eq!(footprint.settled(), Vec::<String>::new());
     }
 
     #[test]
     fn a_file_is_left_over_until_it_is_removed() {
         let (program, dir) = (sleep(), unused("file"));
         fs::create_dir_all(dir.join("node1")).unwrap();
-        let trace = Trace::of(&program, &dir);
-        assert_eq!(trace.remains(), [format!("file {}", dir.display())]);
-        end(&program, &dir);
-        assert!(trace.remains().is_empty());
+        let footprint = ClusterFootprint::of(&program, &dir);
+        assert_eq!(footprint.remains(), [format!("file {}", dir.display())]);
+        remove_by_force(&program, &dir);
+        assert!(footprint.remains().is_empty());
     }
 
     #[test]
     fn we_and_our_parents_are_never_left_over() {
-        let line = own_line();
+        let line = self_and_ancestors();
         assert!(line.contains(&std::process::id()) && line.len() > 1, "{line:?}");
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::error::Error;
 use crate::layers;
-use crate::place::cargo;
-use crate::run::Run;
+use crate::paths::cargo;
+use crate::run::Cmd;
 
 /// The rustup component, its cargo subcommand and the arguments.
 const CHECKS: [(&str, &str, &str); 2] =
@@ -23,8 +23,8 @@ pub fn command() -> Result<(), Error> {
 }
 
 fn install(component: &str) -> Result<(), Error> {
-    let rustup = Run::new(["rustup", "component", "add", component]);
-    println!("setup: $ {}", rustup.shown());
+    let rustup = Cmd::new(["rustup", "component", "add", component]);
+    println!("setup: $ {}", rustup.command_line());
     rustup.on_terminal().map_err(|error| match error {
         Error::Interrupted => error,
         _ => {

@@ -5,6 +5,7 @@
 //! `cli` parses the command line and `setup` provides the prerequisites. All tasks start programs through `run`, which leaves
 //! nothing running.
 
+mod apt;
 mod audit;
 mod bench;
 mod cli;
@@ -17,15 +18,14 @@ mod layers;
 mod leftovers;
 mod lint;
 mod mixed;
-mod package;
+mod paths;
 mod peers;
 mod picture;
-mod place;
 mod run;
 mod setup;
 mod sim;
+mod summary;
 mod sys;
-mod tally;
 mod test;
 mod verbs;
 mod vm;

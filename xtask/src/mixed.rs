@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::place::{self, root};
-use crate::run::Run;
-use crate::setup::{self, Purpose};
-use crate::tally::Tally;
+use crate::paths::{self, root};
+use crate::run::Cmd;
+use crate::setup::{self, Prerequisites};
+use crate::summary::TestSummary;
 use crate::verbs;
-use crate::vm::{Arch, Cable, Machine, Part, quoted};
+use crate::vm::{Arch, Cable, GuestScript, Machine, quoted};
 use cross::Sysroot;
 
 const TITLE: &str = "vm an x86-64 and an aarch64 node form one cluster";
@@ -22,14 +22,14 @@ const PROGRAMS: [&str; 2] = ["exchange", "hello"];
 
 /// Runs `cargo xtask test-mixed`.
 pub fn command() -> Result<(), Error> {
-    let tally = test()?;
-    print!("{}", tally.report());
-    println!("{}", tally.line());
-    if tally.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
+    let summary = test()?;
+    print!("{}", summary.report());
+    println!("{}", summary.line());
+    if summary.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
 }
 
 /// Counts as one test, which is skipped if a prerequisite is unavailable.
-pub fn test() -> Result<Tally, Error> {
+pub fn test() -> Result<TestSummary, Error> {
     if !cfg!(target_arch = "x86_64") {
         return Ok(verbs::skipped(TITLE, "the cross toolchain needs an x86-64 host"));
     }
@@ -41,27 +41,27 @@ pub fn test() -> Result<Tally, Error> {
 }
 
 /// Builds everything, and returns each machine with its script.
-fn prepare() -> Result<[(Machine, Part); 2], Error> {
-    setup::packages_for(Purpose::Verbs)?;
-    setup::packages_for(Purpose::Mixed)?;
-    let cache = place::target()?.join("mixed");
+fn prepare() -> Result<[(Machine, GuestScript); 2], Error> {
+    setup::packages_for(Prerequisites::Verbs)?;
+    setup::packages_for(Prerequisites::Mixed)?;
+    let cache = paths::target()?.join("mixed");
     let sysroot = Sysroot::ready(&cache)?;
     let machines =
         [Machine::emulated(Arch::X86_64, Path::new("/"))?, Machine::emulated(Arch::Aarch64, sysroot.path())?];
     // A test target selects the features of the test build, so nothing is compiled twice.
-    place::build("build --workspace --bins --test cluster")?;
+    paths::build("build --workspace --bins --test cluster")?;
     sysroot.install_node(&cross::build_node(&cache)?)?;
     let programs = build_programs(&cache, &sysroot)?;
-    let part = |arch: Arch, ssi: &Path, script: &str| {
+    let guest_script = |arch: Arch, ssi: &Path, script: &str| {
         let (ssi, programs) = (quoted(ssi), quoted(&programs));
         let script = format!("SSI={ssi}\nPROGRAMS={programs}\n{}{script}", include_str!("mixed/node.sh"));
         let title = format!("{TITLE} ({})", arch.name());
-        Part { title, line: format!("exec bash -c {}", quoted(script)), limit: TIMEOUT }
+        GuestScript { title, line: format!("exec bash -c {}", quoted(script)), timeout: TIMEOUT }
     };
     let [x86, arm] = machines;
     Ok([
-        (x86, part(Arch::X86_64, &place::built("ssi")?, include_str!("mixed/x86_64.sh"))),
-        (arm, part(Arch::Aarch64, Path::new(cross::SSI), include_str!("mixed/aarch64.sh"))),
+        (x86, guest_script(Arch::X86_64, &paths::built("ssi")?, include_str!("mixed/x86_64.sh"))),
+        (arm, guest_script(Arch::Aarch64, Path::new(cross::SSI), include_str!("mixed/aarch64.sh"))),
     ])
 }
 
@@ -71,42 +71,42 @@ fn build_programs(cache: &Path, sysroot: &Sysroot) -> Result<PathBuf, Error> {
     for name in PROGRAMS {
         let source = root().join(format!("xtask/src/mixed/{name}.c"));
         let output = |arch: Arch| out.join(format!("{name}.{}", arch.name()));
-        Run::line("mpicc.mpich -O2 -Wl,--as-needed -o").args([&output(Arch::X86_64), &source]).checked()?;
+        Cmd::line("mpicc.mpich -O2 -Wl,--as-needed -o").args([&output(Arch::X86_64), &source]).checked()?;
         sysroot.mpicc(&source, &output(Arch::Aarch64)).checked()?;
     }
     Ok(out)
 }
 
 /// Runs both machines. The test passes if both scripts do.
-fn run(guests: [(Machine, Part); 2]) -> Result<Tally, Error> {
+fn run(guests: [(Machine, GuestScript); 2]) -> Result<TestSummary, Error> {
     println!("test: booting an x86-64 and an aarch64 virtual machine");
     let cable = Cable::new()?;
-    let tallies: Vec<Result<Tally, Error>> = std::thread::scope(|scope| {
+    let tallies: Vec<Result<TestSummary, Error>> = std::thread::scope(|scope| {
         let guests = guests.iter().zip(cable.plugs());
         let threads: Vec<_> = guests
-            .map(|((machine, part), plug)| {
-                scope.spawn(|| run_one(&machine.uniprocessor().plugged(plug), part))
+            .map(|((machine, guest_script), plug)| {
+                scope.spawn(|| run_one(&machine.uniprocessor().plugged(plug), guest_script))
             })
             .collect();
         threads.into_iter().map(|thread| thread.join().expect("running a machine does not panic")).collect()
     });
-    let mut all = Tally::default();
-    for tally in tallies {
-        all += tally?;
+    let mut all = TestSummary::default();
+    for summary in tallies {
+        all += summary?;
     }
     (all.passed, all.failed) = if all.failed == 0 { (1, 0) } else { (0, 1) };
     Ok(all)
 }
 
-fn run_one(machine: &Machine, part: &Part) -> Result<Tally, Error> {
+fn run_one(machine: &Machine, guest_script: &GuestScript) -> Result<TestSummary, Error> {
     let progress = &mut |_, line: &str| {
         if line.starts_with("test ") {
             println!("{line}");
         }
     };
-    match machine.run(std::slice::from_ref(part), TIMEOUT + BOOT_TIMEOUT, progress) {
-        Ok(outcomes) => Ok(verbs::one_test(part, &outcomes[0])),
+    match machine.run(std::slice::from_ref(guest_script), TIMEOUT + BOOT_TIMEOUT, progress) {
+        Ok(outcomes) => Ok(verbs::as_one_test(guest_script, &outcomes[0])),
         Err(error) if error.is_interruption() => Err(error),
-        Err(error) => Ok(Tally::broken(&part.title, &error.to_string())),
+        Err(error) => Ok(TestSummary::failure(&guest_script.title, &error.to_string())),
     }
 }

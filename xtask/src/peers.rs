@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Error;
 use crate::vm::quoted;
-use crate::{install, package, place, setup};
+use crate::{apt, install, paths, setup};
 
 /// A set of Debian packages.
 pub struct Peer {
@@ -35,8 +35,8 @@ pub const MOOSEFS: Peer = Peer {
 impl Peer {
     /// Unpacks the packages and their missing dependencies, unless that was done before. Returns their root.
     pub fn unpack(&self) -> Result<PathBuf, Error> {
-        let tree = place::target()?.join(self.directory);
-        package::unpacked_with_dependencies(self.packages, &tree)?;
+        let tree = paths::target()?.join(self.directory);
+        apt::unpacked_with_dependencies(self.packages, &tree)?;
         Ok(tree)
     }
 
@@ -62,7 +62,7 @@ pub fn search_path() -> Result<OsString, Error> {
 }
 
 fn wrappers() -> Result<PathBuf, Error> {
-    Ok(place::target()?.join("peers"))
+    Ok(paths::target()?.join("peers"))
 }
 
 /// Writes a script into `wrappers` that runs the program `name` of `tree`.
@@ -84,7 +84,7 @@ fn write_wrapper(tree: &Path, name: &str, wrappers: &Path) -> Result<(), Error> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::Run;
+    use crate::run::Cmd;
 
     #[test]
     fn a_wrapper_passes_on_its_arguments_and_the_libraries() {
@@ -93,7 +93,7 @@ mod tests {
         fs::create_dir_all(tree.join("usr/sbin")).unwrap();
         std::os::unix::fs::symlink("/bin/sh", tree.join("usr/sbin/peer")).unwrap();
         write_wrapper(&tree, "peer", &wrappers).unwrap();
-        let run = Run::new(["sh"]).args([wrappers.join("peer")]).args([
+        let run = Cmd::new(["sh"]).args([wrappers.join("peer")]).args([
             "-c",
             "echo \"$0 $LD_LIBRARY_PATH\"",
             "a b",

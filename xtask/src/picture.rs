@@ -10,11 +10,11 @@ use crate::error::Error;
 
 /// An 8-bit greyscale image.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Grey {
+pub struct GreyImage {
     pub width: usize,
     pub height: usize,
     /// In row-major order.
-    pub points: Vec<u8>,
+    pub pixels: Vec<u8>,
 }
 
 /// Bitmaps of the letters on the plate: nine rows of seven bits each.
@@ -27,11 +27,11 @@ const LETTERS: [[u8; 9]; 3] = [
 /// Neither a heat source nor a sink: `heat` holds only white and black pixels constant.
 const LUKEWARM: u8 = 40;
 
-impl Grey {
+impl GreyImage {
     /// A lukewarm plate with hot letters and a cold left edge.
     pub fn plate(width: usize, height: usize) -> Self {
-        let mut plate = Self { width, height, points: vec![LUKEWARM; width * height] };
-        plate.points.chunks_mut(width).for_each(|row| row[0] = 0);
+        let mut plate = Self { width, height, pixels: vec![LUKEWARM; width * height] };
+        plate.pixels.chunks_mut(width).for_each(|row| row[0] = 0);
         // 3 letters of 7 cells, 2 between them, 3 at each side; 9 cells high, 3 above and below.
         let cell = (width / 31).min(height / 15).max(1);
         for (at, letter) in LETTERS.iter().enumerate() {
@@ -46,7 +46,7 @@ impl Grey {
 
     fn heat_cell(&mut self, left: usize, top: usize, size: usize) {
         for y in top..(top + size).min(self.height) {
-            let row = &mut self.points[y * self.width..(y + 1) * self.width];
+            let row = &mut self.pixels[y * self.width..(y + 1) * self.width];
             let (from, to) = (left.min(row.len()), (left + size).min(row.len()));
             row[from..to].fill(255);
         }
@@ -55,17 +55,19 @@ impl Grey {
     /// Encodes the image as a binary PGM file.
     pub fn to_pgm(&self) -> Vec<u8> {
         let mut file = format!("P5\n{} {}\n255\n", self.width, self.height).into_bytes();
-        file.extend(&self.points);
+        file.extend(&self.pixels);
         file
     }
 
     /// Decodes a PGM file, binary (P5) or plain (P2), of up to 65,535 levels.
     pub fn from_pgm(file: &[u8]) -> Result<Self, Error> {
-        let bad = |why: &str| Error::check(format!("the picture must be a PGM file, but {why}"), shown(file));
+        let bad =
+            |why: &str| Error::check(format!("the picture must be a PGM file, but {why}"), preview(file));
         let mut rest = file;
-        let magic = word(&mut rest).ok_or_else(|| bad("it is empty"))?;
-        let mut number =
-            |what| word(&mut rest).and_then(|word| word.parse::<usize>().ok()).ok_or_else(|| bad(what));
+        let magic = next_token(&mut rest).ok_or_else(|| bad("it is empty"))?;
+        let mut number = |what| {
+            next_token(&mut rest).and_then(|token| token.parse::<usize>().ok()).ok_or_else(|| bad(what))
+        };
         let width = number("it tells no width")?;
         let height = number("it tells no height")?;
         let levels = number("it tells no depth")?;
@@ -75,7 +77,7 @@ impl Grey {
             return Err(bad("its depth makes no sense"));
         }
         let scaled = |value: usize| u8::try_from(value.min(levels) * 255 / levels).unwrap_or(255);
-        let points: Vec<u8> = match (magic.as_str(), levels) {
+        let pixels: Vec<u8> = match (magic.as_str(), levels) {
             // One whitespace byte ends the header, and `next_token` has consumed it.
             ("P5", ..=255) => rest.iter().take(count).map(|byte| scaled(usize::from(*byte))).collect(),
             ("P5", _) => {
@@ -83,20 +85,20 @@ impl Grey {
                 pairs.map(|pair| scaled(usize::from(u16::from_be_bytes([pair[0], pair[1]])))).collect()
             }
             ("P2", _) => {
-                std::iter::from_fn(|| word(&mut rest)?.parse().ok()).take(count).map(scaled).collect()
+                std::iter::from_fn(|| next_token(&mut rest)?.parse().ok()).take(count).map(scaled).collect()
             }
             _ => return Err(bad("it is of another kind")),
         };
-        if points.len() < count {
+        if pixels.len() < count {
             return Err(bad("it ends too early"));
         }
-        Ok(Self { width, height, points })
+        Ok(Self { width, height, pixels })
     }
 
     /// The checksum that `heat` prints: the sum of the pixels, weighted by position.
     pub fn heat_checksum(&self) -> u64 {
         let weighted =
-            (0u64..).zip(&self.points).map(|(place, point)| u64::from(*point) * (place % 65_521 + 1));
+            (0u64..).zip(&self.pixels).map(|(index, pixel)| u64::from(*pixel) * (index % 65_521 + 1));
         weighted.fold(0, u64::wrapping_add)
     }
 
@@ -111,7 +113,7 @@ impl Grey {
         let mut encoder = png::Encoder::new(BufWriter::new(file), width, height);
         encoder.set_color(png::ColorType::Rgb);
         encoder.set_depth(png::BitDepth::Eight);
-        let colours: Vec<u8> = self.points.iter().flat_map(|point| glow(*point)).collect();
+        let colours: Vec<u8> = self.pixels.iter().flat_map(|pixel| heat_colour(*pixel)).collect();
         let written = encoder.write_header().and_then(|mut writer| {
             writer.write_image_data(&colours)?;
             writer.finish()
@@ -121,13 +123,13 @@ impl Grey {
 }
 
 /// The colour map: from black through red and yellow to white.
-fn glow(heat: u8) -> [u8; 3] {
+fn heat_colour(heat: u8) -> [u8; 3] {
     let third = |from: u32| u8::try_from((u32::from(heat) * 3).saturating_sub(from).min(255)).unwrap_or(255);
     [third(0), third(255), third(510)]
 }
 
 /// Consumes the next token of a PGM header and one whitespace byte after it, skipping comments.
-fn word(rest: &mut &[u8]) -> Option<String> {
+fn next_token(rest: &mut &[u8]) -> Option<String> {
     const WORD_BYTES_MAX: usize = 20;
     loop {
         let start = rest.iter().position(|byte| !byte.is_ascii_whitespace())?;
@@ -139,12 +141,12 @@ fn word(rest: &mut &[u8]) -> Option<String> {
         *rest = &rest[end..];
     }
     let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
-    let word = rest.get(..end).filter(|word| word.len() <= WORD_BYTES_MAX)?;
+    let token = rest.get(..end).filter(|token| token.len() <= WORD_BYTES_MAX)?;
     *rest = rest.get(end + 1..).unwrap_or(&[]);
-    String::from_utf8(word.to_vec()).ok()
+    String::from_utf8(token.to_vec()).ok()
 }
 
-fn shown(file: &[u8]) -> String {
+fn preview(file: &[u8]) -> String {
     let start = String::from_utf8_lossy(&file[..file.len().min(40)]).escape_debug().to_string();
     format!("{} bytes: {start}", file.len())
 }
@@ -155,24 +157,24 @@ mod tests {
 
     #[test]
     fn a_plate_comes_back_from_its_file() {
-        let plate = Grey::plate(310, 150);
-        let hot = plate.points.iter().filter(|point| **point == 255).count();
+        let plate = GreyImage::plate(310, 150);
+        let hot = plate.pixels.iter().filter(|pixel| **pixel == 255).count();
         assert!(hot > 310 * 150 / 20 && hot < 310 * 150 / 2, "{hot} hot points");
-        assert_eq!(Grey::from_pgm(&plate.to_pgm()).unwrap(), plate);
+        assert_eq!(GreyImage::from_pgm(&plate.to_pgm()).unwrap(), plate);
     }
 
     #[test]
     fn the_checksum_weighs_points_by_their_place() {
-        let picture = Grey { width: 3, height: 1, points: vec![1, 0, 2] };
+        let picture = GreyImage { width: 3, height: 1, pixels: vec![1, 0, 2] };
         assert_eq!(picture.heat_checksum(), 1 + 2 * 3);
     }
 
     #[test]
     fn plain_deep_and_commented_files_are_read() {
-        let plain = Grey::from_pgm(b"P2 # plain\n# size\n2 2\n100\n0 50\n100 25\n").unwrap();
-        assert_eq!(plain.points, [0, 127, 255, 63]);
-        let deep = Grey::from_pgm(b"P5 1 2 65535\n\xff\xff\x80\x00").unwrap();
-        assert_eq!(deep.points, [255, 127]);
+        let plain = GreyImage::from_pgm(b"P2 # plain\n# size\n2 2\n100\n0 50\n100 25\n").unwrap();
+        assert_eq!(plain.pixels, [0, 127, 255, 63]);
+        let deep = GreyImage::from_pgm(b"P5 1 2 65535\n\xff\xff\x80\x00").unwrap();
+        assert_eq!(deep.pixels, [255, 127]);
     }
 
     #[test]
@@ -188,13 +190,13 @@ mod tests {
             b"P2 2 1 9\n1 x\n",
         ];
         for file in files {
-            assert!(Grey::from_pgm(file).is_err(), "{:?}", String::from_utf8_lossy(file));
+            assert!(GreyImage::from_pgm(file).is_err(), "{:?}", String::from_utf8_lossy(file));
         }
     }
 
     #[test]
     fn colours_go_from_black_to_white() {
-        assert_eq!((glow(0), glow(255)), ([0, 0, 0], [255, 255, 255]));
-        assert_eq!(glow(85), [255, 0, 0]);
+        assert_eq!((heat_colour(0), heat_colour(255)), ([0, 0, 0], [255, 255, 255]));
+        assert_eq!(heat_colour(85), [255, 0, 0]);
     }
 }

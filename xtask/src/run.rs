@@ -13,14 +13,14 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::sys::{self, Signal, Whom};
+use crate::sys::{self, Signal, SignalTarget};
 
 /// The default timeout of a command.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(3);
 /// How often `until` checks its condition.
-const GLANCE: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The exit status and output of a finished command.
 #[derive(Debug)]
@@ -49,20 +49,20 @@ impl Output {
 
 /// A builder for a command line, its environment and its timeout.
 #[derive(Debug, Clone)]
-pub struct Run {
-    words: Vec<OsString>,
+pub struct Cmd {
+    argv: Vec<OsString>,
     env: Vec<(OsString, OsString)>,
     directory: Option<PathBuf>,
-    limit: Duration,
+    timeout: Duration,
     interruptible: bool,
 }
 
-impl Run {
+impl Cmd {
     /// A command and its arguments.
-    pub fn new<W: AsRef<OsStr>>(words: impl IntoIterator<Item = W>) -> Self {
-        let words: Vec<OsString> = words.into_iter().map(|word| word.as_ref().to_owned()).collect();
-        assert!(!words.is_empty(), "a command has a name");
-        Self { words, env: Vec::new(), directory: None, limit: LIMIT, interruptible: true }
+    pub fn new<W: AsRef<OsStr>>(argv: impl IntoIterator<Item = W>) -> Self {
+        let argv: Vec<OsString> = argv.into_iter().map(|word| word.as_ref().to_owned()).collect();
+        assert!(!argv.is_empty(), "a command has a name");
+        Self { argv, env: Vec::new(), directory: None, timeout: TIMEOUT, interruptible: true }
     }
 
     /// A command and its arguments, from one line that needs no quoting.
@@ -71,8 +71,8 @@ impl Run {
     }
 
     /// Appends arguments.
-    pub fn args<W: AsRef<OsStr>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
-        self.words.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
+    pub fn args<W: AsRef<OsStr>>(mut self, argv: impl IntoIterator<Item = W>) -> Self {
+        self.argv.extend(argv.into_iter().map(|word| word.as_ref().to_owned()));
         self
     }
 
@@ -89,8 +89,8 @@ impl Run {
     }
 
     /// Sets the timeout.
-    pub fn limit(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -101,13 +101,13 @@ impl Run {
     }
 
     /// The command line, quoted for a shell.
-    pub fn shown(&self) -> String {
+    pub fn command_line(&self) -> String {
         let env = self.env.iter().map(|(name, value)| format!("{}={}", name.display(), quoted(value)));
-        env.chain(self.words.iter().map(|word| quoted(word))).collect::<Vec<_>>().join(" ")
+        env.chain(self.argv.iter().map(|word| quoted(word))).collect::<Vec<_>>().join(" ")
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.words[0]);
+        let mut command = Command::new(&self.argv[0]);
         // Cargo set these variables for xtask. Build scripts watch them, so passing them on would cause rebuilds whenever a task
         // alternates with a plain `cargo build`.
         for (name, _) in std::env::vars_os() {
@@ -115,7 +115,7 @@ impl Run {
                 command.env_remove(name);
             }
         }
-        command.args(&self.words[1..]).envs(self.env.iter().cloned()).stdin(Stdio::null());
+        command.args(&self.argv[1..]).envs(self.env.iter().cloned()).stdin(Stdio::null());
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
         }
@@ -123,7 +123,7 @@ impl Run {
     }
 
     fn failed(&self, why: impl Into<String>, output: impl Into<String>) -> Error {
-        Error::Command { why: why.into(), command: self.shown(), output: output.into() }
+        Error::Command { why: why.into(), command: self.command_line(), output: output.into() }
     }
 
     /// Runs the command and captures its output, whatever its exit status.
@@ -131,7 +131,7 @@ impl Run {
         let (stdout, stdout_end) = pipe()?;
         let (stderr, stderr_end) = pipe()?;
         let mut running = self.start_into(stdout_end, stderr_end, vec![stdout, stderr])?;
-        let status = running.finish(self.limit, self.interruptible)?;
+        let status = running.finish(self.timeout, self.interruptible)?;
         let mut taken = running.sources.iter_mut().map(|source| std::mem::take(&mut source.taken));
         let (stdout, stderr) = (taken.next().unwrap_or_default(), taken.next().unwrap_or_default());
         Ok(Output { status, stdout, stderr })
@@ -147,7 +147,7 @@ impl Run {
     }
 
     /// Starts the command, capturing its standard output and error in one stream.
-    pub fn start(&self) -> Result<Background, Error> {
+    pub fn start(&self) -> Result<RunningCmd, Error> {
         let (reader, end) = pipe()?;
         let twin = end.try_clone().map_err(Error::io("duplicate a pipe"))?;
         self.start_into(end, twin, vec![reader])
@@ -158,18 +158,19 @@ impl Run {
         out: impl Into<Stdio>,
         err: impl Into<Stdio>,
         pipes: Vec<PipeReader>,
-    ) -> Result<Background, Error> {
+    ) -> Result<RunningCmd, Error> {
         let mut command = self.command();
         command.stdout(out).stderr(err).process_group(0);
         let child = command.spawn().map_err(|error| self.failed(format!("cannot start it: {error}"), ""))?;
         // `command` holds our copies of the pipes' write ends. Without closing them, we would never read end-of-file.
         drop(command);
-        let sources = pipes.into_iter().map(|pipe| Source { pipe: Some(pipe), taken: Vec::new() }).collect();
+        let sources =
+            pipes.into_iter().map(|pipe| OutputPipe { pipe: Some(pipe), taken: Vec::new() }).collect();
         let mut running =
-            Background { run: self.clone(), child, pidfd: None, sources, ended: None, noticed: 0 };
+            RunningCmd { run: self.clone(), child, pidfd: None, sources, ended: None, reported: 0 };
         running.pidfd = Some(sys::open_pidfd(running.child.id()).map_err(Error::io("pidfd_open"))?);
         for source in running.sources.iter().filter_map(|source| source.pipe.as_ref()) {
-            sys::unblock(source.as_fd()).map_err(Error::io("fcntl"))?;
+            sys::set_nonblocking(source.as_fd()).map_err(Error::io("fcntl"))?;
         }
         Ok(running)
     }
@@ -185,10 +186,10 @@ impl Run {
         let mut fds = vec![pidfd.as_fd()];
         fds.extend(sys::interruption());
         loop {
-            let ready = sys::poll(&fds, LIMIT).map_err(Error::io("poll"))?;
+            let ready = sys::poll(&fds, TIMEOUT).map_err(Error::io("poll"))?;
             let interrupted = ready.get(1) == Some(&true);
             if interrupted {
-                sys::send(Whom::Process(child.id()), Signal::Terminate);
+                sys::send(SignalTarget::Process(child.id()), Signal::Terminate);
             }
             if !interrupted && !ready[0] {
                 continue;
@@ -207,12 +208,12 @@ fn pipe() -> Result<(PipeReader, io::PipeWriter), Error> {
     io::pipe().map_err(Error::io("make a pipe"))
 }
 
-struct Source {
+struct OutputPipe {
     pipe: Option<PipeReader>,
     taken: Vec<u8>,
 }
 
-impl Source {
+impl OutputPipe {
     /// Reads the available output, up to a bound, without blocking.
     fn take(&mut self) {
         const ONE_TURN_BYTES: u64 = 4 << 20;
@@ -226,43 +227,43 @@ impl Source {
 }
 
 /// A command that runs in the background. Dropping it stops the command.
-pub struct Background {
-    run: Run,
+pub struct RunningCmd {
+    run: Cmd,
     child: Child,
     pidfd: Option<OwnedFd>,
-    sources: Vec<Source>,
+    sources: Vec<OutputPipe>,
     ended: Option<ExitStatus>,
     /// The bytes of output that `writes_within` has already reported.
-    noticed: usize,
+    reported: usize,
 }
 
-impl Background {
+impl RunningCmd {
     /// The output that `pump` has read so far.
     pub fn text(&self) -> String {
         self.sources.iter().map(|source| String::from_utf8_lossy(&source.taken)).collect()
     }
 
     /// The command line, quoted for a shell.
-    pub fn shown(&self) -> String {
-        self.run.shown()
+    pub fn command_line(&self) -> String {
+        self.run.command_line()
     }
 
     /// Waits for more output, the command's exit or the timeout, and reads what is available.
-    pub fn pump(&mut self, limit: Duration, interruptible: bool) -> Result<(), Error> {
+    pub fn pump(&mut self, timeout: Duration, interruptible: bool) -> Result<(), Error> {
         let mut fds: Vec<_> = self.pidfd.iter().map(|fd| fd.as_fd()).collect();
         fds.extend(self.sources.iter().filter_map(|source| source.pipe.as_ref()).map(|pipe| pipe.as_fd()));
         let own = fds.len();
         if interruptible {
             fds.extend(sys::interruption());
         }
-        let ready = sys::poll(&fds, limit).map_err(Error::io("poll"))?;
+        let ready = sys::poll(&fds, timeout).map_err(Error::io("poll"))?;
         if ready[own..].contains(&true) {
             return Err(Error::Interrupted);
         }
         if ready[0] && self.ended.is_none() {
             self.ended = Some(self.child.wait().map_err(Error::io("wait"))?);
         }
-        self.sources.iter_mut().for_each(Source::take);
+        self.sources.iter_mut().for_each(OutputPipe::take);
         Ok(())
     }
 
@@ -273,10 +274,10 @@ impl Background {
     }
 
     /// True if the command has written output since the last call, or does so within the timeout.
-    pub fn writes_within(&mut self, limit: Duration) -> Result<bool, Error> {
-        let before = self.noticed;
+    pub fn writes_within(&mut self, timeout: Duration) -> Result<bool, Error> {
+        let before = self.reported;
         self.pump(Duration::ZERO, true)?;
-        let until = Instant::now() + limit;
+        let until = Instant::now() + timeout;
         while self.ended.is_none() && self.written() == before {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -284,8 +285,8 @@ impl Background {
             }
             self.pump(left, true)?;
         }
-        self.noticed = self.written();
-        Ok(self.noticed > before)
+        self.reported = self.written();
+        Ok(self.reported > before)
     }
 
     fn written(&self) -> usize {
@@ -293,19 +294,19 @@ impl Background {
     }
 
     /// Waits for the command to exit, with any status.
-    pub fn wait(&mut self, limit: Duration) -> Result<ExitStatus, Error> {
-        self.finish(limit, true)
+    pub fn wait(&mut self, timeout: Duration) -> Result<ExitStatus, Error> {
+        self.finish(timeout, true)
     }
 
-    fn finish(&mut self, limit: Duration, interruptible: bool) -> Result<ExitStatus, Error> {
-        let until = Instant::now() + limit;
+    fn finish(&mut self, timeout: Duration, interruptible: bool) -> Result<ExitStatus, Error> {
+        let until = Instant::now() + timeout;
         loop {
             self.pump(until.saturating_duration_since(Instant::now()), interruptible)?;
             if let Some(status) = self.ended {
                 return Ok(status);
             }
             if Instant::now() >= until {
-                let why = format!("not finished after {} s", limit.as_secs_f32());
+                let why = format!("not finished after {} s", timeout.as_secs_f32());
                 return Err(self.run.failed(why, self.text()));
             }
         }
@@ -313,7 +314,7 @@ impl Background {
 
     /// Sends SIGTERM to the process group, and SIGKILL after a grace period.
     pub fn stop(&mut self) {
-        let group = Whom::Group(self.child.id());
+        let group = SignalTarget::Group(self.child.id());
         if self.ended.is_none() {
             sys::send(group, Signal::Terminate);
             let _ = self.finish(GRACE, false);
@@ -325,7 +326,7 @@ impl Background {
     }
 }
 
-impl Drop for Background {
+impl Drop for RunningCmd {
     fn drop(&mut self) {
         self.stop();
     }
@@ -333,19 +334,19 @@ impl Drop for Background {
 
 /// Polls `check` until it returns a value. `None` after the timeout.
 pub fn until<T>(
-    limit: Duration,
-    mut look: impl FnMut() -> Result<Option<T>, Error>,
+    timeout: Duration,
+    mut check: impl FnMut() -> Result<Option<T>, Error>,
 ) -> Result<Option<T>, Error> {
-    let until = Instant::now() + limit;
+    let until = Instant::now() + timeout;
     loop {
-        if let Some(found) = look()? {
+        if let Some(found) = check()? {
             return Ok(Some(found));
         }
         if Instant::now() >= until {
             return Ok(None);
         }
         let fds: Vec<_> = sys::interruption().into_iter().collect();
-        if sys::poll(&fds, GLANCE).map_err(Error::io("poll"))?.contains(&true) {
+        if sys::poll(&fds, POLL_INTERVAL).map_err(Error::io("poll"))?.contains(&true) {
             return Err(Error::Interrupted);
         }
     }
@@ -385,14 +386,14 @@ mod tests {
 
     #[test]
     fn both_outputs_and_the_status_come_back() {
-        let output = Run::new(["sh", "-c", "echo out; echo err >&2; exit 3"]).output().unwrap();
+        let output = Cmd::new(["sh", "-c", "echo out; echo err >&2; exit 3"]).output().unwrap();
         assert_eq!((output.text().as_str(), output.status.code()), ("out\n", Some(3)));
         assert_eq!(output.all(), "out\nerr\n");
     }
 
     #[test]
     fn much_output_does_not_block_the_command() {
-        let output = Run::new(["sh", "-c", "head -c 9000000 /dev/zero; head -c 300000 /dev/zero >&2"])
+        let output = Cmd::new(["sh", "-c", "head -c 9000000 /dev/zero; head -c 300000 /dev/zero >&2"])
             .checked()
             .unwrap();
         assert_eq!((output.stdout.len(), output.stderr.len()), (9_000_000, 300_000));
@@ -401,7 +402,7 @@ mod tests {
     #[test]
     fn a_command_that_takes_too_long_is_ended_with_all_its_children() {
         let begin = Instant::now();
-        let run = Run::new(["sh", "-c", "sleep 100 & echo started; wait"]).limit(Duration::from_secs(2));
+        let run = Cmd::new(["sh", "-c", "sleep 100 & echo started; wait"]).timeout(Duration::from_secs(2));
         let error = run.output().unwrap_err().to_string();
         assert!(error.contains("not finished after") && error.contains("started"), "{error}");
         assert!(begin.elapsed() < Duration::from_secs(50));
@@ -409,9 +410,9 @@ mod tests {
 
     #[test]
     fn a_daemon_that_keeps_the_pipe_does_not_keep_us() {
-        let mut running = Run::new(["sh", "-c", "sleep 100 & echo done"]).start().unwrap();
+        let mut running = Cmd::new(["sh", "-c", "sleep 100 & echo done"]).start().unwrap();
         let status = running.wait(Duration::from_secs(10));
-        sys::send(Whom::Group(running.child.id()), Signal::Kill);
+        sys::send(SignalTarget::Group(running.child.id()), Signal::Kill);
         assert!(status.unwrap().success());
         assert_eq!(running.text(), "done\n");
     }
@@ -419,17 +420,17 @@ mod tests {
     #[test]
     fn a_failure_shows_the_command_line() {
         let error =
-            Run::new(["sh", "-c", "echo no; exit 7"]).env("A", "b c").checked().unwrap_err().to_string();
+            Cmd::new(["sh", "-c", "echo no; exit 7"]).env("A", "b c").checked().unwrap_err().to_string();
         assert!(
             error.contains("exit code 7") && error.contains("$ A='b c' sh -c 'echo no; exit 7'"),
             "{error}"
         );
-        assert!(Run::line("/does/not/exist").output().unwrap_err().to_string().contains("cannot start"));
+        assert!(Cmd::line("/does/not/exist").output().unwrap_err().to_string().contains("cannot start"));
     }
 
     #[test]
     fn output_that_came_before_we_looked_counts_once() {
-        let mut running = Run::new(["sh", "-c", "echo one; exec sleep 100"]).start().unwrap();
+        let mut running = Cmd::new(["sh", "-c", "echo one; exec sleep 100"]).start().unwrap();
         while running.text().is_empty() {
             running.pump(Duration::from_secs(10), true).unwrap();
         }
@@ -439,11 +440,11 @@ mod tests {
 
     #[test]
     fn a_background_command_is_watched_and_stopped() {
-        let mut cat = Run::new(["sh", "-c", "echo one; exec sleep 100"]).start().unwrap();
+        let mut cat = Cmd::new(["sh", "-c", "echo one; exec sleep 100"]).start().unwrap();
         assert!(cat.writes_within(Duration::from_secs(10)).unwrap());
         assert!(!cat.writes_within(Duration::from_millis(20)).unwrap());
         assert!(!cat.has_ended().unwrap());
-        sys::send(Whom::Group(cat.child.id()), Signal::Terminate);
+        sys::send(SignalTarget::Group(cat.child.id()), Signal::Terminate);
         assert!(!cat.writes_within(Duration::from_secs(10)).unwrap());
         cat.stop();
         assert!(cat.has_ended().unwrap());

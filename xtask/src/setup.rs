@@ -8,15 +8,15 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::apt;
 use crate::error::Error;
-use crate::package;
+use crate::paths;
 use crate::peers;
-use crate::place;
-use crate::run::Run;
+use crate::run::Cmd;
 use crate::sys;
 
 /// Long enough for a package index and a few hundred megabytes on a slow line.
-const APT_LIMIT: Duration = Duration::from_secs(1_800);
+const APT_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// `--no-remove` makes apt-get fail on a conflict instead of resolving it.
 const INSTALL: &[&str] = &[
@@ -31,7 +31,7 @@ const INSTALL: &[&str] = &[
 
 /// A set of prerequisites. A task names the sets that it needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
+pub enum Prerequisites {
     /// Running a local cluster.
     Cluster,
     /// Compiling and running MPI programs, with MPICH.
@@ -56,7 +56,7 @@ pub enum Purpose {
     Mixed,
 }
 
-impl Purpose {
+impl Prerequisites {
     /// The other sets that this one builds on.
     fn requires(self) -> &'static [Self] {
         match self {
@@ -76,79 +76,79 @@ impl Purpose {
 
 /// What is needed, the Debian packages that provide it, and what for. The first is a program in `PATH`, or a file if it
 /// starts with `/`. A package that starts or enables a service does not belong here: see `peers`.
-const PREREQUISITES: &[(&str, &str, Purpose)] = &[
-    ("gcc", "gcc", Purpose::Cluster),
-    ("/usr/include/stdio.h", "libc6-dev", Purpose::Cluster),
-    ("ip", "iproute2", Purpose::Cluster),
-    ("ps", "procps", Purpose::Cluster),
-    ("kill", "procps", Purpose::Cluster),
-    ("unshare", "util-linux", Purpose::Cluster),
-    ("setpriv", "util-linux", Purpose::Cluster),
-    ("mpicc.mpich", "libmpich-dev", Purpose::Mpi),
-    ("mpiexec.hydra", "mpich", Purpose::Mpi),
-    ("/usr/bin/python3", "python3", Purpose::Python),
-    ("git", "git", Purpose::Tests),
-    ("fuser", "psmisc", Purpose::Tests),
-    ("htop", "htop", Purpose::Tests),
-    ("lsof", "lsof", Purpose::Tests),
-    ("gdb", "gdb", Purpose::Tests),
-    ("strace", "strace", Purpose::Tests),
-    ("busybox", "busybox", Purpose::Tests),
-    ("/sbin/mkfs.ext4", "e2fsprogs", Purpose::Tests),
-    ("scp", "openssh-client", Purpose::Tests),
+const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
+    ("gcc", "gcc", Prerequisites::Cluster),
+    ("/usr/include/stdio.h", "libc6-dev", Prerequisites::Cluster),
+    ("ip", "iproute2", Prerequisites::Cluster),
+    ("ps", "procps", Prerequisites::Cluster),
+    ("kill", "procps", Prerequisites::Cluster),
+    ("unshare", "util-linux", Prerequisites::Cluster),
+    ("setpriv", "util-linux", Prerequisites::Cluster),
+    ("mpicc.mpich", "libmpich-dev", Prerequisites::Mpi),
+    ("mpiexec.hydra", "mpich", Prerequisites::Mpi),
+    ("/usr/bin/python3", "python3", Prerequisites::Python),
+    ("git", "git", Prerequisites::Tests),
+    ("fuser", "psmisc", Prerequisites::Tests),
+    ("htop", "htop", Prerequisites::Tests),
+    ("lsof", "lsof", Prerequisites::Tests),
+    ("gdb", "gdb", Prerequisites::Tests),
+    ("strace", "strace", Prerequisites::Tests),
+    ("busybox", "busybox", Prerequisites::Tests),
+    ("/sbin/mkfs.ext4", "e2fsprogs", Prerequisites::Tests),
+    ("scp", "openssh-client", Prerequisites::Tests),
     // Its daemon is installed disabled.
-    ("rsync", "rsync", Purpose::Tests),
-    ("zsh", "zsh", Purpose::Tests),
-    ("script", "bsdutils", Purpose::Tests),
-    ("newuidmap", "uidmap", Purpose::Tests),
-    ("/usr/include/libdlm.h", "libdlm-dev", Purpose::Tests),
-    ("/usr/lib/python3/dist-packages/mpi4py", "python3-mpi4py", Purpose::Tests),
-    ("mpirun.openmpi", "openmpi-bin", Purpose::Tests),
-    ("/usr/share/doc/libpmix-dev", "libpmix-dev", Purpose::Tests),
-    ("pkg-config", "pkg-config", Purpose::Tests),
-    ("xz", "xz-utils", Purpose::Tests),
-    ("hpcc", "hpcc", Purpose::LongTests),
-    ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Purpose::LongTests),
-    ("/usr/share/doc/python3-venv", "python3-venv", Purpose::LongTests),
-    ("clang", "clang", Purpose::LongTests),
+    ("rsync", "rsync", Prerequisites::Tests),
+    ("zsh", "zsh", Prerequisites::Tests),
+    ("script", "bsdutils", Prerequisites::Tests),
+    ("newuidmap", "uidmap", Prerequisites::Tests),
+    ("/usr/include/libdlm.h", "libdlm-dev", Prerequisites::Tests),
+    ("/usr/lib/python3/dist-packages/mpi4py", "python3-mpi4py", Prerequisites::Tests),
+    ("mpirun.openmpi", "openmpi-bin", Prerequisites::Tests),
+    ("/usr/share/doc/libpmix-dev", "libpmix-dev", Prerequisites::Tests),
+    ("pkg-config", "pkg-config", Prerequisites::Tests),
+    ("xz", "xz-utils", Prerequisites::Tests),
+    ("hpcc", "hpcc", Prerequisites::LongTests),
+    ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Prerequisites::LongTests),
+    ("/usr/share/doc/python3-venv", "python3-venv", Prerequisites::LongTests),
+    ("clang", "clang", Prerequisites::LongTests),
     // Without dbus-x11, apt would choose a session bus that brings in systemd and the system bus.
-    ("chromium", "chromium dbus-x11", Purpose::LongTests),
-    ("strip", "binutils", Purpose::Package),
-    ("dpkg-deb", "dpkg", Purpose::Package),
-    ("mmdebstrap", "mmdebstrap", Purpose::PackageTest),
-    ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", Purpose::Mixed),
-    ("/usr/aarch64-linux-gnu/include/stdio.h", "libc6-dev-arm64-cross", Purpose::Mixed),
-    ("busybox", "busybox", Purpose::Mixed),
-    ("mpirun.openmpi", "openmpi-bin", Purpose::BenchLaunch),
-    ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Purpose::BenchLaunch),
-    ("ssh", "openssh-client", Purpose::BenchLaunch),
-    ("/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c", "libfuse3-dev", Purpose::BenchFs),
-    ("apt-get", "apt", Purpose::Verbs),
-    ("dpkg-deb", "dpkg", Purpose::Verbs),
-    ("depmod", "kmod", Purpose::Verbs),
-    ("xz", "xz-utils", Purpose::Verbs),
+    ("chromium", "chromium dbus-x11", Prerequisites::LongTests),
+    ("strip", "binutils", Prerequisites::Package),
+    ("dpkg-deb", "dpkg", Prerequisites::Package),
+    ("mmdebstrap", "mmdebstrap", Prerequisites::PackageTest),
+    ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", Prerequisites::Mixed),
+    ("/usr/aarch64-linux-gnu/include/stdio.h", "libc6-dev-arm64-cross", Prerequisites::Mixed),
+    ("busybox", "busybox", Prerequisites::Mixed),
+    ("mpirun.openmpi", "openmpi-bin", Prerequisites::BenchLaunch),
+    ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Prerequisites::BenchLaunch),
+    ("ssh", "openssh-client", Prerequisites::BenchLaunch),
+    ("/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c", "libfuse3-dev", Prerequisites::BenchFs),
+    ("apt-get", "apt", Prerequisites::Verbs),
+    ("dpkg-deb", "dpkg", Prerequisites::Verbs),
+    ("depmod", "kmod", Prerequisites::Verbs),
+    ("xz", "xz-utils", Prerequisites::Verbs),
     // The virtual machine runs these from the host's filesystem.
-    ("rdma", "iproute2", Purpose::Verbs),
-    ("ibv_rc_pingpong", "ibverbs-utils", Purpose::Verbs),
-    ("/etc/libibverbs.d/rxe.driver", "ibverbs-providers", Purpose::Verbs),
-    ("ib_send_lat", "perftest", Purpose::Verbs),
+    ("rdma", "iproute2", Prerequisites::Verbs),
+    ("ibv_rc_pingpong", "ibverbs-utils", Prerequisites::Verbs),
+    ("/etc/libibverbs.d/rxe.driver", "ibverbs-providers", Prerequisites::Verbs),
+    ("ib_send_lat", "perftest", Prerequisites::Verbs),
 ];
 
 /// Runs `cargo xtask setup`.
 pub fn command() -> Result<(), Error> {
-    ready_for(Purpose::Tests)?;
+    ready_for(Prerequisites::Tests)?;
     if cfg!(target_arch = "x86_64") {
-        packages_for(Purpose::Verbs)?;
+        packages_for(Prerequisites::Verbs)?;
         crate::vm::qemu(crate::vm::Arch::X86_64)?;
     }
-    stock_programs()?;
+    unpack_test_tools()?;
     println!("setup: ready for the demo and the tests");
     Ok(())
 }
 
 /// Unpacks Debian's `dlm_tool`, `fence_dummy` and `sshd` below cargo's target: installing them would start daemons or pull in
 /// many packages. Without them their tests are skipped.
-pub fn stock_programs() -> Result<(), Error> {
+pub fn unpack_test_tools() -> Result<(), Error> {
     const PROGRAMS: [(&str, &str, &[&str]); 2] = [
         ("dlm_tool", "debian", &["dlm-controld", "libdlmcontrol3"]),
         (
@@ -157,7 +157,7 @@ pub fn stock_programs() -> Result<(), Error> {
             &["fence-agents", "python3-pexpect", "python3-ptyprocess", "python3-pycurl", "libcurl3-gnutls"],
         ),
     ];
-    if !knows_apt(&fs::read_to_string("/etc/os-release").unwrap_or_default()) {
+    if !uses_apt(&fs::read_to_string("/etc/os-release").unwrap_or_default()) {
         return Ok(());
     }
     let optional = |name: &str, unpacked| match unpacked {
@@ -168,9 +168,9 @@ pub fn stock_programs() -> Result<(), Error> {
         }
         Ok(()) => Ok(()),
     };
-    let target = place::target()?;
+    let target = paths::target()?;
     for (name, directory, packages) in PROGRAMS.into_iter().filter(|(name, ..)| program(name).is_none()) {
-        optional(name, package::unpacked(packages, &target.join(directory)))?;
+        optional(name, apt::unpacked(packages, &target.join(directory)))?;
     }
     optional("sshd", peers::OPENSSH.unpack().map(drop))
 }
@@ -181,19 +181,19 @@ pub fn slurm() -> Result<(), Error> {
     if program("apt-get").is_none() {
         return Ok(());
     }
-    package::unpacked_with_dependencies(&PACKAGES, &place::target()?.join("slurm"))
+    apt::unpacked_with_dependencies(&PACKAGES, &paths::target()?.join("slurm"))
 }
 
 /// Installs dask-jobqueue from PyPI into a virtual environment below cargo's target.
 pub fn dask() -> Result<(), Error> {
-    let environment = place::target()?.join("dask");
+    let environment = paths::target()?.join("dask");
     if environment.join("bin/dask").exists() {
         return Ok(());
     }
     println!("setup: installing dask-jobqueue in {}", environment.display());
-    Run::line("/usr/bin/python3 -m venv").args([&environment]).checked()?;
-    let pip = Run::new([environment.join("bin/pip")]).args(["install", "--quiet", "dask-jobqueue==0.9.0"]);
-    pip.limit(APT_LIMIT).checked().map(drop)
+    Cmd::line("/usr/bin/python3 -m venv").args([&environment]).checked()?;
+    let pip = Cmd::new([environment.join("bin/pip")]).args(["install", "--quiet", "dask-jobqueue==0.9.0"]);
+    pip.timeout(APT_TIMEOUT).checked().map(drop)
 }
 
 /// Unpacks Prometheus below cargo's target, for `promtool`. Installing it would start its server.
@@ -201,33 +201,36 @@ pub fn promtool() -> Result<(), Error> {
     if program("apt-get").is_none() {
         return Ok(());
     }
-    package::unpacked(&["prometheus"], &place::target()?.join("prometheus"))
+    apt::unpacked(&["prometheus"], &paths::target()?.join("prometheus"))
 }
 
 /// Installs the missing packages, and checks that FUSE and namespaces are available.
-pub fn ready_for(purpose: Purpose) -> Result<(), Error> {
-    packages_for(purpose)?;
+pub fn ready_for(wanted: Prerequisites) -> Result<(), Error> {
+    packages_for(wanted)?;
     fuse_device()?;
     namespaces()
 }
 
 /// Installs the missing packages, or returns an error that lists them.
-pub fn packages_for(purpose: Purpose) -> Result<(), Error> {
-    let missing = missing_packages(purpose, &found);
+pub fn packages_for(wanted: Prerequisites) -> Result<(), Error> {
+    let missing = missing_packages(wanted, &found);
     if !missing.is_empty() {
         let os_release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-        install(&missing, knows_apt(&os_release))?;
-        let still = missing_packages(purpose, &found);
+        install(&missing, uses_apt(&os_release))?;
+        let still = missing_packages(wanted, &found);
         if !still.is_empty() {
-            return Err(Error::Missing(format!("still missing after apt-get: {}", told(&still))));
+            return Err(Error::Missing(format!("still missing after apt-get: {}", describe(&still))));
         }
     }
     Ok(())
 }
 
 /// Each missing program or file, with its packages.
-fn missing_packages(purpose: Purpose, found: &dyn Fn(&str) -> bool) -> Vec<(&'static str, &'static str)> {
-    let needed = PREREQUISITES.iter().filter(|(what, _, set)| purpose.includes(*set) && !found(what));
+fn missing_packages(
+    wanted: Prerequisites,
+    found: &dyn Fn(&str) -> bool,
+) -> Vec<(&'static str, &'static str)> {
+    let needed = PREREQUISITES.iter().filter(|(what, _, set)| wanted.includes(*set) && !found(what));
     needed.map(|(what, packages, _)| (*what, *packages)).collect()
 }
 
@@ -242,7 +245,7 @@ pub fn program(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).chain(more).map(|dir| dir.join(name)).find(|path| path.is_file())
 }
 
-fn told(missing: &[(&str, &str)]) -> String {
+fn describe(missing: &[(&str, &str)]) -> String {
     missing
         .iter()
         .map(|(what, package)| format!("{what} (Debian package {package})"))
@@ -251,7 +254,7 @@ fn told(missing: &[(&str, &str)]) -> String {
 }
 
 /// True if /etc/os-release names Debian, Ubuntu or a derivative.
-fn knows_apt(os_release: &str) -> bool {
+fn uses_apt(os_release: &str) -> bool {
     let ids =
         os_release.lines().filter_map(|line| line.strip_prefix("ID=").or(line.strip_prefix("ID_LIKE=")));
     ids.flat_map(|ids| ids.trim_matches(['"', '\'']).split_whitespace())
@@ -260,23 +263,23 @@ fn knows_apt(os_release: &str) -> bool {
 
 fn install(missing: &[(&str, &str)], apt: bool) -> Result<(), Error> {
     if !apt {
-        let text = format!("this is neither Debian nor Ubuntu: please install {}", told(missing));
+        let text = format!("this is neither Debian nor Ubuntu: please install {}", describe(missing));
         return Err(Error::Missing(text));
     }
     let mut packages: Vec<&str> = missing.iter().flat_map(|(_, packages)| packages.split(' ')).collect();
     packages.sort_unstable();
     packages.dedup();
-    println!("setup: missing {}", told(missing));
+    println!("setup: missing {}", describe(missing));
     let by_hand = format!("apt-get install --no-install-recommends {}", packages.join(" "));
     for words in [vec!["update", "-q"], [INSTALL, &packages[..]].concat()] {
         let run = apt_get(&words, sys::is_root(), std::io::stdin().is_terminal());
-        println!("setup: $ {}", run.shown());
-        run.limit(APT_LIMIT).on_terminal().map_err(|error| match error {
+        println!("setup: $ {}", run.command_line());
+        run.timeout(APT_TIMEOUT).on_terminal().map_err(|error| match error {
             Error::Interrupted => error,
             error => Error::Missing(format!(
                 "{error}\nmissing: {}\nSet-up needs root, and stops if an installed package would be removed. \
                  To review the changes yourself, run as root: {by_hand}",
-                told(missing)
+                describe(missing)
             )),
         })?;
     }
@@ -284,13 +287,13 @@ fn install(missing: &[(&str, &str)], apt: bool) -> Result<(), Error> {
 }
 
 /// A non-interactive `apt-get`. `sudo` may prompt for a password, but only on a terminal.
-fn apt_get(words: &[&str], root: bool, terminal: bool) -> Run {
+fn apt_get(words: &[&str], root: bool, terminal: bool) -> Cmd {
     let sudo: &[&str] = match (root, terminal) {
         (true, _) => &[],
         (false, true) => &["sudo"],
         (false, false) => &["sudo", "-n"],
     };
-    Run::new(sudo.iter().copied().chain(["env", "DEBIAN_FRONTEND=noninteractive", "apt-get"])).args(words)
+    Cmd::new(sudo.iter().copied().chain(["env", "DEBIAN_FRONTEND=noninteractive", "apt-get"])).args(words)
 }
 
 /// Checks that this user can open /dev/fuse, loading the module if necessary.
@@ -303,7 +306,7 @@ fn fuse_device() -> Result<(), Error> {
     if sys::is_root() && !Path::new(DEVICE).exists() {
         println!("setup: $ modprobe fuse");
         // The next open shows whether this worked.
-        let _ = Run::line("modprobe fuse").output();
+        let _ = Cmd::line("modprobe fuse").output();
     }
     let Err(error) = open() else { return Ok(()) };
     Err(Error::Missing(match error.kind() {
@@ -317,7 +320,7 @@ fn fuse_device() -> Result<(), Error> {
 /// Checks that this user can create every kind of namespace that a node uses.
 fn namespaces() -> Result<(), Error> {
     let kinds = if sys::is_root() { "-nmpfiu" } else { "-Urnmpfiu" };
-    let Err(error) = Run::new(["unshare", kinds, "true"]).checked() else { return Ok(()) };
+    let Err(error) = Cmd::new(["unshare", kinds, "true"]).checked() else { return Ok(()) };
     if error.is_interruption() {
         return Err(error);
     }
@@ -330,7 +333,7 @@ fn namespace_advice(root: bool, read: &dyn Fn(&str) -> Option<String>) -> String
     if root {
         return "root may not make namespaces here: in a container, start it with --privileged".to_owned();
     }
-    const SWITCHES: [(&str, &str, &str); 3] = [
+    const SYSCTLS: [(&str, &str, &str); 3] = [
         ("kernel/unprivileged_userns_clone", "0", "kernel.unprivileged_userns_clone=1"),
         ("user/max_user_namespaces", "0", "user.max_user_namespaces=15000"),
         (
@@ -340,14 +343,14 @@ fn namespace_advice(root: bool, read: &dyn Fn(&str) -> Option<String>) -> String
         ),
     ];
     let off =
-        SWITCHES.iter().filter(|(path, bad, _)| read(&format!("/proc/sys/{path}")).as_deref() == Some(*bad));
-    let cures: Vec<String> = off.map(|(_, _, cure)| format!("  sysctl -w {cure}")).collect();
-    if cures.is_empty() {
+        SYSCTLS.iter().filter(|(path, bad, _)| read(&format!("/proc/sys/{path}")).as_deref() == Some(*bad));
+    let remedies: Vec<String> = off.map(|(_, _, remedy)| format!("  sysctl -w {remedy}")).collect();
+    if remedies.is_empty() {
         return "an ordinary user may not make user namespaces here, and no sysctl that we know forbids it: \
                 a container or a security module does. Run as root, or allow them there."
             .to_owned();
     }
-    format!("unprivileged user namespaces are switched off. As root:\n{}", cures.join("\n"))
+    format!("unprivileged user namespaces are switched off. As root:\n{}", remedies.join("\n"))
 }
 
 #[cfg(test)]
@@ -356,15 +359,15 @@ mod tests {
 
     #[test]
     fn debian_and_its_children_are_known() {
-        assert!(knows_apt("PRETTY_NAME=\"Debian\"\nID=debian\n"));
-        assert!(knows_apt("ID=linuxmint\nID_LIKE=\"ubuntu debian\"\n"));
-        assert!(!knows_apt("ID=fedora\nVERSION_ID=41\n"));
-        assert!(!knows_apt("ID=arch\nNAME=\"not debian\"\n") && !knows_apt(""));
+        assert!(uses_apt("PRETTY_NAME=\"Debian\"\nID=debian\n"));
+        assert!(uses_apt("ID=linuxmint\nID_LIKE=\"ubuntu debian\"\n"));
+        assert!(!uses_apt("ID=fedora\nVERSION_ID=41\n"));
+        assert!(!uses_apt("ID=arch\nNAME=\"not debian\"\n") && !uses_apt(""));
     }
 
     #[test]
     fn every_missing_thing_is_named_with_its_package() {
-        let missing = missing_packages(Purpose::Tests, &|what| what != "ip" && what != "mpicc.mpich");
+        let missing = missing_packages(Prerequisites::Tests, &|what| what != "ip" && what != "mpicc.mpich");
         assert_eq!(missing, [("ip", "iproute2"), ("mpicc.mpich", "libmpich-dev")]);
         let error = install(&missing, false).unwrap_err().to_string();
         assert!(error.contains("iproute2") && error.contains("libmpich-dev"), "{error}");
@@ -373,24 +376,31 @@ mod tests {
     #[test]
     fn a_task_needs_only_its_own_packages() {
         let needs =
-            |purpose, package| missing_packages(purpose, &|_| false).iter().any(|(_, name)| *name == package);
-        assert!(needs(Purpose::Cluster, "iproute2") && !needs(Purpose::Cluster, "mpich"));
+            |wanted, package| missing_packages(wanted, &|_| false).iter().any(|(_, name)| *name == package);
+        assert!(needs(Prerequisites::Cluster, "iproute2") && !needs(Prerequisites::Cluster, "mpich"));
         assert!(
-            needs(Purpose::Mpi, "iproute2") && needs(Purpose::Mpi, "mpich") && !needs(Purpose::Mpi, "gdb")
+            needs(Prerequisites::Mpi, "iproute2")
+                && needs(Prerequisites::Mpi, "mpich")
+                && !needs(Prerequisites::Mpi, "gdb")
         );
-        assert!(["gcc", "mpich", "python3", "gdb"].into_iter().all(|package| needs(Purpose::Tests, package)));
-        assert!(needs(Purpose::BenchFs, "libfuse3-dev") && !needs(Purpose::BenchFs, "mpich"));
         assert!(
-            needs(Purpose::BenchLaunch, "libopenmpi-dev") && !needs(Purpose::BenchLaunch, "libfuse3-dev")
+            ["gcc", "mpich", "python3", "gdb"]
+                .into_iter()
+                .all(|package| needs(Prerequisites::Tests, package))
         );
-        assert!(needs(Purpose::Verbs, "xz-utils") && !needs(Purpose::Verbs, "mpich"));
+        assert!(needs(Prerequisites::BenchFs, "libfuse3-dev") && !needs(Prerequisites::BenchFs, "mpich"));
+        assert!(
+            needs(Prerequisites::BenchLaunch, "libopenmpi-dev")
+                && !needs(Prerequisites::BenchLaunch, "libfuse3-dev")
+        );
+        assert!(needs(Prerequisites::Verbs, "xz-utils") && !needs(Prerequisites::Verbs, "mpich"));
     }
 
     #[test]
     fn apt_never_asks() {
-        let run = apt_get(&["install", "x"], false, false).shown();
+        let run = apt_get(&["install", "x"], false, false).command_line();
         assert_eq!(run, "sudo -n env DEBIAN_FRONTEND=noninteractive apt-get install x");
-        assert!(!apt_get(&["update"], true, true).shown().contains("sudo"));
+        assert!(!apt_get(&["update"], true, true).command_line().contains("sudo"));
     }
 
     #[test]

@@ -6,36 +6,36 @@
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::place::{self, cargo};
-use crate::tally::Tally;
+use crate::paths::{self, cargo};
+use crate::summary::TestSummary;
 
 /// The timeout of one crate's simulations.
-const LIMIT: Duration = Duration::from_secs(6 * 3600);
+const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The default number of seeds for each simulation.
 const SEEDS: u32 = 2_000;
 
 /// The simulation tests of one crate.
-struct Simulated {
+struct Simulation {
     /// The name on the command line.
     name: &'static str,
     package: &'static str,
     /// The arguments of `cargo test` that select the tests.
-    place: &'static str,
+    selector: &'static str,
     /// The prefix of its environment variables: `_SEED` is one seed, and `_SEEDS` their number.
     prefix: &'static str,
     /// The large-cluster variant. Raft has none, since a log has at most seven voters.
-    large: Option<Large>,
+    large: Option<ScaleTest>,
     /// If the ordinary simulation takes a node count (`_NODES`), its maximum.
-    sized_max: Option<u32>,
+    nodes_max: Option<u32>,
 }
 
 /// The largest simulation of whole nodes, with membership, Raft, locks and programs.
 const WHOLE_NODES_MAX: u32 = 100;
 
 /// A simulation of a large cluster, which runs one seed at a time.
-struct Large {
+struct ScaleTest {
     /// The arguments of `cargo test` that select the test.
-    place: &'static str,
+    selector: &'static str,
     /// The names of the environment variables for the node count and the seed.
     nodes: &'static str,
     seed: &'static str,
@@ -44,72 +44,72 @@ struct Large {
 }
 
 /// Selects the simulations among a crate's unit tests.
-const OWN: &str = "--lib sim::";
+const UNIT_TESTS: &str = "--lib sim::";
 
-const ALL: [Simulated; 5] = [
-    Simulated {
+const ALL: [Simulation; 5] = [
+    Simulation {
         name: "replog",
         package: "replog",
-        place: OWN,
+        selector: UNIT_TESTS,
         prefix: "REPLOG",
         large: None,
-        sized_max: None,
+        nodes_max: None,
     },
-    Simulated {
+    Simulation {
         name: "membership",
         package: "membership",
-        place: OWN,
+        selector: UNIT_TESTS,
         prefix: "MEMBERSHIP",
-        large: Some(Large {
-            place: "--test scale",
+        large: Some(ScaleTest {
+            selector: "--test scale",
             nodes: "SCALE_NODES",
             seed: "SCALE_SEED",
             nodes_max: 10_000,
         }),
-        sized_max: None,
+        nodes_max: None,
     },
-    Simulated {
+    Simulation {
         name: "dlm",
         package: "dlm",
-        place: OWN,
+        selector: UNIT_TESTS,
         prefix: "DLM",
-        large: Some(Large {
-            place: "--lib sim::a_large_cluster",
+        large: Some(ScaleTest {
+            selector: "--lib sim::a_large_cluster",
             nodes: "DLM_NODES",
             seed: "DLM_SEED",
             nodes_max: 1_000,
         }),
-        sized_max: None,
+        nodes_max: None,
     },
-    Simulated {
+    Simulation {
         name: "cluster",
         package: "ssi-sim",
-        place: "--lib",
+        selector: "--lib",
         prefix: "CLUSTER",
         large: None,
-        sized_max: Some(WHOLE_NODES_MAX),
+        nodes_max: Some(WHOLE_NODES_MAX),
     },
-    Simulated {
+    Simulation {
         name: "fs",
         package: "lustre-like-fs",
-        place: OWN,
+        selector: UNIT_TESTS,
         prefix: "FS",
         large: None,
-        sized_max: None,
+        nodes_max: None,
     },
 ];
 
 /// One invocation of `cargo test`.
-struct Run {
+struct SimRun {
     /// The arguments that select the tests.
-    place: &'static str,
+    selector: &'static str,
     variables: Vec<(String, u32)>,
     /// The description in the result line.
-    what: String,
+    description: String,
     /// The flags that repeat this run. `None` for a sweep, which is replayed by its failing seed.
-    again: Option<String>,
+    replay_flags: Option<String>,
     /// The flags that a replay needs besides the seed.
-    besides: String,
+    extra_flags: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -133,17 +133,17 @@ pub struct Options {
 pub fn command(options: &Options) -> Result<(), Error> {
     let crates = chosen(&options.simulations)?;
     let mut failed = false;
-    for simulated in crates {
-        for run in simulated.runs(options.seeds, options.nodes, options.seed) {
-            failed |= !simulate(simulated, &run)?;
+    for simulation in crates {
+        for run in simulation.runs(options.seeds, options.nodes, options.seed) {
+            failed |= !simulate(simulation, &run)?;
         }
     }
     if failed { Err(Error::TestsFailed) } else { Ok(()) }
 }
 
-impl Simulated {
+impl Simulation {
     /// Plans the runs: one for each seed of a large cluster (by default one seed), otherwise a single run for all seeds.
-    fn runs(&self, seeds: Option<u32>, nodes: Option<u32>, seed: Option<u32>) -> Vec<Run> {
+    fn runs(&self, seeds: Option<u32>, nodes: Option<u32>, seed: Option<u32>) -> Vec<SimRun> {
         match (&self.large, nodes) {
             (Some(large), Some(nodes)) => {
                 let first = seed.unwrap_or(1);
@@ -151,87 +151,92 @@ impl Simulated {
                 (first..first.saturating_add(seeds)).map(|seed| large.run(nodes, seed)).collect()
             }
             _ => {
-                vec![self.small(seeds, nodes.zip(self.sized_max).map(|(nodes, most)| nodes.min(most)), seed)]
+                vec![self.small(seeds, nodes.zip(self.nodes_max).map(|(nodes, most)| nodes.min(most)), seed)]
             }
         }
     }
 
-    fn small(&self, seeds: Option<u32>, nodes: Option<u32>, seed: Option<u32>) -> Run {
+    fn small(&self, seeds: Option<u32>, nodes: Option<u32>, seed: Option<u32>) -> SimRun {
         let seeds = seeds.unwrap_or(if nodes.is_some() { 1 } else { SEEDS });
         let (end, number) = seed.map_or(("SEEDS", seeds), |seed| ("SEED", seed));
         let mut variables = vec![(format!("{}_{end}", self.prefix), number)];
         variables.extend(nodes.map(|nodes| (format!("{}_NODES", self.prefix), nodes)));
         let size = nodes.map(|nodes| format!("{nodes} nodes, ")).unwrap_or_default();
-        let what = seed.map_or(format!("{size}{seeds} seeds of each"), |seed| format!("{size}seed {seed}"));
-        let besides = nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-        Run { place: self.place, variables, what, again: None, besides }
+        let description =
+            seed.map_or(format!("{size}{seeds} seeds of each"), |seed| format!("{size}seed {seed}"));
+        let extra_flags = nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
+        SimRun { selector: self.selector, variables, description, replay_flags: None, extra_flags }
     }
 }
 
-impl Large {
-    fn run(&self, nodes: u32, seed: u32) -> Run {
+impl ScaleTest {
+    fn run(&self, nodes: u32, seed: u32) -> SimRun {
         let most = nodes.min(self.nodes_max);
         let variables = vec![(self.nodes.to_owned(), most), (self.seed.to_owned(), seed)];
         let limit = if most < nodes { " (its most)" } else { "" };
-        let what = format!("{most} nodes{limit}, seed {seed}");
-        let again = Some(format!("--nodes {most} --seed {seed}"));
-        Run { place: self.place, variables, what, again, besides: String::new() }
+        let description = format!("{most} nodes{limit}, seed {seed}");
+        let replay_flags = Some(format!("--nodes {most} --seed {seed}"));
+        SimRun { selector: self.selector, variables, description, replay_flags, extra_flags: String::new() }
     }
 }
 
-fn chosen(operands: &[String]) -> Result<Vec<&'static Simulated>, Error> {
-    let names: Vec<&str> = operands.iter().map(String::as_str).collect();
+fn chosen(args: &[String]) -> Result<Vec<&'static Simulation>, Error> {
+    let names: Vec<&str> = args.iter().map(String::as_str).collect();
     if names.is_empty() || names == ["all"] {
         return Ok(ALL.iter().collect());
     }
     let find = |name: &&str| {
         let known =
             || format!("no simulation `{name}`; there are replog, membership, dlm, cluster, fs, and all");
-        ALL.iter().find(|simulated| simulated.name == *name).ok_or_else(|| Error::Usage(known()))
+        ALL.iter().find(|simulation| simulation.name == *name).ok_or_else(|| Error::Usage(known()))
     };
     names.iter().map(find).collect()
 }
 
 /// Executes a run and prints one line, with details if it fails. Returns true on success.
-fn simulate(simulated: &Simulated, run: &Run) -> Result<bool, Error> {
-    let Simulated { name, package, .. } = simulated;
-    let test = format!("test --release --package {package} {}", run.place);
-    place::build(&format!("{test} --no-run"))?;
+fn simulate(simulation: &Simulation, run: &SimRun) -> Result<bool, Error> {
+    let Simulation { name, package, .. } = simulation;
+    let test = format!("test --release --package {package} {}", run.selector);
+    paths::build(&format!("{test} --no-run"))?;
     let begin = Instant::now();
     // Canaries fail on purpose, so a sweep shows only the output of failed tests.
-    let shown = if run.again.is_some() { "--nocapture" } else { "" };
-    let command = cargo(&format!("{test} --quiet -- {shown}")).limit(LIMIT);
+    let shown = if run.replay_flags.is_some() { "--nocapture" } else { "" };
+    let command = cargo(&format!("{test} --quiet -- {shown}")).timeout(TIMEOUT);
     let set =
         run.variables.iter().fold(command, |command, (name, value)| command.env(name, value.to_string()));
     let output = set.output()?;
     let text = output.all();
-    let tally = Tally::of_libtest(&text).unwrap_or_else(|| Tally::broken(name, &text));
-    let is_good = tally.failed == 0 && tally.passed > 0;
+    let summary = TestSummary::from_libtest(&text).unwrap_or_else(|| TestSummary::failure(name, &text));
+    let is_good = summary.failed == 0 && summary.passed > 0;
     let word = if is_good { "ok" } else { "FAILED" };
     let took = begin.elapsed().as_secs_f32();
-    println!("{name:<12} {word}: {} simulations, {}, {took:.1} s", tally.passed + tally.failed, run.what);
+    println!(
+        "{name:<12} {word}: {} simulations, {}, {took:.1} s",
+        summary.passed + summary.failed,
+        run.description
+    );
     if !is_good {
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(60)..].iter().for_each(|line| println!("    {line}"));
-        println!("    {}", replay(simulated, run, &text));
-    } else if run.again.is_some() {
+        println!("    {}", replay(simulation, run, &text));
+    } else if run.replay_flags.is_some() {
         text.lines().filter(|line| line.contains(" nodes")).for_each(|line| println!("    {line}"));
     }
     Ok(is_good)
 }
 
 /// The line that gives the command to reproduce a failure.
-fn replay(simulated: &Simulated, run: &Run, text: &str) -> String {
-    let Simulated { name, prefix, .. } = simulated;
-    if let Some(again) = &run.again {
-        return format!("again: cargo xtask sim {name} {again}");
+fn replay(simulation: &Simulation, run: &SimRun, text: &str) -> String {
+    let Simulation { name, prefix, .. } = simulation;
+    if let Some(replay_flags) = &run.replay_flags {
+        return format!("again: cargo xtask sim {name} {replay_flags}");
     }
     let seed = text.lines().find_map(|line| line.strip_prefix("failing seed: "));
     match seed {
         Some(seed) => {
-            let besides = &run.besides;
+            let extra_flags = &run.extra_flags;
             format!(
-                "seed {seed}; again: cargo xtask sim {name}{besides} --seed {seed} ({prefix}_SEED={seed})"
+                "seed {seed}; again: cargo xtask sim {name}{extra_flags} --seed {seed} ({prefix}_SEED={seed})"
             )
         }
         None => format!("the failure depends on no seed of the sweep; again: cargo xtask sim {name}"),
@@ -271,7 +276,7 @@ mod tests {
     #[test]
     fn seeds_and_nodes_are_for_all() {
         let runs = |seeds, nodes, seed| -> Vec<String> {
-            ALL.iter().flat_map(|all| all.runs(seeds, nodes, seed)).map(|run| run.what).collect()
+            ALL.iter().flat_map(|all| all.runs(seeds, nodes, seed)).map(|run| run.description).collect()
         };
         assert_eq!(runs(None, None, None), ["2000 seeds of each"; 5]);
         assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 5]);

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The descriptor that a signal handler writes to; -1 before [`catch_interrupts`].
 static INTERRUPTION: AtomicI32 = AtomicI32::new(-1);
 
-const REQUESTS_TO_END: [libc::c_int; 3] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP];
+const TERMINATION_SIGNALS: [libc::c_int; 3] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP];
 
 /// Installs handlers that turn termination signals into an eventfd event.
 pub fn catch_interrupts() -> io::Result<()> {
@@ -22,7 +22,7 @@ pub fn catch_interrupts() -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     INTERRUPTION.store(fd, Ordering::SeqCst);
-    for signal in REQUESTS_TO_END {
+    for signal in TERMINATION_SIGNALS {
         // SAFETY: an all-zero sigaction is valid; the handler only calls write, which is async-signal-safe.
         let outcome = unsafe {
             let mut action: libc::sigaction = std::mem::zeroed();
@@ -51,12 +51,12 @@ pub fn interruption() -> Option<BorrowedFd<'static>> {
 
 /// Waits until one of `fds` is readable or hung up, or for the timeout, and returns which are ready. A signal ends the wait
 /// early.
-pub fn poll(fds: &[BorrowedFd<'_>], limit: Duration) -> io::Result<Vec<bool>> {
+pub fn poll(fds: &[BorrowedFd<'_>], timeout: Duration) -> io::Result<Vec<bool>> {
     let mut polled: Vec<libc::pollfd> =
         fds.iter().map(|fd| libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLIN, revents: 0 }).collect();
-    let limit = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
+    let timeout = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
     // SAFETY: the length is that of the array, which outlives the call.
-    let outcome = unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, limit) };
+    let outcome = unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, timeout) };
     match (outcome, io::Error::last_os_error()) {
         (-1, error) if error.kind() != io::ErrorKind::Interrupted => Err(error),
         (-1, _) => Ok(vec![false; fds.len()]),
@@ -76,7 +76,7 @@ pub fn open_pidfd(pid: u32) -> io::Result<OwnedFd> {
 }
 
 /// Sets `O_NONBLOCK`.
-pub fn unblock(fd: BorrowedFd<'_>) -> io::Result<()> {
+pub fn set_nonblocking(fd: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: F_GETFL and F_SETFL take no pointer.
     let outcome = unsafe {
         let flags = libc::fcntl(fd.as_raw_fd(), libc::F_GETFL);
@@ -87,7 +87,7 @@ pub fn unblock(fd: BorrowedFd<'_>) -> io::Result<()> {
 
 /// The recipient of a signal.
 #[derive(Clone, Copy)]
-pub enum Whom {
+pub enum SignalTarget {
     Process(u32),
     /// A process group.
     Group(u32),
@@ -103,14 +103,14 @@ pub enum Signal {
 }
 
 /// Sends a signal. It is no error if the target has already exited.
-pub fn send(whom: Whom, signal: Signal) {
+pub fn send(recipient: SignalTarget, signal: Signal) {
     let signal = match signal {
         Signal::Terminate => libc::SIGTERM,
         Signal::Kill => libc::SIGKILL,
     };
-    let target = match whom {
-        Whom::Process(pid) => pid as libc::pid_t,
-        Whom::Group(group) => -(group as libc::pid_t),
+    let target = match recipient {
+        SignalTarget::Process(pid) => pid as libc::pid_t,
+        SignalTarget::Group(group) => -(group as libc::pid_t),
     };
     // 0 would signal our own process group, and -1 every process.
     assert!(!(-1..=1).contains(&target), "a child has a number of its own");

@@ -9,13 +9,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::place::{self, cargo, root};
-use crate::setup::{self, Purpose};
-use crate::tally::Tally;
+use crate::paths::{self, cargo, root};
+use crate::setup::{self, Prerequisites};
+use crate::summary::TestSummary;
 use crate::workspace::{self, Package};
 use crate::{dist, layers, lint, mixed, verbs};
 pub use runner::names;
-use runner::{Length, Test};
+use runner::{RunLength, Test};
 
 /// Always the whole workspace: cargo skips what is unchanged, while `-p` would rebuild dependencies with other features.
 pub const BUILD: &str = "build --workspace --lib --bins --tests";
@@ -55,13 +55,13 @@ pub fn command(options: &Options) -> Result<(), Error> {
     let packages = selected_packages(options)?;
     if packages.is_empty() {
         layers::check()?;
-        println!("{}", Tally::default().line());
+        println!("{}", TestSummary::default().line());
         return Ok(());
     }
-    setup::ready_for(Purpose::Tests)?;
-    setup::stock_programs()?;
+    setup::ready_for(Prerequisites::Tests)?;
+    setup::unpack_test_tools()?;
     if options.long {
-        setup::packages_for(Purpose::LongTests)?;
+        setup::packages_for(Prerequisites::LongTests)?;
         setup::slurm()?;
         setup::dask()?;
         setup::promtool()?;
@@ -70,10 +70,10 @@ pub fn command(options: &Options) -> Result<(), Error> {
         lint::command()?;
     }
     let prepared = begin.elapsed().as_secs();
-    let built = place::build(BUILD)?.as_secs();
+    let built = paths::build(BUILD)?.as_secs();
     let begin = Instant::now();
     let all = run_tests(options, &packages, rounds)?;
-    if all == Tally::default() {
+    if all == TestSummary::default() {
         return Err(Error::Usage(format!("no test matches `{}`", options.filters.join(" "))));
     }
     print!("{}", all.report());
@@ -94,17 +94,17 @@ fn selected_packages(options: &Options) -> Result<Vec<Package>, Error> {
     Ok(packages)
 }
 
-fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tally, Error> {
+fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<TestSummary, Error> {
     let (filters, long) = (&options.filters, options.long);
-    let mut all = Tally::default();
+    let mut all = TestSummary::default();
     for round in 1..=rounds {
-        let length = if long && round == 1 { long_run()? } else { Length::Quick };
+        let length = if long && round == 1 { long_run()? } else { RunLength::Quick };
         let tests = selected_tests(packages, filters, length)?;
         println!("test: running {} tests (round {round} of {rounds})", tests.len());
         std::thread::scope(|scope| {
             let examples = (round == 1 && filters.is_empty()).then(|| scope.spawn(doc_examples));
-            let (tally, times) = runner::run(&tests, length)?;
-            all += tally;
+            let (summary, times) = runner::run(&tests, length)?;
+            all += summary;
             if let Some(examples) = examples {
                 all += examples.join().expect("running a command does not panic")?;
             }
@@ -115,19 +115,19 @@ fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tal
         all += verbs::conformance(filters, long, TIMEOUT)?;
     }
     if long && filters.is_empty() {
-        let target = place::target()?;
+        let target = paths::target()?;
         all += dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"))?)?;
         all += mixed::test()?;
     }
     Ok(all)
 }
 
-fn doc_examples() -> Result<Tally, Error> {
+fn doc_examples() -> Result<TestSummary, Error> {
     runner::outcome("doc examples", &cargo("test --quiet --workspace --doc"), TIMEOUT)
 }
 
 /// Picks a fresh range of seeds, unless the environment names one.
-fn long_run() -> Result<Length, Error> {
+fn long_run() -> Result<RunLength, Error> {
     let first_seed = match std::env::var("SSI_TEST_FIRST_SEED") {
         Ok(text) => {
             text.parse().map_err(|_| Error::Usage(format!("SSI_TEST_FIRST_SEED is not a seed: `{text}`")))?
@@ -137,11 +137,12 @@ fn long_run() -> Result<Length, Error> {
     println!(
         "test: the simulations sweep seeds from {first_seed}; repeat with SSI_TEST_FIRST_SEED={first_seed}"
     );
-    Ok(Length::Long { first_seed })
+    Ok(RunLength::Long { first_seed })
 }
 
-fn selected_tests(packages: &[Package], filters: &[String], length: Length) -> Result<Vec<Test>, Error> {
-    let artifacts = cargo(BUILD).args(["--quiet", "--message-format=json"]).limit(TIMEOUT).checked()?.text();
+fn selected_tests(packages: &[Package], filters: &[String], length: RunLength) -> Result<Vec<Test>, Error> {
+    let artifacts =
+        cargo(BUILD).args(["--quiet", "--message-format=json"]).timeout(TIMEOUT).checked()?.text();
     let mut tests = Vec::new();
     for (directory, program) in artifacts.lines().filter_map(test_program) {
         if let Some(package) = packages.iter().find(|package| root().join(&package.directory) == directory) {
@@ -157,7 +158,7 @@ fn selected_tests(packages: &[Package], filters: &[String], length: Length) -> R
 fn save_times(mut times: Vec<(Duration, String)>) -> Result<(), Error> {
     times.sort_unstable();
     let lines = times.iter().rev().map(|(took, title)| format!("{:.2} {title}\n", took.as_secs_f32()));
-    std::fs::write(place::target()?.join("test-times"), lines.collect::<String>())
+    std::fs::write(paths::target()?.join("test-times"), lines.collect::<String>())
         .map_err(Error::io("write test-times"))
 }
 

@@ -2,33 +2,33 @@
 //!
 //! Invariant: a host that cannot run the virtual machine skips the tests and prints why. Any other problem is a failure.
 
-mod figures;
-mod main_job;
+mod cluster_test;
+mod perftest;
 mod suite;
 
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::place::{self, root};
-use crate::setup::{self, Purpose};
-use crate::tally::Tally;
-use crate::vm::{Machine, Outcome, Part, quoted};
+use crate::paths::{self, root};
+use crate::setup::{self, Prerequisites};
+use crate::summary::TestSummary;
+use crate::vm::{GuestScript, Machine, ScriptResult, quoted};
 use suite::Suite;
 
 /// Only a hung machine takes this long for the tests, even on a slow host.
-const TESTS_LIMIT: Duration = Duration::from_secs(20 * 60);
+const TESTS_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// The timeout with the fault and soak tests of `--long`.
-const LONG_LIMIT: Duration = Duration::from_secs(45 * 60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 /// The share of a timeout reserved for boot and shutdown, so that the guest itself kills and reports a hung script.
-const BOOT_LIMIT: Duration = Duration::from_secs(40);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(40);
 /// The timeout of each benchmark pass: wall time, and instruction counts.
-const FIGURES_LIMIT: Duration = Duration::from_secs(400);
+const BENCH_TIMEOUT: Duration = Duration::from_secs(400);
 /// The timeout of a command given on the command line.
-const COMMAND_LIMIT: Duration = Duration::from_secs(600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Two nodes communicate, and the third takes no part.
 const NODES: u32 = 3;
 /// The name under which a skip or failure of the whole machine is reported.
-const WHOLE: &str = "verbs in a virtual machine";
+const SUITE_TITLE: &str = "verbs in a virtual machine";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -54,7 +54,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
         Ok(machine) => machine,
         Err(why) => {
             println!("skipped: test-verbs: {why}");
-            println!("{}", skipped(WHOLE, &why).line());
+            println!("{}", skipped(SUITE_TITLE, &why).line());
             return Ok(());
         }
     };
@@ -69,9 +69,9 @@ pub fn command(options: &Options) -> Result<(), Error> {
             println!("{line}");
         }
     };
-    let mut all = tests(&machine, &[], options.long, TESTS_LIMIT, print)?;
+    let mut all = tests(&machine, &[], options.long, TESTS_TIMEOUT, print)?;
     if options.bench {
-        all += figures::measured(&machine, FIGURES_LIMIT)?;
+        all += perftest::run(&machine, BENCH_TIMEOUT)?;
     }
     print!("{}", all.report());
     println!("all {:.1} s ({})", begin.elapsed().as_secs_f32(), machine.accelerator());
@@ -80,15 +80,15 @@ pub fn command(options: &Options) -> Result<(), Error> {
 }
 
 /// Runs the tests that `filters` select, for `cargo xtask test`, which prints the failures and skips.
-pub fn conformance(filters: &[String], long: bool, limit: Duration) -> Result<Tally, Error> {
+pub fn conformance(filters: &[String], long: bool, timeout: Duration) -> Result<TestSummary, Error> {
     if !filters.is_empty() && Suite::built(filters, long)?.is_empty() {
-        return Ok(Tally::default());
+        return Ok(TestSummary::default());
     }
     println!("test: running the RDMA tests in a virtual machine");
     match machine(NODES) {
-        Ok(Ok(machine)) => tests(&machine, filters, long, limit, &mut |_| {}),
-        Ok(Err(why)) => Ok(skipped(WHOLE, &why)),
-        Err(error) => broken(error),
+        Ok(Ok(machine)) => tests(&machine, filters, long, timeout, &mut |_| {}),
+        Ok(Err(why)) => Ok(skipped(SUITE_TITLE, &why)),
+        Err(error) => as_failure(error),
     }
 }
 
@@ -97,7 +97,7 @@ fn machine(nodes: u32) -> Result<Result<Machine, String>, Error> {
     if !cfg!(target_arch = "x86_64") {
         return Ok(Err(format!("the emulated machine is an x86-64, and this is {}", std::env::consts::ARCH)));
     }
-    match setup::packages_for(Purpose::Verbs).and_then(|()| Machine::ready(nodes)) {
+    match setup::packages_for(Prerequisites::Verbs).and_then(|()| Machine::ready(nodes)) {
         Ok(machine) => Ok(Ok(machine)),
         Err(Error::Missing(why)) => Ok(Err(why.lines().map(str::trim).collect::<Vec<_>>().join("; "))),
         Err(error) => Err(error),
@@ -105,13 +105,17 @@ fn machine(nodes: u32) -> Result<Result<Machine, String>, Error> {
 }
 
 /// One skipped test.
-pub fn skipped(name: &str, why: &str) -> Tally {
-    Tally { skipped: 1, reasons: [(name.to_owned(), why.to_owned())].into(), ..Tally::default() }
+pub fn skipped(name: &str, why: &str) -> TestSummary {
+    TestSummary { skipped: 1, reasons: [(name.to_owned(), why.to_owned())].into(), ..TestSummary::default() }
 }
 
 /// Counts an error of the whole machine as one failed test. An interruption stays an error.
-fn broken(error: Error) -> Result<Tally, Error> {
-    if error.is_interruption() { Err(error) } else { Ok(Tally::broken(WHOLE, &error.to_string())) }
+fn as_failure(error: Error) -> Result<TestSummary, Error> {
+    if error.is_interruption() {
+        Err(error)
+    } else {
+        Ok(TestSummary::failure(SUITE_TITLE, &error.to_string()))
+    }
 }
 
 /// Runs the fabric's tests in one machine, and a whole node in a second one in parallel.
@@ -119,16 +123,17 @@ fn tests(
     machine: &Machine,
     filters: &[String],
     long: bool,
-    limit: Duration,
+    timeout: Duration,
     print: &mut dyn FnMut(&str),
-) -> Result<Tally, Error> {
+) -> Result<TestSummary, Error> {
     let suite = Suite::built(filters, long)?;
-    let limit = if long { LONG_LIMIT } else { limit.min(TESTS_LIMIT) };
-    let parts = suite.parts(long, limit.saturating_sub(BOOT_LIMIT));
+    let timeout = if long { LONG_TIMEOUT } else { timeout.min(TESTS_TIMEOUT) };
+    let scripts = suite.scripts(long, timeout.saturating_sub(BOOT_TIMEOUT));
     std::thread::scope(|scope| {
-        let one_node = suite.one_node.as_ref().map(|part| scope.spawn(|| on_one_processor(machine, part)));
-        let outcomes = machine.run(&parts, limit, &mut |_, line| print(line));
-        let mut all = outcomes.map(|outcomes| suite.counted(&parts, &outcomes)).or_else(broken)?;
+        let one_node =
+            suite.one_node.as_ref().map(|script| scope.spawn(|| on_one_processor(machine, script)));
+        let outcomes = machine.run(&scripts, timeout, &mut |_, line| print(line));
+        let mut all = outcomes.map(|outcomes| suite.count(&scripts, &outcomes)).or_else(as_failure)?;
         if let Some(one_node) = one_node {
             all += one_node.join().expect("running a machine does not panic")?;
         }
@@ -137,17 +142,17 @@ fn tests(
 }
 
 /// Runs one script as a test, in a machine of its own.
-pub fn alone(part: &Part) -> Result<Tally, Error> {
+pub fn run_as_test(script: &GuestScript) -> Result<TestSummary, Error> {
     match machine(2)? {
-        Ok(machine) => on_one_processor(&machine, part),
-        Err(why) => Ok(skipped(&part.title, &why)),
+        Ok(machine) => on_one_processor(&machine, script),
+        Err(why) => Ok(skipped(&script.title, &why)),
     }
 }
 
-fn on_one_processor(machine: &Machine, part: &Part) -> Result<Tally, Error> {
-    let limit = part.limit + 3 * BOOT_LIMIT;
-    let outcomes = machine.uniprocessor().run(std::slice::from_ref(part), limit, &mut |_, _| {});
-    outcomes.map(|outcomes| one_test(part, &outcomes[0])).or_else(broken)
+fn on_one_processor(machine: &Machine, script: &GuestScript) -> Result<TestSummary, Error> {
+    let timeout = script.timeout + 3 * BOOT_TIMEOUT;
+    let outcomes = machine.uniprocessor().run(std::slice::from_ref(script), timeout, &mut |_, _| {});
+    outcomes.map(|outcomes| as_one_test(script, &outcomes[0])).or_else(as_failure)
 }
 
 /// Runs the user's command in the machine.
@@ -157,23 +162,26 @@ fn run_command(machine: &Machine, words: &[String]) -> Result<(), Error> {
     // A single argument is a shell line; several are a command and its arguments.
     let line = if words.len() == 1 { words[0].clone() } else { line.join(" ") };
     let line = format!("cd {} 2> /dev/null || cd /\n{line}", quoted(&here));
-    let part = Part { title: words.join(" "), line, limit: COMMAND_LIMIT };
-    run_printing(machine, part)
+    let script = GuestScript { title: words.join(" "), line, timeout: COMMAND_TIMEOUT };
+    run_printing(machine, script)
 }
 
 /// Runs the demo's checkpoint job on a cluster in the machine.
 pub fn checkpoint_demo(nodes: u32) -> Result<(), Error> {
     let machine = machine(nodes)?.map_err(Error::Missing)?;
     println!("booting a virtual machine with Soft-RoCE ({})", machine.accelerator());
-    run_printing(&machine, main_job::with_heat("the checkpoint job", include_str!("verbs/checkpoint.sh"))?)
+    run_printing(
+        &machine,
+        cluster_test::with_heat("the checkpoint job", include_str!("verbs/checkpoint.sh"))?,
+    )
 }
 
 /// Prints the filesystem's write bandwidth on Soft-RoCE beside `ib_write_bw`.
 pub fn bench_fs() -> Result<(), Error> {
     let script =
-        format!("{} fs-rdma /tmp/n1 rxe1a rxe2a", quoted(place::target()?.join("release/ssi-benches")));
+        format!("{} fs-rdma /tmp/n1 rxe1a rxe2a", quoted(paths::target()?.join("release/ssi-benches")));
     match machine(2)? {
-        Ok(machine) => run_printing(&machine, main_job::on_cluster("fs.rdma", &script)?)?,
+        Ok(machine) => run_printing(&machine, cluster_test::on_cluster("fs.rdma", &script)?)?,
         Err(why) => println!("skipped: fs.rdma: {why}"),
     }
     Ok(())
@@ -182,7 +190,7 @@ pub fn bench_fs() -> Result<(), Error> {
 /// Prints the fabric's latency and bandwidth on Soft-RoCE beside perftest's.
 pub fn bench_fabric() -> Result<(), Error> {
     let all = match machine(2)? {
-        Ok(machine) => figures::measured(&machine, FIGURES_LIMIT)?,
+        Ok(machine) => perftest::run(&machine, BENCH_TIMEOUT)?,
         Err(why) => skipped("fabric", &why),
     };
     print!("{}", all.report());
@@ -190,9 +198,9 @@ pub fn bench_fabric() -> Result<(), Error> {
 }
 
 /// Runs one script, which must succeed, and prints its output.
-fn run_printing(machine: &Machine, part: Part) -> Result<(), Error> {
-    let command = part.title.clone();
-    let outcomes = machine.run(&[part], COMMAND_LIMIT, &mut |_, line| println!("{line}"))?;
+fn run_printing(machine: &Machine, script: GuestScript) -> Result<(), Error> {
+    let command = script.title.clone();
+    let outcomes = machine.run(&[script], COMMAND_TIMEOUT, &mut |_, line| println!("{line}"))?;
     match outcomes.first().and_then(|outcome| outcome.code) {
         Some(0) => Ok(()),
         code => {
@@ -212,10 +220,10 @@ fn ended(code: Option<i32>) -> String {
 }
 
 /// Counts a script as one test, which passes with exit code 0.
-pub fn one_test(part: &Part, outcome: &Outcome) -> Tally {
+pub fn as_one_test(script: &GuestScript, outcome: &ScriptResult) -> TestSummary {
     match outcome.code {
-        Some(0) => Tally { passed: 1, ..Tally::default() },
-        code => Tally::broken(&part.title, &format!("{}{}", outcome.text, ended(code))),
+        Some(0) => TestSummary { passed: 1, ..TestSummary::default() },
+        code => TestSummary::failure(&script.title, &format!("{}{}", outcome.text, ended(code))),
     }
 }
 
@@ -225,8 +233,8 @@ mod tests {
 
     #[test]
     fn a_part_that_did_not_end_well_has_failed() {
-        let part = Part { title: "ping".into(), line: String::new(), limit: TESTS_LIMIT };
-        let count = |code| one_test(&part, &Outcome { text: "said\n".into(), code }).failures;
+        let script = GuestScript { title: "ping".into(), line: String::new(), timeout: TESTS_TIMEOUT };
+        let count = |code| as_one_test(&script, &ScriptResult { text: "said\n".into(), code }).failures;
         assert!(count(Some(0)).is_empty());
         assert_eq!(count(Some(3)), [("ping".to_owned(), "said\nended with exit code 3".to_owned())]);
         assert!(count(None)[0].1.contains("the machine ended"));

@@ -17,7 +17,7 @@ mod qemu;
 
 pub use arch::Arch;
 pub use cable::Cable;
-pub use guest::{Outcome, Part, quoted};
+pub use guest::{GuestScript, ScriptResult, quoted};
 pub use machine::Machine;
 pub use qemu::qemu;
 
@@ -25,7 +25,7 @@ use crate::error::Error;
 
 /// The directory under `target/` for kernels and runs, created if necessary.
 fn cache() -> Result<std::path::PathBuf, Error> {
-    let cache = crate::place::target()?.join("verbs-vm");
+    let cache = crate::paths::target()?.join("verbs-vm");
     std::fs::create_dir_all(&cache).map_err(Error::io(format!("make {}", cache.display())))?;
     Ok(cache)
 }

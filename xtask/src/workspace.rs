@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::place::{cargo, root};
+use crate::paths::{cargo, root};
 
 /// Cargo may have to download the dependencies first.
 const TIMEOUT: Duration = Duration::from_secs(900);
@@ -22,7 +22,7 @@ pub struct Package {
 /// Lists the members. `edges` selects the kinds of dependency, as in `cargo tree --edges`.
 pub fn packages(edges: &str) -> Result<Vec<Package>, Error> {
     let tree = cargo("tree --workspace --depth 1 --prefix depth --no-dedupe --color never --edges");
-    let tree = tree.args([edges]).limit(TIMEOUT).checked()?.text();
+    let tree = tree.args([edges]).timeout(TIMEOUT).checked()?.text();
     let packages = parse(&tree, &root());
     if packages.is_empty() { Err(Error::check("cargo tree lists no package", tree)) } else { Ok(packages) }
 }

@@ -21,16 +21,16 @@ pub fn number(command: Command) -> Result<f64, Error> {
 }
 
 /// Runs a probe on the host.
-pub fn on_host(words: &[&str]) -> Result<f64, Error> {
+pub fn on_host(args: &[&str]) -> Result<f64, Error> {
     let mut command = Command::new(own_path()?);
-    command.arg("probe").args(words);
+    command.arg("probe").args(args);
     number(command)
 }
 
 /// Runs a probe on node `k`, under `ssi shell`.
-pub fn in_view(cluster: &Cluster, k: u32, words: &[&str]) -> Result<f64, Error> {
+pub fn in_view(cluster: &Cluster, k: u32, args: &[&str]) -> Result<f64, Error> {
     let own = own_path()?;
     let mut all = vec![own.as_str(), "probe"];
-    all.extend(words);
+    all.extend(args);
     number(cluster.command(k, &all))
 }

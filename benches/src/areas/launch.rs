@@ -18,7 +18,7 @@ type Row = (&'static str, fn() -> Result<(), Error>);
 const ROWS: [Row; 4] = [
     ("starts", starts),
     ("getjobs", queue::run),
-    ("array1000", arrays::beside_slurm),
+    ("array1000", arrays::against_slurm),
     ("array10000", arrays::scaling),
 ];
 

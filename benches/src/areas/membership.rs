@@ -3,15 +3,15 @@
 //! Each observed node streams its membership views over one connection, so nothing is polled. A run is timed from just before the
 //! signal (or `ip link set down`) until the last node has reported the change.
 
-mod field;
-mod ring;
-mod thousands;
+mod corosync;
+mod simulation;
+mod ssi_cluster;
 
 use crate::Error;
-use field::Field;
-use ring::Ring;
+use corosync::CorosyncCluster;
 use ssi_benches::blocks::quantile;
 use ssi_benches::{Blocks, Figure, Spread, Target, Unit, alternate};
+use ssi_cluster::SsiCluster;
 use ssi_tests::faults::Load;
 use std::time::Duration;
 
@@ -39,38 +39,38 @@ pub fn run(part: &str) -> Result<(), Error> {
          the master; the link is cut with `ip link set down`"
     );
     [3, 30].into_iter().try_for_each(|nodes| idle_costs(part, nodes))?;
-    beside_corosync(part)?;
+    against_corosync(part)?;
     for (nodes, runs) in [(3, RUNS_ALONE), (32, RUNS_MANY)] {
-        alone(part, nodes, runs)?;
+        without_peer(part, nodes, runs)?;
     }
-    thousands::run(part)
+    simulation::run(part)
 }
 
 /// Node failures in a cluster of three, alternating between SSI and corosync.
-fn beside_corosync(part: &str) -> Result<(), Error> {
-    let kinds: Vec<End> =
-        [End::Killed, End::Cut].into_iter().filter(|end| end.figure(3).contains(part)).collect();
+fn against_corosync(part: &str) -> Result<(), Error> {
+    let kinds: Vec<Fault> =
+        [Fault::Killed, Fault::Cut].into_iter().filter(|fault| fault.result_name(3).contains(part)).collect();
     if kinds.is_empty() {
         return Ok(());
     }
-    let mut field = Field::start(3)?;
-    let mut ring = Ring::start(3)?;
+    let mut cluster = SsiCluster::start(3)?;
+    let mut corosync = CorosyncCluster::start(3)?;
     println!(
         "# peer: {}, 3 nodes in namespaces, the Debian package's default configuration:\n{}",
-        ring.shown(),
-        ring.config()
+        corosync.shown(),
+        corosync.config()
     );
-    for end in kinds {
+    for fault in kinds {
         let (mut victims, mut theirs) = ((1..=3).cycle(), (1..=3).cycle());
-        let ours = || victims.by_ref().take(RUNS).map(|victim| end.ours(&mut field, victim)).collect();
-        let peer = || theirs.by_ref().take(1).map(|victim| end.peer(&mut ring, victim)).collect();
+        let ours = || victims.by_ref().take(RUNS).map(|victim| fault.ours(&mut cluster, victim)).collect();
+        let peer = || theirs.by_ref().take(1).map(|victim| fault.peer(&mut corosync, victim)).collect();
         let blocks: Blocks<Vec<f64>> = alternate(TURNS, ours, peer)?;
-        let ours = tail(&blocks.ours.concat())?;
-        let name = end.figure(3);
+        let ours = p99(&blocks.ours.concat())?;
+        let name = fault.result_name(3);
         print(&Figure {
             name: name.clone(),
             ours,
-            peer: Some((PEER.into(), tail(&blocks.peer.concat())?)),
+            peer: Some((PEER.into(), p99(&blocks.peer.concat())?)),
             unit: Unit::Micros,
             target: Target::AtMost(0.3),
         });
@@ -80,29 +80,30 @@ fn beside_corosync(part: &str) -> Result<(), Error> {
 }
 
 /// The results that have no peer.
-fn alone(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
+fn without_peer(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
     let stalled = format!("membership.daemon_killed.{nodes}.p99");
     let serves = format!("membership.master_killed.{nodes}.p99");
     let alarms = format!("membership.busy.{nodes}.false_alarms");
     // With three nodes, these were already measured against the peer.
-    let ends: Vec<End> = [End::Killed, End::Cut].into_iter().filter(|_| nodes > 3).collect();
+    let faults: Vec<Fault> = [Fault::Killed, Fault::Cut].into_iter().filter(|_| nodes > 3).collect();
     let names = [&stalled, &serves, &alarms].into_iter().cloned();
-    if !names.chain(ends.iter().map(|end| end.figure(nodes))).any(|name| name.contains(part)) {
+    if !names.chain(faults.iter().map(|fault| fault.result_name(nodes))).any(|name| name.contains(part)) {
         return Ok(());
     }
-    let mut field = Field::start(nodes)?;
+    let mut cluster = SsiCluster::start(nodes)?;
     let victims = || (1..=nodes).step_by((nodes as usize / runs).max(1)).cycle().take(runs);
     if stalled.contains(part) {
-        daemons_killed(&mut field, &stalled, victims())?;
+        daemons_killed(&mut cluster, &stalled, victims())?;
     }
-    for end in ends.into_iter().filter(|end| end.figure(nodes).contains(part)) {
-        let values: Result<Vec<f64>, Error> = victims().map(|victim| end.ours(&mut field, victim)).collect();
-        print(&limited(&end.figure(nodes), tail(&values?)?, Target::Limit(SECOND)));
+    for fault in faults.into_iter().filter(|fault| fault.result_name(nodes).contains(part)) {
+        let values: Result<Vec<f64>, Error> =
+            victims().map(|victim| fault.ours(&mut cluster, victim)).collect();
+        print(&limited(&fault.result_name(nodes), p99(&values?)?, Target::Limit(SECOND)));
     }
     if serves.contains(part) {
         let values: Result<Vec<f64>, Error> =
-            (0..runs.min(RUNS_MANY)).map(|_| field.master_killed()).collect();
-        print(&limited(&serves, tail(&values?)?, Target::Limit(SECOND)));
+            (0..runs.min(RUNS_MANY)).map(|_| cluster.master_killed()).collect();
+        print(&limited(&serves, p99(&values?)?, Target::Limit(SECOND)));
     }
     if alarms.contains(part) {
         println!(
@@ -110,7 +111,7 @@ fn alone(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
             BUSY.as_secs()
         );
         let load = Load::of(2);
-        let count = field.alarms(BUSY);
+        let count = cluster.alarms(BUSY);
         drop(load);
         let figure = Figure::alone(&alarms, &[count as f64], Unit::Count);
         print(&figure.ok_or("no value")?.with_target(Target::Limit(0.0)));
@@ -119,15 +120,19 @@ fn alone(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
 }
 
 /// Prints all runs together, then split by whether the victim was the master, whose loss needs an election.
-fn daemons_killed(field: &mut Field, name: &str, victims: impl Iterator<Item = u32>) -> Result<(), Error> {
-    let runs: Vec<(f64, bool)> = victims.map(|victim| field.daemon_killed(victim)).collect();
+fn daemons_killed(
+    cluster: &mut SsiCluster,
+    name: &str,
+    victims: impl Iterator<Item = u32>,
+) -> Result<(), Error> {
+    let runs: Vec<(f64, bool)> = victims.map(|victim| cluster.daemon_killed(victim)).collect();
     let of = |wanted: &[bool]| -> Vec<f64> {
         runs.iter().filter(|(_, master)| wanted.contains(master)).map(|(took, _)| *took).collect()
     };
-    print(&limited(name, tail(&of(&[true, false]))?, Target::Limit(SECOND / 10.0)));
+    print(&limited(name, p99(&of(&[true, false]))?, Target::Limit(SECOND / 10.0)));
     for (who, values) in [("of_the_master", of(&[true])), ("of_others", of(&[false]))] {
-        if let Ok(tail) = tail(&values) {
-            print(&limited(&format!("{name}.{who}"), tail, Target::None));
+        if let Ok(p99) = p99(&values) {
+            print(&limited(&format!("{name}.{who}"), p99, Target::None));
         }
     }
     Ok(())
@@ -139,14 +144,14 @@ fn idle_costs(part: &str, nodes: u32) -> Result<(), Error> {
     if !cpu.contains(part) && !memory.contains(part) {
         return Ok(());
     }
-    let field = Field::start_with(nodes, &["--lease", "3s", "--failure-timeout", "15s"])?;
+    let cluster = SsiCluster::start_with(nodes, &["--lease", "3s", "--failure-timeout", "15s"])?;
     println!(
         "# per idle node: thousandths of a core in {IDLE_RUNS} spans of {} s; memory resident in its processes",
         IDLE.as_secs()
     );
-    let permille = [(); IDLE_RUNS].map(|()| field.idle_cores(IDLE) * 1e3);
+    let permille = [(); IDLE_RUNS].map(|()| cluster.idle_cores(IDLE) * 1e3);
     for (name, values, unit, limit) in
-        [(cpu, &permille[..], Unit::Count, 10.0), (memory, &[field.memory_kib()], Unit::Kib, 102_400.0)]
+        [(cpu, &permille[..], Unit::Count, 10.0), (memory, &[cluster.memory_kib()], Unit::Kib, 102_400.0)]
     {
         print(&Figure::alone(&name, values, unit).ok_or("no value")?.with_target(Target::Limit(limit)));
     }
@@ -155,39 +160,39 @@ fn idle_costs(part: &str, nodes: u32) -> Result<(), Error> {
 
 /// An injected node failure.
 #[derive(Clone, Copy)]
-enum End {
+enum Fault {
     /// All the node's processes are killed at once.
     Killed,
     /// The node's link is cut.
     Cut,
 }
 
-impl End {
-    fn figure(self, nodes: u32) -> String {
-        let end = match self {
-            End::Killed => "node_killed",
-            End::Cut => "link_cut",
+impl Fault {
+    fn result_name(self, nodes: u32) -> String {
+        let fault = match self {
+            Fault::Killed => "node_killed",
+            Fault::Cut => "link_cut",
         };
-        format!("membership.{end}.{nodes}.p99")
+        format!("membership.{fault}.{nodes}.p99")
     }
 
-    fn ours(self, field: &mut Field, victim: u32) -> Result<f64, Error> {
+    fn ours(self, cluster: &mut SsiCluster, victim: u32) -> Result<f64, Error> {
         Ok(match self {
-            End::Killed => field.node_killed(victim),
-            End::Cut => field.link_cut(victim),
+            Fault::Killed => cluster.node_killed(victim),
+            Fault::Cut => cluster.link_cut(victim),
         })
     }
 
-    fn peer(self, ring: &mut Ring, victim: usize) -> Result<f64, Error> {
+    fn peer(self, corosync: &mut CorosyncCluster, victim: usize) -> Result<f64, Error> {
         match self {
-            End::Killed => ring.node_killed(victim),
-            End::Cut => ring.link_cut(victim),
+            Fault::Killed => corosync.node_killed(victim),
+            Fault::Cut => corosync.link_cut(victim),
         }
     }
 }
 
 /// The range of all runs, with their 99th percentile in place of the median.
-fn tail(values: &[f64]) -> Result<Spread, Error> {
+fn p99(values: &[f64]) -> Result<Spread, Error> {
     let spread = Spread::of(values).ok_or("no runs")?;
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

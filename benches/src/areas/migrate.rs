@@ -26,11 +26,11 @@ pub fn run(part: &str) -> Result<(), Error> {
 }
 
 /// `migrate-worker hold MIB MIB_PER_SECOND` or `migrate-worker spin ROUNDS`.
-pub fn worker(words: &[&str]) -> Result<(), Error> {
-    match words {
+pub fn worker(args: &[&str]) -> Result<(), Error> {
+    match args {
         ["hold", size, rate] => hold(size.parse()?, rate.parse()?),
         ["spin", rounds] => rounds.parse().map(spin).map_err(Into::into),
-        _ => Err(format!("no worker {words:?}").into()),
+        _ => Err(format!("no worker {args:?}").into()),
     }
 }
 
@@ -41,7 +41,7 @@ fn hold(mib: usize, mib_per_second: usize) -> Result<(), Error> {
     let (began, input) = (Instant::now(), std::io::stdin());
     let (mut last, mut longest, mut written) = (began, Duration::ZERO, 0);
     loop {
-        let is_asked =
+        let has_input =
             poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 500_000 }))?
                 > 0;
         longest = longest.max(last.elapsed());
@@ -52,7 +52,7 @@ fn hold(mib: usize, mib_per_second: usize) -> Result<(), Error> {
             black_box(&mut memory)[page * 7_919 % ((mib << 20) / PAGE) * PAGE] = page as u8;
             written += 1;
         }
-        if is_asked {
+        if has_input {
             if input.read_line(&mut String::new())? == 0 {
                 return Ok(());
             }

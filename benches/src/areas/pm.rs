@@ -1,9 +1,9 @@
 //! Process management: the overhead on local system calls, calls on remote processes, remote starts, /proc, pipes, and the cost
 //! of a node's death.
 
-mod origin;
 mod pipe;
 mod proc;
+mod remote_processes;
 mod starts;
 
 use super::cluster::{cluster, in_view, on_host};
@@ -30,7 +30,7 @@ pub fn run(part: &str) -> Result<(), Error> {
             measure()?;
         }
     }
-    origin::run(part)
+    remote_processes::run(part)
 }
 
 fn calls() -> Result<(), Error> {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::RANKS_A_NODE;
-use super::job::FOLDER;
+use super::RANKS_PER_NODE;
+use super::job::JOB_DIR;
 use crate::cluster::Cluster;
 use crate::error::Error;
 
@@ -12,7 +12,7 @@ const PLATE: &str = "4096x4096";
 
 /// Runs both jobs and compares their checksums; returns the lines to show, and the checksum.
 pub fn write_and_restart(cluster: &Cluster) -> Result<(Vec<String>, String), Error> {
-    let shell = |script: &str| cluster.says(1, &["sh", "-ec", &format!("cd {FOLDER}; {script}")]);
+    let shell = |script: &str| cluster.stdout_of(1, &["sh", "-ec", &format!("cd {JOB_DIR}; {script}")]);
     shell(&format!(
         "mkdir large; ssi fs setstripe -c -1 large; ssirun -n 1 ./heat -g {PLATE} large/plate.pgm"
     ))?;
@@ -20,7 +20,7 @@ pub fn write_and_restart(cluster: &Cluster) -> Result<(Vec<String>, String), Err
         let ranks = cluster.nodes() * per_node;
         shell(&format!("cd large; ssirun -n {ranks} -ppn {per_node} ../heat -s 10 {flags} plate.pgm"))
     };
-    let printed = [heat(RANKS_A_NODE, "-c checkpoint -a 5")?, heat(1, "-r checkpoint")?].join("\n");
+    let printed = [heat(RANKS_PER_NODE, "-c checkpoint -a 5")?, heat(1, "-r checkpoint")?].join("\n");
     let checksums: Vec<&str> =
         printed.split("checksum ").skip(1).filter_map(|rest| rest.split(' ').next()).collect();
     let mut lines: Vec<String> =
@@ -34,7 +34,7 @@ pub fn write_and_restart(cluster: &Cluster) -> Result<(Vec<String>, String), Err
 
 /// The providers that carry bulk data from node 2 to the other data daemons.
 fn transport(cluster: &Cluster) -> Result<String, Error> {
-    let status = cluster.says(2, &["ssi", "fabric", "status"])?;
+    let status = cluster.stdout_of(2, &["ssi", "fabric", "status"])?;
     let provider = |line| match str::split_once(line, "(data)")?.1.split_whitespace().collect::<Vec<_>>()[..]
     {
         [provider, "bulk", "calls" | "bulk", ..] => Some(provider),

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::job::FOLDER;
+use super::job::JOB_DIR;
 use crate::cluster::Cluster;
 use crate::error::Error;
 
@@ -13,13 +13,14 @@ pub fn kill_leader_and_restart(cluster: &Cluster, checksum: &str) -> Result<Vec<
         let node = row.and_then(|row| row.split_whitespace().next()?.parse::<u32>().ok());
         node.ok_or_else(|| Error::check("`ssi fs status` must show a leader", status.to_owned()))
     };
-    let victim = leader(&cluster.says(1, &["ssi", "fs", "status", "--wait"])?)?;
+    let victim = leader(&cluster.stdout_of(1, &["ssi", "fs", "status", "--wait"])?)?;
     let others: Vec<u32> = (1..=cluster.nodes()).filter(|node| *node != victim).collect();
     let killed = Instant::now();
     cluster.kill_node(victim)?;
     let hosts = others.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
-    let shell =
-        |script: &str| cluster.says(others[0], &["sh", "-c", &format!("cd {FOLDER}/large && {script}")]);
+    let shell = |script: &str| {
+        cluster.stdout_of(others[0], &["sh", "-c", &format!("cd {JOB_DIR}/large && {script}")])
+    };
     shell("touch after")?;
     let pause = killed.elapsed().as_secs_f32();
     let printed = shell(&format!("ssirun -H {hosts} ../heat -s 10 -r checkpoint plate.pgm"))?;

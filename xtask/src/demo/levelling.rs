@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, NodeRow};
 use crate::error::Error;
 use crate::run;
 
-const SPREAD_WITHIN: Duration = Duration::from_secs(60);
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Overloads node 1 and waits until no node is; returns the lines to show.
 pub fn spread(cluster: &Cluster, nodes: &[NodeRow]) -> Result<Vec<String>, Error> {
@@ -17,8 +17,8 @@ pub fn spread(cluster: &Cluster, nodes: &[NodeRow]) -> Result<Vec<String>, Error
     let count = (3 * cores).min(cores + 4);
     let script = format!("cd /; for i in $(seq {count}); do loadlevel sha256sum /dev/zero & done; wait");
     let mut programs = cluster.start(1, &["bash", "-c", &script])?;
-    let pids = run::until(SPREAD_WITHIN, || {
-        let found = cluster.says(1, &["sh", "-c", "pgrep -x sha256sum; true"])?;
+    let pids = run::until(SPREAD_TIMEOUT, || {
+        let found = cluster.stdout_of(1, &["sh", "-c", "pgrep -x sha256sum; true"])?;
         Ok(Some(found.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
             .filter(|pids| pids.len() == count))
     })?;
@@ -31,18 +31,18 @@ pub fn spread(cluster: &Cluster, nodes: &[NodeRow]) -> Result<Vec<String>, Error
             .collect::<Vec<_>>()
             .join(" ")
     };
-    let (before, began) = (places(&cluster.says(1, &words)?), Instant::now());
-    cluster.at(1, &["loadlevel", "-a", "on"])?;
-    let after = run::until(SPREAD_WITHIN, || {
-        let nodes = cluster.says(1, &words)?;
+    let (before, began) = (places(&cluster.stdout_of(1, &words)?), Instant::now());
+    cluster.run_on(1, &["loadlevel", "-a", "on"])?;
+    let after = run::until(SPREAD_TIMEOUT, || {
+        let nodes = cluster.stdout_of(1, &words)?;
         let is_overloaded = |node| nodes.lines().filter(|other| *other == node).count() > cores;
         Ok((!nodes.lines().any(is_overloaded)).then(|| places(&nodes)))
     })?;
     let took = began.elapsed().as_secs_f32();
-    cluster.at(1, &["loadlevel", "-a", "off"])?;
-    let history = cluster.says(1, &["migrate", "--history"])?;
-    cluster.at(1, &[&["kill"], &words[1..]].concat())?;
-    programs.wait(SPREAD_WITHIN)?;
+    cluster.run_on(1, &["loadlevel", "-a", "off"])?;
+    let history = cluster.stdout_of(1, &["migrate", "--history"])?;
+    cluster.run_on(1, &[&["kill"], &words[1..]].concat())?;
+    programs.wait(SPREAD_TIMEOUT)?;
     let after = after.ok_or_else(|| Error::check("the programs must spread", history))?;
     Ok(vec![
         format!("{count} x sha256sum on node 1 (pid:node): {before}"),

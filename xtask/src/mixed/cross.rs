@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::apt::{self, AptIndex};
 use crate::error::Error;
-use crate::package::{self, Index};
-use crate::place::cargo;
-use crate::run::Run;
+use crate::paths::cargo;
+use crate::run::Cmd;
 
 /// Where the guest finds `ssi`.
 pub const SSI: &str = "/usr/local/bin/ssi";
@@ -40,15 +40,15 @@ impl Sysroot {
     /// Unpacks it on first use.
     pub fn ready(cache: &Path) -> Result<Self, Error> {
         let root = cache.join("root");
-        package::staged(&root, |stage, tree| {
-            let index = Index::arm64()?;
+        apt::staged(&root, |stage, tree| {
+            let index = AptIndex::arm64()?;
             let mut packages = index.with_dependencies(&ROOT_PACKAGES).map_err(unavailable)?;
             // Only for mpi.h: its dependencies are compilers.
             packages.push("libmpich-dev".to_owned());
             println!("setup: unpacking Debian arm64 in {} ({} packages)", root.display(), packages.len());
             index.download(&packages, stage).map_err(unavailable)?;
-            package::unpack(stage, tree)?;
-            Run::new(["sh", "-ec", include_str!("configure.sh")]).directory(tree).checked().map(drop)
+            apt::unpack(stage, tree)?;
+            Cmd::new(["sh", "-ec", include_str!("configure.sh")]).directory(tree).checked().map(drop)
         })?;
         Ok(Self(root))
     }
@@ -61,16 +61,16 @@ impl Sysroot {
     pub fn install_node(&self, built: &Path) -> Result<(), Error> {
         for name in ["ssi", "ssi-quick"] {
             let to = self.0.join(SSI.trim_start_matches('/')).with_file_name(name);
-            Run::line("aarch64-linux-gnu-strip --strip-debug -o").args([to, built.join(name)]).checked()?;
+            Cmd::line("aarch64-linux-gnu-strip --strip-debug -o").args([to, built.join(name)]).checked()?;
         }
         Ok(())
     }
 
     /// The command that compiles a C program against its MPICH.
-    pub fn mpicc(&self, source: &Path, output: &Path) -> Run {
+    pub fn mpicc(&self, source: &Path, output: &Path) -> Cmd {
         let include = self.0.join("usr/include/aarch64-linux-gnu/mpich");
         let library = self.0.join("usr/lib/aarch64-linux-gnu/libmpich.so.12");
-        Run::new([GCC, "-O2", "-Wl,--as-needed,--allow-shlib-undefined", "-I"])
+        Cmd::new([GCC, "-O2", "-Wl,--as-needed,--allow-shlib-undefined", "-I"])
             .args([&include, source, &library])
             .args(["-o".as_ref(), output])
     }
@@ -79,10 +79,10 @@ impl Sysroot {
 /// Builds the node, and returns the directory of its programs.
 pub fn build_node(cache: &Path) -> Result<PathBuf, Error> {
     let toolchain = cache.join("rust");
-    package::staged(&toolchain, |stage, tree| {
+    apt::staged(&toolchain, |stage, tree| {
         println!("setup: unpacking Debian's Rust for aarch64 in {}", toolchain.display());
         download_toolchain(stage).map_err(unavailable)?;
-        package::unpack(stage, tree)
+        apt::unpack(stage, tree)
     })?;
     let build = cache.join("build");
     fs::create_dir_all(&build).map_err(Error::io(format!("make {}", build.display())))?;
@@ -98,14 +98,14 @@ pub fn build_node(cache: &Path) -> Result<PathBuf, Error> {
 
 /// Downloads the host's compiler, and the arm64 standard library of the same version.
 fn download_toolchain(stage: &Path) -> Result<(), Error> {
-    let mut packages = Index::Host.with_dependencies(&[RUSTC_PACKAGE, STD_PACKAGE])?;
+    let mut packages = AptIndex::Host.with_dependencies(&[RUSTC_PACKAGE, STD_PACKAGE])?;
     packages.retain(|name| name != RUSTC_PACKAGE);
-    Index::Host.download(&[RUSTC_PACKAGE], stage)?;
+    AptIndex::Host.download(&[RUSTC_PACKAGE], stage)?;
     let rustc =
         fs::read_dir(stage).map_err(Error::io("list the downloads"))?.flatten().map(|entry| entry.path());
-    let version = Run::line("dpkg-deb --show --showformat=${Version}").args(rustc).checked()?.text();
-    Index::Host.download(&packages, stage)?;
-    Index::arm64()?.download(&[format!("{STD_PACKAGE}={version}")], stage)
+    let version = Cmd::line("dpkg-deb --show --showformat=${Version}").args(rustc).checked()?.text();
+    AptIndex::Host.download(&packages, stage)?;
+    AptIndex::arm64()?.download(&[format!("{STD_PACKAGE}={version}")], stage)
 }
 
 fn unavailable(error: Error) -> Error {

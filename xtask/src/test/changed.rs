@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::error::Error;
-use crate::place::root;
-use crate::run::Run;
+use crate::paths::root;
+use crate::run::Cmd;
 use crate::workspace::Package;
 
 /// Files that a package's tests read or include without a Cargo dependency: path prefix and package.
@@ -25,7 +25,7 @@ const READERS: &[(&str, &str)] = &[
 
 /// The files that differ from `commit`, including uncommitted and untracked ones.
 pub fn files(commit: &str) -> Result<Vec<String>, Error> {
-    let git = |words: &str| Run::line(words).directory(root());
+    let git = |words: &str| Cmd::line(words).directory(root());
     let resolve =
         git("git rev-parse --verify --quiet --end-of-options").args([format!("{commit}^{{commit}}")]);
     let resolved = resolve.output()?;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use super::tmpfs::Tmpfs;
 use crate::error::Error;
-use crate::run::{self, Run};
-use crate::tally::Tally;
+use crate::run::{self, Cmd};
+use crate::summary::TestSummary;
 
 /// Prefixes of `PACKAGE TEST` for tests that saturate the machine or need it idle.
 const ALONE: &[&str] = &["ssi-tests storms::on_a_machine_with_every_core_busy"];
@@ -37,7 +37,7 @@ pub struct Test {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum SchedulingClass {
     Ordinary,
     Alone,
     Background,
@@ -45,7 +45,7 @@ enum Class {
 
 /// How thoroughly the tests run.
 #[derive(Clone, Copy)]
-pub enum Length {
+pub enum RunLength {
     /// A few fixed seeds and rounds.
     Quick,
     /// Soak tests and seed sweeps.
@@ -57,7 +57,7 @@ pub enum Length {
 
 /// The names of a binary's tests. Those marked `#[ignore]` belong to the long run.
 pub fn names(directory: &Path, program: &Path, long: bool) -> Result<Vec<String>, Error> {
-    let list = Run::new([program]).args(["--list", "--format=terse"]).directory(directory);
+    let list = Cmd::new([program]).args(["--list", "--format=terse"]).directory(directory);
     let all = list.checked()?.text();
     let omitted = if long { String::new() } else { list.args(["--ignored"]).checked()?.text() };
     let lines = all.lines().filter(|line| !omitted.lines().any(|other| other == *line));
@@ -65,10 +65,10 @@ pub fn names(directory: &Path, program: &Path, long: bool) -> Result<Vec<String>
 }
 
 /// Lists a binary's tests.
-pub fn list(package: &str, directory: &Path, program: &Path, length: Length) -> Result<Vec<Test>, Error> {
+pub fn list(package: &str, directory: &Path, program: &Path, length: RunLength) -> Result<Vec<Test>, Error> {
     let test =
         |name| Test { package: package.into(), name, program: program.into(), directory: directory.into() };
-    Ok(names(directory, program, matches!(length, Length::Long { .. }))?.into_iter().map(test).collect())
+    Ok(names(directory, program, matches!(length, RunLength::Long { .. }))?.into_iter().map(test).collect())
 }
 
 impl Test {
@@ -82,27 +82,27 @@ impl Test {
         prefixes.iter().any(|prefix| title.starts_with(prefix))
     }
 
-    fn class(&self, length: Length) -> Class {
-        let long = matches!(length, Length::Long { .. });
+    fn class(&self, length: RunLength) -> SchedulingClass {
+        let long = matches!(length, RunLength::Long { .. });
         match (self.is_in(ALONE) || long && self.is_in(ALONE_IF_LONG), self.is_in(BACKGROUND)) {
-            (true, _) => Class::Alone,
-            (_, true) => Class::Background,
-            _ => Class::Ordinary,
+            (true, _) => SchedulingClass::Alone,
+            (_, true) => SchedulingClass::Background,
+            _ => SchedulingClass::Ordinary,
         }
     }
 
-    fn run(&self, length: Length, tmpfs: Option<&Tmpfs>) -> Result<Tally, Error> {
+    fn run(&self, length: RunLength, tmpfs: Option<&Tmpfs>) -> Result<TestSummary, Error> {
         let tmpfs = tmpfs.filter(|_| self.package == "ssi-tests" && !self.is_in(ON_DISK));
         let (run, timeout) = match (self.class(length), tmpfs) {
-            (Class::Background, _) => (Run::line("nice -n 19").args([&self.program]), LONG_TIMEOUT),
+            (SchedulingClass::Background, _) => (Cmd::line("nice -n 19").args([&self.program]), LONG_TIMEOUT),
             (_, Some(tmpfs)) => (tmpfs.command(&self.program), TIMEOUT),
-            _ => (Run::new([&self.program]), TIMEOUT),
+            _ => (Cmd::new([&self.program]), TIMEOUT),
         };
         let run = run.args(["--exact", &self.name, "--include-ignored", "--nocapture", "--quiet"]);
         let run = run.directory(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
         match length {
-            Length::Quick => outcome(&self.title(), &run, timeout),
-            Length::Long { first_seed } => {
+            RunLength::Quick => outcome(&self.title(), &run, timeout),
+            RunLength::Long { first_seed } => {
                 let run = run.env("SSI_TEST_LONG", "1").env("PROPTEST_CASES", "20000");
                 outcome(&self.title(), &run.env("SSI_TEST_FIRST_SEED", first_seed.to_string()), LONG_TIMEOUT)
             }
@@ -111,36 +111,36 @@ impl Test {
 }
 
 /// Runs a test command and counts its result. A crash, a timeout or a missing result is a failure.
-pub fn outcome(title: &str, run: &Run, timeout: Duration) -> Result<Tally, Error> {
+pub fn outcome(title: &str, run: &Cmd, timeout: Duration) -> Result<TestSummary, Error> {
     let mut running = run.start()?;
     let status = match running.wait(timeout) {
-        Err(error @ Error::Command { .. }) => return Ok(Tally::broken(title, &error.to_string())),
+        Err(error @ Error::Command { .. }) => return Ok(TestSummary::failure(title, &error.to_string())),
         other => other?,
     };
     let text = running.text();
-    match Tally::of_libtest(&text) {
-        Some(mut tally) if status.success() && tally.failed == 0 => {
-            tally.note(title, &text, false);
-            Ok(tally)
+    match TestSummary::from_libtest(&text) {
+        Some(mut summary) if status.success() && summary.failed == 0 => {
+            summary.note(title, &text, false);
+            Ok(summary)
         }
-        _ => Ok(Tally::broken(title, &format!("{text}{}", run::ended(status)))),
+        _ => Ok(TestSummary::failure(title, &format!("{text}{}", run::ended(status)))),
     }
 }
 
 /// The results so far.
 struct Progress {
-    tally: Tally,
+    summary: TestSummary,
     times: Vec<(Duration, String)>,
     total: usize,
     printed: Instant,
 }
 
 impl Progress {
-    fn record(&mut self, title: String, took: Duration, tally: Tally) {
-        if tally.failed > 0 {
+    fn record(&mut self, title: String, took: Duration, summary: TestSummary) {
+        if summary.failed > 0 {
             println!("test: FAILED {title}");
         }
-        self.tally += tally;
+        self.summary += summary;
         self.times.push((took, title));
         if self.printed.elapsed() >= PROGRESS_EVERY {
             println!("test: {} of {} done", self.times.len(), self.total);
@@ -150,25 +150,30 @@ impl Progress {
 }
 
 /// Runs the tests. Returns their tally and the duration of each.
-pub fn run(tests: &[Test], length: Length) -> Result<(Tally, Vec<(Duration, String)>), Error> {
+pub fn run(tests: &[Test], length: RunLength) -> Result<(TestSummary, Vec<(Duration, String)>), Error> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let progress =
-        Progress { tally: Tally::default(), times: Vec::new(), total: tests.len(), printed: Instant::now() };
+    let progress = Progress {
+        summary: TestSummary::default(),
+        times: Vec::new(),
+        total: tests.len(),
+        printed: Instant::now(),
+    };
     let progress = Mutex::new(progress);
-    let tmpfs = matches!(length, Length::Quick).then(Tmpfs::new).flatten();
-    let run_class = |class: Class, workers: usize| {
+    let tmpfs = matches!(length, RunLength::Quick).then(Tmpfs::new).flatten();
+    let run_class = |class: SchedulingClass, workers: usize| {
         in_parallel(tests.iter().filter(|test| test.class(length) == class), workers, |test| {
             let begin = Instant::now();
-            let tally = test.run(length, tmpfs.as_ref())?;
-            progress.lock().expect("no worker panics").record(test.title(), begin.elapsed(), tally);
+            let summary = test.run(length, tmpfs.as_ref())?;
+            progress.lock().expect("no worker panics").record(test.title(), begin.elapsed(), summary);
             Ok(())
         })
     };
-    let together = [(Class::Background, cores), (Class::Ordinary, (3 * cores).min(WORKERS_MAX))];
+    let together =
+        [(SchedulingClass::Background, cores), (SchedulingClass::Ordinary, (3 * cores).min(WORKERS_MAX))];
     in_parallel(together.into_iter(), together.len(), |(class, workers)| run_class(class, workers))?;
-    run_class(Class::Alone, 1)?;
-    let Progress { tally, times, .. } = progress.into_inner().expect("no worker panics");
-    Ok((tally, times))
+    run_class(SchedulingClass::Alone, 1)?;
+    let Progress { summary, times, .. } = progress.into_inner().expect("no worker panics");
+    Ok((summary, times))
 }
 
 fn in_parallel<T>(
@@ -191,7 +196,7 @@ mod tests {
     const PASS: &str = "echo 'test result: ok. 1 passed; 0 failed; 0 ignored'";
 
     fn count(script: &str) -> String {
-        outcome("t", &Run::new(["sh", "-c", script]), TIMEOUT).unwrap().line()
+        outcome("t", &Cmd::new(["sh", "-c", script]), TIMEOUT).unwrap().line()
     }
 
     #[test]
@@ -205,8 +210,8 @@ mod tests {
 
     #[test]
     fn a_hung_test_fails() {
-        let tally = outcome("t", &Run::line("sleep 100"), Duration::from_millis(100)).unwrap();
-        assert!(tally.failures[0].1.contains("not finished"), "{:?}", tally.failures);
+        let summary = outcome("t", &Cmd::line("sleep 100"), Duration::from_millis(100)).unwrap();
+        assert!(summary.failures[0].1.contains("not finished"), "{:?}", summary.failures);
     }
 
     #[test]
@@ -214,7 +219,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let script =
             format!("#!/bin/sh\necho $2 $SSI_TEST_LONG $SSI_TEST_FIRST_SEED >> log\n[ $2 != bad ] && {PASS}");
-        let write = Run::new(["sh", "-c", "printf %s \"$0\" > program && chmod +x program", &script]);
+        let write = Cmd::new(["sh", "-c", "printf %s \"$0\" > program && chmod +x program", &script]);
         write.directory(directory.path()).checked().unwrap();
         let tests =
             [("ssi-tests", "storms::a"), ("dlm", "sim::b"), ("pm", "bad")].map(|(package, name)| Test {
@@ -223,8 +228,8 @@ mod tests {
                 program: directory.path().join("program"),
                 directory: directory.path().into(),
             });
-        let (tally, _) = run(&tests, Length::Long { first_seed: 7 }).unwrap();
-        assert_eq!(tally.line(), "2 passed, 1 failed, 0 skipped");
+        let (summary, _) = run(&tests, RunLength::Long { first_seed: 7 }).unwrap();
+        assert_eq!(summary.line(), "2 passed, 1 failed, 0 skipped");
         let log = std::fs::read_to_string(directory.path().join("log")).unwrap();
         let mut lines: Vec<&str> = log.lines().collect();
         lines.sort_unstable();

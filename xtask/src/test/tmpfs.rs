@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;
 
-use crate::run::Run;
+use crate::run::Cmd;
 
 /// An empty directory, on which each command mounts its own tmpfs in its own mount namespace.
 pub struct Tmpfs(PathBuf);
@@ -20,9 +20,9 @@ impl Tmpfs {
     }
 
     /// Runs `program` with `TMPDIR` on a new tmpfs.
-    pub fn command(&self, program: impl AsRef<OsStr>) -> Run {
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Cmd {
         let script = r#"mount -t tmpfs tmpfs "$TMPDIR" && exec "$@""#;
-        Run::line("unshare -m --propagation slave sh -c")
+        Cmd::line("unshare -m --propagation slave sh -c")
             .args([script, "sh"])
             .args([program])
             .env("TMPDIR", &self.0)

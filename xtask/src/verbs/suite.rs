@@ -7,12 +7,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{ended, main_job, one_test, skipped};
+use super::{as_one_test, cluster_test, ended, skipped};
 use crate::error::Error;
-use crate::place::{self, cargo, root};
-use crate::tally::Tally;
+use crate::paths::{self, cargo, root};
+use crate::summary::TestSummary;
 use crate::test::{BUILD, names, test_program};
-use crate::vm::{Outcome, Part, quoted};
+use crate::vm::{GuestScript, ScriptResult, quoted};
 
 /// The package, and its test binary that is entirely about verbs.
 const PACKAGE: &str = "fabric";
@@ -20,10 +20,10 @@ const PROGRAM: &str = "verbs";
 /// Of the suites that every provider must pass, the default run has this one on verbs. The program `verbs` covers the rest more briefly.
 const QUICK_SUITE: &str = "calls::verbs::";
 /// Cargo only lists finished artifacts here, but may have to wait for another build's lock.
-const BUILD_LIMIT: Duration = Duration::from_secs(300);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Sanity checks of the machine, which run first: if they fail, none of our tests can pass.
-const SOUND: [(&str, &str); 2] = [
+const SANITY_CHECKS: [(&str, &str); 2] = [
     (
         "vm every cable has a device that is up",
         "rdma link; test $(rdma link | grep -c 'state ACTIVE') = $((SSI_VERBS_NODES * 2))",
@@ -37,44 +37,44 @@ wait $server";
 
 /// A test binary and its selected tests.
 #[derive(Debug, PartialEq, Eq)]
-struct Program {
+struct TestBinary {
     path: PathBuf,
     tests: Vec<String>,
 }
 
 /// The selected tests.
 pub struct Suite {
-    programs: Vec<Program>,
+    programs: Vec<TestBinary>,
     /// The single-node test, omitted when there are filters. It gets a machine of its own.
-    pub one_node: Option<Part>,
-    main_job: MainJob,
+    pub one_node: Option<GuestScript>,
+    cluster_test: ClusterTest,
 }
 
 /// Whether the end-to-end cluster test runs too.
-enum MainJob {
-    Not,
+enum ClusterTest {
+    NotSelected,
     /// It runs as the last script.
-    Last(Box<Part>),
+    Last(Box<GuestScript>),
     /// A prerequisite is missing, for this reason.
     Skipped(String),
 }
 
-impl MainJob {
+impl ClusterTest {
     fn chosen(filters: &[String], long: bool) -> Result<Self, Error> {
-        let is_meant = |filter: &String| main_job::TITLE.contains(filter.as_str());
+        let is_meant = |filter: &String| cluster_test::TITLE.contains(filter.as_str());
         if !((long && filters.is_empty()) || filters.iter().any(is_meant)) {
-            return Ok(MainJob::Not);
+            return Ok(ClusterTest::NotSelected);
         }
-        match main_job::part() {
-            Ok(part) => Ok(MainJob::Last(Box::new(part))),
-            Err(Error::Missing(why)) => Ok(MainJob::Skipped(why)),
+        match cluster_test::script() {
+            Ok(script) => Ok(ClusterTest::Last(Box::new(script))),
+            Err(Error::Missing(why)) => Ok(ClusterTest::Skipped(why)),
             Err(error) => Err(error),
         }
     }
 }
 
 /// True if the fabric has a test program for verbs.
-fn is_there() -> bool {
+fn has_verbs_tests() -> bool {
     program_names().iter().any(|name| name == PROGRAM)
 }
 
@@ -93,74 +93,76 @@ fn program_names() -> Vec<String> {
 impl Suite {
     /// Builds the test binaries and lists their tests.
     pub fn built(filters: &[String], long: bool) -> Result<Self, Error> {
-        if !is_there() {
-            return Ok(Self { programs: Vec::new(), one_node: None, main_job: MainJob::Not });
+        if !has_verbs_tests() {
+            return Ok(Self { programs: Vec::new(), one_node: None, cluster_test: ClusterTest::NotSelected });
         }
-        place::build(BUILD)?;
-        let told = cargo(BUILD).args(["--message-format=json"]).limit(BUILD_LIMIT).checked()?.text();
+        paths::build(BUILD)?;
+        let artifacts = cargo(BUILD).args(["--message-format=json"]).timeout(BUILD_TIMEOUT).checked()?.text();
         let folder = root().join(PACKAGE);
-        let found = told.lines().filter_map(test_program).filter(|(of, _)| *of == folder);
+        let found = artifacts.lines().filter_map(test_program).filter(|(of, _)| *of == folder);
         let mut programs = Vec::new();
         for (_, path) in found {
             let tests = chosen(&names(&folder, &path, long)?, is_all_about_verbs(&path), long, filters);
             if !tests.is_empty() {
-                programs.push(Program { path, tests });
+                programs.push(TestBinary { path, tests });
             }
         }
-        let one_node = filters.is_empty().then(main_job::one_node).transpose()?;
-        Ok(Self { programs, one_node, main_job: MainJob::chosen(filters, long)? })
+        let one_node = filters.is_empty().then(cluster_test::one_node).transpose()?;
+        Ok(Self { programs, one_node, cluster_test: ClusterTest::chosen(filters, long)? })
     }
 
     /// True if no test was chosen.
     pub fn is_empty(&self) -> bool {
-        self.programs.is_empty() && self.one_node.is_none() && matches!(self.main_job, MainJob::Not)
+        self.programs.is_empty()
+            && self.one_node.is_none()
+            && matches!(self.cluster_test, ClusterTest::NotSelected)
     }
 
     /// The scripts for the machine to run.
-    pub fn parts(&self, long: bool, limit: Duration) -> Vec<Part> {
+    pub fn scripts(&self, long: bool, timeout: Duration) -> Vec<GuestScript> {
         let folder = quoted(root().join(PACKAGE));
         let long = if long { "SSI_TEST_LONG=1 " } else { "" };
-        let sound = SOUND.iter().map(|(title, line)| Part {
+        let checks = SANITY_CHECKS.iter().map(|(title, line)| GuestScript {
             title: (*title).to_owned(),
             line: (*line).to_owned(),
-            limit,
+            timeout,
         });
-        let programs = self.programs.iter().map(|program| Part {
+        let programs = self.programs.iter().map(|program| GuestScript {
             title: program.path.display().to_string(),
             line: format!(
                 "ulimit -n 65536 && cd {folder} && CARGO_MANIFEST_DIR={folder} RUST_BACKTRACE=1 {long}exec {} --test-threads=1 --show-output --include-ignored --exact {}",
                 quoted(&program.path),
                 program.tests.iter().map(quoted).collect::<Vec<_>>().join(" ")
             ),
-            limit,
+            timeout,
         });
-        let main_job = match &self.main_job {
-            MainJob::Last(part) => Some(Part::clone(part)),
-            MainJob::Not | MainJob::Skipped(_) => None,
+        let cluster_test = match &self.cluster_test {
+            ClusterTest::Last(script) => Some(GuestScript::clone(script)),
+            ClusterTest::NotSelected | ClusterTest::Skipped(_) => None,
         };
-        sound.chain(programs).chain(main_job).collect()
+        checks.chain(programs).chain(cluster_test).collect()
     }
 
     /// Counts the scripts' results.
-    pub fn counted(&self, parts: &[Part], outcomes: &[Outcome]) -> Tally {
-        let mut all = Tally::default();
-        for (at, (part, outcome)) in parts.iter().zip(outcomes).enumerate() {
-            let is_program = (SOUND.len()..SOUND.len() + self.programs.len()).contains(&at);
-            all += if is_program { many_tests(part, outcome) } else { one_test(part, outcome) };
+    pub fn count(&self, scripts: &[GuestScript], outcomes: &[ScriptResult]) -> TestSummary {
+        let mut all = TestSummary::default();
+        for (at, (script, outcome)) in scripts.iter().zip(outcomes).enumerate() {
+            let is_program = (SANITY_CHECKS.len()..SANITY_CHECKS.len() + self.programs.len()).contains(&at);
+            all += if is_program { many_tests(script, outcome) } else { as_one_test(script, outcome) };
         }
-        if let MainJob::Skipped(why) = &self.main_job {
-            all += skipped(main_job::TITLE, why);
+        if let ClusterTest::Skipped(why) = &self.cluster_test {
+            all += skipped(cluster_test::TITLE, why);
         }
         all
     }
 }
 
 /// Counts the results of a script that runs a test binary.
-fn many_tests(part: &Part, outcome: &Outcome) -> Tally {
-    match (outcome.code, Tally::of_libtest(&outcome.text)) {
-        (Some(0), Some(tally)) => tally,
-        (Some(_), Some(tally)) if tally.failed > 0 => tally,
-        (code, _) => Tally::broken(&part.title, &format!("{}{}", outcome.text, ended(code))),
+fn many_tests(script: &GuestScript, outcome: &ScriptResult) -> TestSummary {
+    match (outcome.code, TestSummary::from_libtest(&outcome.text)) {
+        (Some(0), Some(summary)) => summary,
+        (Some(_), Some(summary)) if summary.failed > 0 => summary,
+        (code, _) => TestSummary::failure(&script.title, &format!("{}{}", outcome.text, ended(code))),
     }
 }
 
@@ -208,32 +210,36 @@ mod tests {
 
     #[test]
     fn a_test_program_that_tells_no_result_has_failed() {
-        let programs = vec![Program { path: "/t/verbs-1".into(), tests: vec!["a::b".into()] }];
-        let suite = Suite { programs, one_node: None, main_job: MainJob::Not };
-        let parts = suite.parts(true, Duration::from_secs(60));
-        assert!(parts[2].line.contains("SSI_TEST_LONG=1 exec '/t/verbs-1'"), "{}", parts[2].line);
-        assert!(parts[2].line.ends_with("--exact 'a::b'"), "{}", parts[2].line);
-        let good = |text: &str| Outcome { text: text.to_owned(), code: Some(0) };
+        let programs = vec![TestBinary { path: "/t/verbs-1".into(), tests: vec!["a::b".into()] }];
+        let suite = Suite { programs, one_node: None, cluster_test: ClusterTest::NotSelected };
+        let scripts = suite.scripts(true, Duration::from_secs(60));
+        assert!(scripts[2].line.contains("SSI_TEST_LONG=1 exec '/t/verbs-1'"), "{}", scripts[2].line);
+        assert!(scripts[2].line.ends_with("--exact 'a::b'"), "{}", scripts[2].line);
+        let good = |text: &str| ScriptResult { text: text.to_owned(), code: Some(0) };
         let mut outcomes = vec![good(""), good(""), good("test result: ok. 3 passed; 0 failed; 0 ignored\n")];
-        assert_eq!(suite.counted(&parts, &outcomes).line(), "5 passed, 0 failed, 0 skipped");
+        assert_eq!(suite.count(&scripts, &outcomes).line(), "5 passed, 0 failed, 0 skipped");
         outcomes[2].code = None;
-        assert_eq!(suite.counted(&parts, &outcomes).line(), "2 passed, 1 failed, 0 skipped");
+        assert_eq!(suite.count(&scripts, &outcomes).line(), "2 passed, 1 failed, 0 skipped");
         outcomes[2] = good("nothing");
-        assert_eq!(suite.counted(&parts, &outcomes).failed, 1);
+        assert_eq!(suite.count(&scripts, &outcomes).failed, 1);
     }
 
     #[test]
     fn the_main_job_is_the_last_part_and_one_test() {
-        let part = Part { title: main_job::TITLE.into(), line: "true".into(), limit: Duration::from_secs(1) };
-        let suite = |main_job| Suite { programs: Vec::new(), one_node: None, main_job };
-        let last = suite(MainJob::Last(Box::new(part)));
-        let parts = last.parts(true, Duration::from_secs(60));
-        assert_eq!(parts[2].title, main_job::TITLE);
-        let outcome = |code| Outcome { text: String::new(), code: Some(code) };
+        let script = GuestScript {
+            title: cluster_test::TITLE.into(),
+            line: "true".into(),
+            timeout: Duration::from_secs(1),
+        };
+        let suite = |cluster_test| Suite { programs: Vec::new(), one_node: None, cluster_test };
+        let last = suite(ClusterTest::Last(Box::new(script)));
+        let scripts = last.scripts(true, Duration::from_secs(60));
+        assert_eq!(scripts[2].title, cluster_test::TITLE);
+        let outcome = |code| ScriptResult { text: String::new(), code: Some(code) };
         let outcomes = |code| [outcome(0), outcome(0), outcome(code)];
-        assert_eq!(last.counted(&parts, &outcomes(0)).passed, 3);
-        assert_eq!(last.counted(&parts, &outcomes(1)).failures[0].0, main_job::TITLE);
-        let without = suite(MainJob::Skipped("no MPICH".into()));
-        assert_eq!(without.counted(&[], &[]).line(), "0 passed, 0 failed, 1 skipped");
+        assert_eq!(last.count(&scripts, &outcomes(0)).passed, 3);
+        assert_eq!(last.count(&scripts, &outcomes(1)).failures[0].0, cluster_test::TITLE);
+        let without = suite(ClusterTest::Skipped("no MPICH".into()));
+        assert_eq!(without.count(&[], &[]).line(), "0 passed, 0 failed, 1 skipped");
     }
 }

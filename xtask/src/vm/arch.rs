@@ -1,7 +1,7 @@
 //! The architectures that a virtual machine can have.
 
+use crate::apt::AptIndex;
 use crate::error::Error;
-use crate::package::Index;
 
 /// A guest's architecture. The host is an x86-64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,10 +22,10 @@ impl Arch {
     }
 
     /// The apt index for this architecture.
-    pub(super) fn index(self) -> Result<Index, Error> {
+    pub(super) fn index(self) -> Result<AptIndex, Error> {
         match self {
-            Self::X86_64 => Ok(Index::Host),
-            Self::Aarch64 => Index::arm64(),
+            Self::X86_64 => Ok(AptIndex::Host),
+            Self::Aarch64 => AptIndex::arm64(),
         }
     }
 

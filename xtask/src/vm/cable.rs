@@ -10,7 +10,7 @@ pub struct Cable(RunDirectory);
 
 /// One end of a cable. The guest sees it as `eth0`, down and without an address.
 #[derive(Clone)]
-pub struct Plug {
+pub struct CableEnd {
     /// QEMU runs here, because a socket's path is limited to 107 bytes.
     pub(super) directory: PathBuf,
     own: u8,
@@ -24,12 +24,12 @@ impl Cable {
     }
 
     /// The cable's two ends.
-    pub fn plugs(&self) -> [Plug; 2] {
-        [(1, 2), (2, 1)].map(|(own, other)| Plug { directory: self.0.path().to_owned(), own, other })
+    pub fn plugs(&self) -> [CableEnd; 2] {
+        [(1, 2), (2, 1)].map(|(own, other)| CableEnd { directory: self.0.path().to_owned(), own, other })
     }
 }
 
-impl Plug {
+impl CableEnd {
     /// Arguments for QEMU 7.2 or newer.
     pub(super) fn arguments(&self) -> [String; 4] {
         let Self { own, other, .. } = self;

@@ -14,7 +14,7 @@ use crate::error::Error;
 
 const INIT: &str = include_str!("init.sh");
 /// The prefix of init's control lines.
-const MARK: &str = "ssi-vm: ";
+const CONTROL_PREFIX: &str = "ssi-vm: ";
 /// Each node's network rails: the name, and the second byte of the addresses.
 const RAILS: [(char, u32); 2] = [('a', 77), ('b', 78)];
 /// Enough for an RDMA packet of 4096 bytes with all its headers.
@@ -22,18 +22,18 @@ const MTU: u32 = 4_200;
 
 /// A shell script that runs in the guest.
 #[derive(Debug, Clone)]
-pub struct Part {
+pub struct GuestScript {
     /// The name in reports.
     pub title: String,
     /// The script's text, run by the shell of the guest's root filesystem.
     pub line: String,
     /// The guest kills the script after this long.
-    pub limit: Duration,
+    pub timeout: Duration,
 }
 
 /// The output and exit code of a script.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ScriptResult {
     /// Its standard output and error, interleaved.
     pub text: String,
     /// 137 after a timeout. `None` if the machine stopped before the script did.
@@ -41,7 +41,12 @@ pub struct Outcome {
 }
 
 /// Builds the initramfs from the programs and modules in `kernel`, and the scripts.
-pub fn first_files(kernel: &Path, nodes: u32, parts: &[Part], kept: &[&Path]) -> Result<Vec<u8>, Error> {
+pub fn initramfs(
+    kernel: &Path,
+    nodes: u32,
+    scripts: &[GuestScript],
+    kept: &[&Path],
+) -> Result<Vec<u8>, Error> {
     let read = |path: &Path| fs::read(path).map_err(Error::io(format!("read {}", path.display())));
     let mut archive = Archive::new();
     for directory in ["bin", "dev", "host", "job", "modules", "proc", "sys"] {
@@ -60,9 +65,9 @@ pub fn first_files(kernel: &Path, nodes: u32, parts: &[Part], kept: &[&Path]) ->
     let kept: String = kept.iter().map(|path| format!("{}\n", path.display())).collect();
     archive.file("job/kept", kept.as_bytes());
     let mut list = String::new();
-    for (at, part) in parts.iter().enumerate() {
-        let _ = writeln!(list, "{at} {}", part.limit.as_secs().max(1));
-        archive.file(&format!("job/part{at}"), part.line.as_bytes());
+    for (at, script) in scripts.iter().enumerate() {
+        let _ = writeln!(list, "{at} {}", script.timeout.as_secs().max(1));
+        archive.file(&format!("job/part{at}"), script.line.as_bytes());
     }
     archive.file("job/parts", list.as_bytes());
     Ok(archive.finish())
@@ -116,23 +121,23 @@ pub fn quoted(word: impl AsRef<OsStr>) -> String {
 }
 
 /// Splits the guest's output into the results of its scripts.
-pub struct Report {
-    outcomes: Vec<Outcome>,
+pub struct ReportParser {
+    outcomes: Vec<ScriptResult>,
     current: Option<usize>,
     /// The output outside of any script.
     pub stray: String,
 }
 
-impl Report {
+impl ReportParser {
     /// A parser for this many scripts.
-    pub fn new(parts: usize) -> Self {
-        Self { outcomes: vec![Outcome::default(); parts], current: None, stray: String::new() }
+    pub fn new(scripts: usize) -> Self {
+        Self { outcomes: vec![ScriptResult::default(); scripts], current: None, stray: String::new() }
     }
 
     /// Consumes one line. If a script printed it, returns the script's index and the line.
     pub fn line<'a>(&mut self, line: &'a str) -> Option<(usize, &'a str)> {
-        if let Some(ours) = line.strip_prefix(MARK) {
-            self.note(ours);
+        if let Some(control) = line.strip_prefix(CONTROL_PREFIX) {
+            self.note(control);
             return None;
         }
         let text = match self.current {
@@ -144,13 +149,13 @@ impl Report {
         self.current.map(|at| (at, line))
     }
 
-    fn note(&mut self, ours: &str) {
-        let words: Vec<&str> = ours.split_whitespace().collect();
-        let part = words.get(1).and_then(|at| at.parse().ok()).filter(|at| *at < self.outcomes.len());
-        match (words.first().copied(), part) {
-            (Some("begin"), part) => self.current = part,
-            (Some("end"), Some(part)) => {
-                let outcome = &mut self.outcomes[part];
+    fn note(&mut self, control: &str) {
+        let words: Vec<&str> = control.split_whitespace().collect();
+        let script = words.get(1).and_then(|at| at.parse().ok()).filter(|at| *at < self.outcomes.len());
+        match (words.first().copied(), script) {
+            (Some("begin"), script) => self.current = script,
+            (Some("end"), Some(script)) => {
+                let outcome = &mut self.outcomes[script];
                 outcome.code = words.get(2).and_then(|code| code.parse().ok());
                 // Drop the newline that init always prints before a control line.
                 if outcome.text.ends_with("\n\n") || outcome.text == "\n" {
@@ -168,7 +173,7 @@ impl Report {
     }
 
     /// The result of every script.
-    pub fn outcomes(self) -> Vec<Outcome> {
+    pub fn outcomes(self) -> Vec<ScriptResult> {
         self.outcomes
     }
 }
@@ -177,8 +182,8 @@ impl Report {
 mod tests {
     use super::*;
 
-    fn report(parts: usize, text: &str) -> Vec<Outcome> {
-        let mut report = Report::new(parts);
+    fn report(scripts: usize, text: &str) -> Vec<ScriptResult> {
+        let mut report = ReportParser::new(scripts);
         text.lines().for_each(|line| {
             report.line(line);
         });
@@ -189,21 +194,21 @@ mod tests {
     fn outputs_and_exit_codes_find_their_parts() {
         let text = "qemu: a warning\nssi-vm: begin 0\none\ntwo\n\nssi-vm: end 0 0\nssi-vm: begin 1\nhalf\nssi-vm: end 1 7\n";
         let outcomes = report(2, text);
-        assert_eq!(outcomes[0], Outcome { text: "one\ntwo\n".into(), code: Some(0) });
-        assert_eq!(outcomes[1], Outcome { text: "half\n".into(), code: Some(7) });
+        assert_eq!(outcomes[0], ScriptResult { text: "one\ntwo\n".into(), code: Some(0) });
+        assert_eq!(outcomes[1], ScriptResult { text: "half\n".into(), code: Some(7) });
     }
 
     #[test]
     fn a_part_that_did_not_end_has_no_code() {
         let outcomes = report(2, "ssi-vm: begin 0\nxyz\n");
-        assert_eq!(outcomes[0], Outcome { text: "xyz\n".into(), code: None });
+        assert_eq!(outcomes[0], ScriptResult { text: "xyz\n".into(), code: None });
         assert_eq!(outcomes[1].code, None);
         assert_eq!(report(1, "ssi-vm: end 9 0\nssi-vm: begin\nssi-vm:\n")[0].code, None);
     }
 
     #[test]
     fn what_a_part_prints_is_passed_on_with_its_part() {
-        let mut report = Report::new(1);
+        let mut report = ReportParser::new(1);
         assert_eq!(report.line("early"), None);
         assert_eq!(report.line("ssi-vm: begin 0"), None);
         assert_eq!(report.line("text"), Some((0, "text")));
@@ -215,8 +220,8 @@ mod tests {
         let (network, devices) = (network(3), devices(3));
         assert_eq!(devices.lines().count(), 6);
         assert!(devices.contains("link add rxe3b type rxe netdev e3b\n"), "{devices}");
-        for part in ["addr add 10.78.0.3/24 dev e3b", "oif e3b ipproto udp lookup 783", "table 783"] {
-            assert!(network.contains(part), "{part} in {network}");
+        for script in ["addr add 10.78.0.3/24 dev e3b", "oif e3b ipproto udp lookup 783", "table 783"] {
+            assert!(network.contains(script), "{script} in {network}");
         }
         let rules: Vec<&str> = network.lines().filter(|line| line.starts_with("rule add")).collect();
         let preferences: std::collections::BTreeSet<&str> =

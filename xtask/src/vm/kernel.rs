@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Arch;
+use crate::apt::{self, AptIndex};
 use crate::error::Error;
-use crate::package::{self, Index};
-use crate::run::Run;
+use crate::run::Cmd;
 
 /// Provides the programs of the initramfs.
 const BUSYBOX: &str = "busybox-static";
-const UNPACK_LIMIT: Duration = Duration::from_secs(180);
+const UNPACK_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The modules to load; their dependencies are added. `fuse` and `overlay` are for running whole nodes in the guest.
 const MODULES: [&str; 14] = [
@@ -60,7 +60,7 @@ fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
     let kernel = downloaded(stage, arch)?;
     let (tree, whole) = (stage.join("tree"), stage.join("whole"));
     fs::create_dir(&whole).map_err(Error::io("make a directory"))?;
-    package::unpack(stage, &tree)?;
+    apt::unpack(stage, &tree)?;
     let version = kernel.trim_start_matches("linux-image-");
     copy(&tree.join("bin/busybox"), &whole.join("busybox"))?;
     let image = tree.join(format!("boot/vmlinuz-{version}"));
@@ -69,9 +69,9 @@ fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
         Arch::Aarch64 => copy(&image, &whole.join("vmlinux"))?,
     }
     let depmod = crate::setup::program("depmod").unwrap_or_else(|| "depmod".into());
-    Run::new([depmod])
+    Cmd::new([depmod])
         .args(["-b".as_ref(), tree.as_os_str(), version.as_ref()])
-        .limit(UNPACK_LIMIT)
+        .timeout(UNPACK_TIMEOUT)
         .checked()?;
     take_modules(&tree.join("lib/modules").join(version), &whole)?;
     Ok(whole)
@@ -86,7 +86,7 @@ fn downloaded(stage: &Path, arch: Arch) -> Result<String, Error> {
     })
 }
 
-fn download(index: &Index, newest: &str, stage: &Path) -> Result<String, Error> {
+fn download(index: &AptIndex, newest: &str, stage: &Path) -> Result<String, Error> {
     let depends = index.command("apt-cache depends").args([newest]).checked()?.text();
     let kernel = kernel_package(&depends)
         .ok_or_else(|| Error::Missing(format!("the package index has no {newest}")))?;
@@ -117,7 +117,7 @@ fn uncompress(packed: &Path, whole: &Path) -> Result<(), Error> {
         let path = whole.join("vmlinux.xz");
         let written = fs::File::create(&path).and_then(|mut file| file.write_all(&bytes[begin..]));
         written.map_err(Error::io("write the compressed kernel"))?;
-        let unpacked = Run::line("xz -dk --single-stream").args([&path]).limit(UNPACK_LIMIT).checked();
+        let unpacked = Cmd::line("xz -dk --single-stream").args([&path]).timeout(UNPACK_TIMEOUT).checked();
         fs::remove_file(&path).map_err(Error::io("remove the compressed kernel"))?;
         if unpacked.is_ok() {
             return Ok(());

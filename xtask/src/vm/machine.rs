@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use super::Arch;
-use super::cable::Plug;
-use super::guest::{self, Outcome, Part, Report};
+use super::cable::CableEnd;
+use super::guest::{self, GuestScript, ReportParser, ScriptResult};
 use super::kernel;
 use super::monitor::Monitor;
 use crate::error::Error;
-use crate::place;
-use crate::run::{Background, Run};
+use crate::paths;
+use crate::run::{Cmd, RunningCmd};
 
 /// With working KVM, a machine boots in a second or two.
-const PROBE_LIMIT: Duration = Duration::from_secs(15);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The links to 1,000 peers take 1.3 GiB, half of it in rxe.
 const MEMORY_MIB: u32 = 2_048;
 const CONSOLE_LINES_SHOWN: usize = 30;
@@ -32,7 +32,7 @@ const KVM: &str = "kvm";
 const EMULATED: &str = "tcg,thread=multi,tb-size=512";
 
 /// An oops stops the machine at once, with its reason on the console.
-const KERNEL_WORDS: &str =
+const KERNEL_ARGUMENTS: &str =
     "quiet loglevel=4 oops=panic panic=-1 mitigations=off nokaslr random.trust_cpu=on sysrq_always_enabled";
 
 /// One processor whose clock advances 1 ns for each instruction, and in real time while idle. Measurements in the guest then do
@@ -45,7 +45,7 @@ const COUNTING: &str = "tcg,thread=single,tb-size=512";
 pub struct Machine {
     arch: Arch,
     root: PathBuf,
-    plug: Option<Plug>,
+    plug: Option<CableEnd>,
     qemu: Vec<String>,
     kernel: PathBuf,
     cache: PathBuf,
@@ -59,7 +59,7 @@ impl Machine {
     pub fn ready(nodes: u32) -> Result<Self, Error> {
         let mut machine = Self::emulated(Arch::X86_64, Path::new("/"))?;
         machine.nodes = nodes;
-        machine.accelerator = machine.probed()?;
+        machine.accelerator = machine.probe_accelerator()?;
         Ok(machine)
     }
 
@@ -81,7 +81,7 @@ impl Machine {
     }
 
     /// The same machine with a network card.
-    pub fn plugged(&self, plug: Plug) -> Self {
+    pub fn plugged(&self, plug: CableEnd) -> Self {
         Self { plug: Some(plug), ..self.clone() }
     }
 
@@ -106,7 +106,7 @@ impl Machine {
     }
 
     /// Chooses the accelerator by a trial boot. The result is cached for each host kernel release.
-    fn probed(&self) -> Result<&'static str, Error> {
+    fn probe_accelerator(&self) -> Result<&'static str, Error> {
         let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let verdict = self.cache.join("acceleration");
         let known = fs::read_to_string(&verdict).unwrap_or_default();
@@ -116,10 +116,10 @@ impl Machine {
         if fs::OpenOptions::new().read(true).write(true).open("/dev/kvm").is_err() {
             return Ok(EMULATED);
         }
-        println!("test-verbs: probing hardware acceleration, once (up to {} s)", PROBE_LIMIT.as_secs());
+        println!("test-verbs: probing hardware acceleration, once (up to {} s)", PROBE_TIMEOUT.as_secs());
         let accelerated = Self { accelerator: KVM, nodes: 1, ..self.clone() };
-        let says = Part { title: "probe".into(), line: "true".into(), limit: PROBE_LIMIT };
-        let outcomes = accelerated.run(&[says], PROBE_LIMIT, &mut |_, _| {});
+        let probe = GuestScript { title: "probe".into(), line: "true".into(), timeout: PROBE_TIMEOUT };
+        let outcomes = accelerated.run(&[probe], PROBE_TIMEOUT, &mut |_, _| {});
         if let Err(error) = &outcomes
             && error.is_interruption()
         {
@@ -136,30 +136,30 @@ impl Machine {
     /// did not start or timed out. A script that did not finish has no exit code.
     pub fn run(
         &self,
-        parts: &[Part],
-        limit: Duration,
-        told: &mut dyn FnMut(usize, &str),
-    ) -> Result<Vec<Outcome>, Error> {
-        let place = RunDirectory::new(&self.cache)?;
-        let (root, target) = (place::root(), place::target()?);
+        scripts: &[GuestScript],
+        timeout: Duration,
+        on_line: &mut dyn FnMut(usize, &str),
+    ) -> Result<Vec<ScriptResult>, Error> {
+        let run_dir = RunDirectory::new(&self.cache)?;
+        let (root, target) = (paths::root(), paths::target()?);
         let kept: &[&Path] = if self.root == Path::new("/") { &[&root, &target] } else { &[] };
-        let first = guest::first_files(&self.kernel, self.nodes, parts, kept)?;
-        fs::write(place.0.join("first-files"), first).map_err(Error::io("write the first file system"))?;
-        let monitor = Monitor::new(&place.0)?;
-        let mut running = self.command(&place.0).args(monitor.arguments()).start()?;
+        let first = guest::initramfs(&self.kernel, self.nodes, scripts, kept)?;
+        fs::write(run_dir.0.join("first-files"), first).map_err(Error::io("write the first file system"))?;
+        let monitor = Monitor::new(&run_dir.0)?;
+        let mut running = self.command(&run_dir.0).args(monitor.arguments()).start()?;
         let begin = Instant::now();
-        let mut report = Report::new(parts.len());
-        let outcome = follow(&mut running, &mut report, parts, limit, told);
+        let mut report = ReportParser::new(scripts.len());
+        let outcome = follow(&mut running, &mut report, scripts, timeout, on_line);
         let took = begin.elapsed().as_secs();
         // A failed probe for acceleration needs no diagnosis.
-        let is_hung = matches!(outcome, Ok(false)) && limit > PROBE_LIMIT;
+        let is_hung = matches!(outcome, Ok(false)) && timeout > PROBE_TIMEOUT;
         let registers = if is_hung { monitor.dump(&mut running) } else { String::new() };
         running.stop();
-        let whole_console = fs::read_to_string(place.0.join("console")).unwrap_or_default();
+        let whole_console = fs::read_to_string(run_dir.0.join("console")).unwrap_or_default();
         let console = || last_lines(&whole_console, CONSOLE_LINES_SHOWN);
         let failed = |why: String, stray: &str| Error::Command {
             why,
-            command: running.shown(),
+            command: running.command_line(),
             output: format!("{stray}\nthe machine's console:\n{}", console()),
         };
         match outcome {
@@ -167,7 +167,7 @@ impl Machine {
             Ok(false) => {
                 let stacks = last_lines(&whole_console, DUMP_LINES_SHOWN);
                 let why = format!("the machine was not done after {took} s\n{registers}\n{stacks}");
-                Err(Error::Command { why, command: running.shown(), output: running.text() })
+                Err(Error::Command { why, command: running.command_line(), output: running.text() })
             }
             Ok(true) => {
                 let stray = std::mem::take(&mut report.stray);
@@ -187,8 +187,8 @@ impl Machine {
         }
     }
 
-    fn command(&self, place: &Path) -> Run {
-        let inside = |name: &str| place.join(name).display().to_string();
+    fn command(&self, run_dir: &Path) -> Cmd {
+        let inside = |name: &str| run_dir.join(name).display().to_string();
         let counts = self.accelerator == COUNTING;
         let words = [
             "-accel",
@@ -207,7 +207,7 @@ impl Machine {
             "-initrd",
             &inside("first-files"),
             "-append",
-            &format!("{KERNEL_WORDS} {}", self.arch.kernel_arguments()),
+            &format!("{KERNEL_ARGUMENTS} {}", self.arch.kernel_arguments()),
             "-serial",
             &format!("file:{}", inside("console")),
             "-virtfs",
@@ -225,7 +225,7 @@ impl Machine {
         .map(str::to_owned);
         let clock: &[&str] = if counts { &["-icount", "shift=0"] } else { &[] };
         // QEMU is killed if this process dies.
-        let run = Run::line("setpriv --pdeathsig KILL").args(&self.qemu).args(words);
+        let run = Cmd::line("setpriv --pdeathsig KILL").args(&self.qemu).args(words);
         let run = run.args(self.arch.board()).args(clock);
         match &self.plug {
             Some(plug) => run.args(plug.arguments()).directory(&plug.directory),
@@ -236,13 +236,13 @@ impl Machine {
 
 /// Feeds QEMU's output to the parser until the machine stops (true) or times out (false).
 fn follow(
-    running: &mut Background,
-    report: &mut Report,
-    parts: &[Part],
-    limit: Duration,
-    told: &mut dyn FnMut(usize, &str),
+    running: &mut RunningCmd,
+    report: &mut ReportParser,
+    scripts: &[GuestScript],
+    timeout: Duration,
+    on_line: &mut dyn FnMut(usize, &str),
 ) -> Result<bool, Error> {
-    let end = Instant::now() + limit;
+    let end = Instant::now() + timeout;
     let (mut taken, mut current, mut until) = (0, None, end);
     loop {
         let ended = running.has_ended()?;
@@ -250,14 +250,14 @@ fn follow(
         let fresh = &text[taken..];
         let whole = fresh.rfind('\n').map_or(0, |at| at + 1);
         for line in fresh[..whole].lines() {
-            if let Some((part, line)) = report.line(line) {
-                told(part, line);
+            if let Some((script, line)) = report.line(line) {
+                on_line(script, line);
             }
         }
         taken += whole;
         if current != report.current() {
             current = report.current();
-            until = current.map_or(end, |part| end.min(Instant::now() + parts[part].limit + OVERDUE));
+            until = current.map_or(end, |script| end.min(Instant::now() + scripts[script].timeout + OVERDUE));
         }
         let left = until.saturating_duration_since(Instant::now());
         if ended || left.is_zero() {
@@ -329,13 +329,13 @@ mod tests {
         }
     }
 
-    fn parts() -> [Part; 1] {
-        [Part { title: "part".into(), line: String::new(), limit: Duration::from_secs(60) }]
+    fn scripts() -> [GuestScript; 1] {
+        [GuestScript { title: "part".into(), line: String::new(), timeout: Duration::from_secs(60) }]
     }
 
     #[test]
     fn the_emulator_dies_with_us_and_reads_only() {
-        let line = machine(Path::new("/c")).command(Path::new("/c/run.1")).shown();
+        let line = machine(Path::new("/c")).command(Path::new("/c/run.1")).command_line();
         assert!(line.starts_with("setpriv --pdeathsig KILL qemu -accel tcg"), "{line}");
         assert!(line.contains("readonly=on") && line.contains("-initrd /c/run.1/first-files"), "{line}");
     }
@@ -343,20 +343,22 @@ mod tests {
     #[test]
     fn a_report_is_followed_line_by_line_to_its_end() {
         let script = "echo 'ssi-vm: begin 0'; echo one; echo two; echo 'ssi-vm: end 0 3'";
-        let mut running = Run::new(["sh", "-c", script]).start().unwrap();
-        let (mut report, mut seen) = (Report::new(1), Vec::new());
-        let limit = Duration::from_secs(10);
-        let told = &mut |part, line: &str| seen.push((part, line.to_owned()));
-        assert!(follow(&mut running, &mut report, &parts(), limit, told).unwrap());
+        let mut running = Cmd::new(["sh", "-c", script]).start().unwrap();
+        let (mut report, mut seen) = (ReportParser::new(1), Vec::new());
+        let timeout = Duration::from_secs(10);
+        let on_line = &mut |script, line: &str| seen.push((script, line.to_owned()));
+        assert!(follow(&mut running, &mut report, &scripts(), timeout, on_line).unwrap());
         assert_eq!(seen, [(0, "one".to_owned()), (0, "two".to_owned())]);
         assert_eq!(report.outcomes()[0].code, Some(3));
     }
 
     #[test]
     fn a_machine_that_hangs_is_given_up() {
-        let mut running = Run::line("sleep 100").start().unwrap();
-        let limit = Duration::from_millis(50);
-        assert!(!follow(&mut running, &mut Report::new(1), &parts(), limit, &mut |_, _| {}).unwrap());
+        let mut running = Cmd::line("sleep 100").start().unwrap();
+        let timeout = Duration::from_millis(50);
+        assert!(
+            !follow(&mut running, &mut ReportParser::new(1), &scripts(), timeout, &mut |_, _| {}).unwrap()
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::run::{Background, Run};
+use crate::run::{Cmd, RunningCmd};
 
 /// The registers, then magic SysRq: raise the log level, print the CPUs' stacks, print the blocked tasks.
 const COMMANDS: &[u8] = b"info registers -a\nsendkey alt-sysrq-8\nsendkey alt-sysrq-l\nsendkey alt-sysrq-w\n";
@@ -20,7 +20,7 @@ impl Monitor {
     /// Creates both in `directory`.
     pub fn new(directory: &Path) -> Result<Self, Error> {
         let monitor = Self(directory.join("monitor"));
-        Run::new(["mkfifo"]).args([monitor.0.with_extension("in")]).checked()?;
+        Cmd::new(["mkfifo"]).args([monitor.0.with_extension("in")]).checked()?;
         fs::write(monitor.0.with_extension("out"), "").map_err(Error::io("create the monitor's output"))?;
         Ok(monitor)
     }
@@ -32,7 +32,7 @@ impl Monitor {
 
     /// Has the guest print its stacks on the console. Returns each CPU's instruction pointer and flags, which QEMU
     /// knows even if the guest no longer takes interrupts.
-    pub fn dump(&self, qemu: &mut Background) -> String {
+    pub fn dump(&self, qemu: &mut RunningCmd) -> String {
         // Opened for reading too, so that it does not block if QEMU is gone.
         let input = fs::OpenOptions::new().read(true).write(true).open(self.0.with_extension("in"));
         if input.and_then(|mut input| input.write_all(COMMANDS)).is_ok() {

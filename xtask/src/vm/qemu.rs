@@ -3,7 +3,7 @@
 
 use super::Arch;
 use crate::error::Error;
-use crate::{package, place, setup};
+use crate::{apt, paths, setup};
 
 /// The command that starts QEMU.
 pub fn qemu(arch: Arch) -> Result<Vec<String>, Error> {
@@ -15,8 +15,8 @@ pub fn qemu(arch: Arch) -> Result<Vec<String>, Error> {
         Arch::X86_64 => ("qemu", &["qemu-system-x86", "qemu-system-common", "qemu-system-data", "seabios"]),
         Arch::Aarch64 => ("qemu-arm", &["qemu-system-arm", "qemu-system-common", "qemu-system-data"]),
     };
-    let tree = place::target()?.join(directory);
-    package::unpacked_with_dependencies(packages, &tree).map_err(|error| match error {
+    let tree = paths::target()?.join(directory);
+    apt::unpacked_with_dependencies(packages, &tree).map_err(|error| match error {
         Error::Interrupted => error,
         _ => Error::Missing(format!("{program} is not installed and cannot be downloaded: {error}")),
     })?;

@@ -38,7 +38,7 @@ fn theirs(slurm: &Slurm<'_>) -> f64 {
 }
 
 /// Both sides have three nodes of two CPUs.
-pub fn beside_slurm() -> Result<(), Error> {
+pub fn against_slurm() -> Result<(), Error> {
     let cluster = cluster(3, &["--cpus", "2"])?;
     let Ok(slurm) = Slurm::start(&cluster).inspect_err(|missing| println!("# {missing}")) else {
         return Ok(());

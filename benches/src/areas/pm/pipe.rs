@@ -16,10 +16,10 @@ pub fn run() -> Result<(), Error> {
     println!("# {PIPE}; back: {BACK}; peer: iperf3 -s -1 on node 2, iperf3 -c 10.77.0.2 -t 1 on node 1");
     for (security, least) in [("authenticated", 0.35), ("encrypted", 0.2)] {
         let cluster = cluster(2, &["--no-shm", "--security", security])?;
-        for (way, line) in [("", PIPE), (".back", BACK)] {
+        for (direction, line) in [("", PIPE), (".back", BACK)] {
             let blocks = alternate(BLOCKS, || pipe(&cluster, line), || peer(&cluster))?;
             print(
-                &format!("pm.pipe.{security}{way}"),
+                &format!("pm.pipe.{security}{direction}"),
                 &blocks,
                 "iperf3",
                 Unit::MibPerSecond,

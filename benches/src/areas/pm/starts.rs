@@ -17,8 +17,8 @@ pub fn run() -> Result<(), Error> {
     let ours = probe(&["time", "100", "onnode", "2", "true"]);
     let blocks = alternate(BLOCKS, ours, probe(&["time", "100", "sh", "-c", "true"]))?;
     print("pm.onnode.true.p50", &blocks, "sh -c true, here", Unit::Micros, Target::AtMost(3.0));
-    let ours = probe(&["storm", "100", "onnode", "2", "true"]);
-    let blocks = alternate(BLOCKS, ours, probe(&["storm", "100", "true"]))?;
+    let ours = probe(&["burst", "100", "onnode", "2", "true"]);
+    let blocks = alternate(BLOCKS, ours, probe(&["burst", "100", "true"]))?;
     print("pm.onnode.true.100", &blocks, "posix_spawn, here", Unit::PerSecond, Target::AtLeast(0.3));
     rexec(&cluster)
 }

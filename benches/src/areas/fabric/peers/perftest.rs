@@ -19,18 +19,19 @@ pub struct Device {
 pub fn devices() -> Vec<Device> {
     let entries = std::fs::read_dir("/sys/class/infiniband").into_iter().flatten().flatten();
     let mut devices: Vec<Device> =
-        entries.filter_map(|entry| found(&entry.path(), entry.file_name().to_str()?)).collect();
+        entries.filter_map(|entry| read_device(&entry.path(), entry.file_name().to_str()?)).collect();
     devices.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     devices
 }
 
 /// Picks the device's first RoCE v2 address that is IPv4, or else any that is not link-local.
-fn found(path: &Path, name: &str) -> Option<Device> {
+fn read_device(path: &Path, name: &str) -> Option<Device> {
     let port = path.join("ports/1");
-    let told = |part: &str, gid: u32| std::fs::read_to_string(port.join(part).join(gid.to_string())).ok();
-    let table = (0..256).map_while(|gid| Some((gid, told("gids", gid)?)));
+    let read_entry =
+        |part: &str, gid: u32| std::fs::read_to_string(port.join(part).join(gid.to_string())).ok();
+    let table = (0..256).map_while(|gid| Some((gid, read_entry("gids", gid)?)));
     let usable = table.filter_map(|(gid, text)| {
-        let is_routed = told("gid_attrs/types", gid)?.trim() == "RoCE v2";
+        let is_routed = read_entry("gid_attrs/types", gid)?.trim() == "RoCE v2";
         let address = text.trim().parse::<Ipv6Addr>().ok()?.to_canonical();
         let is_own = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
         (is_routed && !is_own).then(|| Device { name: name.to_owned(), gid, address })
@@ -80,8 +81,8 @@ impl Program {
         let client = command(&ends[1]).arg("127.0.0.1").output()?;
         server.0.wait()?;
         let report = String::from_utf8_lossy(&client.stdout);
-        let said = String::from_utf8_lossy(&client.stderr);
-        let why = || format!("{}: no {}: {report}{said}", self.name, self.column);
+        let stderr = String::from_utf8_lossy(&client.stderr);
+        let why = || format!("{}: no {}: {report}{stderr}", self.name, self.column);
         Ok(read(&report, self.column).ok_or_else(why)? * self.times)
     }
 }
@@ -92,10 +93,10 @@ fn read(report: &str, column: &str) -> Option<f64> {
     let title = lines.iter().rposition(|line| line.starts_with("#bytes"))?;
     // Units follow the names in brackets, and `99% percentile[usec]` contains a space.
     let titles = lines[title].replace("% percentile", "%");
-    let place = titles.split_whitespace().position(|title| title.starts_with(column))?;
+    let index = titles.split_whitespace().position(|title| title.starts_with(column))?;
     // `BW peak[MB/sec]` and `BW average[MB/sec]` are two words each.
-    let before = titles.split_whitespace().take(place).filter(|title| *title == "BW").count();
-    lines.get(title + 1)?.split_whitespace().nth(place - before)?.parse().ok()
+    let before = titles.split_whitespace().take(index).filter(|title| *title == "BW").count();
+    lines.get(title + 1)?.split_whitespace().nth(index - before)?.parse().ok()
 }
 
 /// A server for one client, killed on drop.

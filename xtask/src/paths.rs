@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::run::Run;
+use crate::run::Cmd;
 
 /// The root of the repository.
 pub fn root() -> PathBuf {
@@ -32,9 +32,9 @@ pub fn target() -> Result<PathBuf, Error> {
 }
 
 /// A cargo command that runs at the root of the repository.
-pub fn cargo(words: &str) -> Run {
+pub fn cargo(words: &str) -> Cmd {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    Run::new([cargo]).args(words.split_whitespace()).directory(root())
+    Cmd::new([cargo]).args(words.split_whitespace()).directory(root())
 }
 
 /// Runs a cargo build on the terminal, and returns its duration.

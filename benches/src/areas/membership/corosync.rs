@@ -10,30 +10,30 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 /// How long it may take to form a membership.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Looked up in `PATH`.
 const DAEMON: &str = "corosync";
 
 /// A node's log line for a new membership: `[QUORUM] Members[2]: 1 2`.
-struct Formed {
+struct MembershipEvent {
     node: usize,
     at: Instant,
     members: Vec<usize>,
 }
 
 /// The running nodes, killed on drop.
-pub struct Ring {
+pub struct CorosyncCluster {
     hub: Child,
     nodes: Vec<Option<Child>>,
     last: Vec<Vec<usize>>,
-    formed: Receiver<Formed>,
-    tell: Sender<Formed>,
+    formed: Receiver<MembershipEvent>,
+    sender: Sender<MembershipEvent>,
     dir: tempfile::TempDir,
 }
 
-impl Ring {
+impl CorosyncCluster {
     /// Starts the nodes, and waits until they have formed one membership.
-    pub fn start(nodes: usize) -> Result<Ring, Error> {
+    pub fn start(nodes: usize) -> Result<CorosyncCluster, Error> {
         if !rustix::process::geteuid().is_root() {
             return Err("corosync runs as root only: measure as root".into());
         }
@@ -44,19 +44,20 @@ impl Ring {
         let mut hub = namespaces(&["-n"], bridge).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
         BufReader::new(hub.stdout.take().ok_or("no output")?).read_line(&mut line)?;
-        let (tell, formed) = channel();
+        let (sender, formed) = channel();
         let dir = tempfile::tempdir()?;
         let none = || (0..nodes).map(|_| None).collect();
-        let mut ring = Ring { hub, nodes: none(), last: vec![Vec::new(); nodes], formed, tell, dir };
+        let mut cluster =
+            CorosyncCluster { hub, nodes: none(), last: vec![Vec::new(); nodes], formed, sender, dir };
         if line != "up\n" {
             return Err("no bridge could be made for corosync".into());
         }
-        std::fs::write(ring.dir.path().join("corosync.conf"), ring.config())?;
+        std::fs::write(cluster.dir.path().join("corosync.conf"), cluster.config())?;
         for k in 1..=nodes {
-            ring.start_node(k)?;
+            cluster.start_node(k)?;
         }
-        ring.wait(&all(nodes), &all(nodes))?;
-        Ok(ring)
+        cluster.wait(&all(nodes), &all(nodes))?;
+        Ok(cluster)
     }
 
     /// Debian's default configuration, plus the nodes, a private state directory, and logging to standard error.
@@ -106,14 +107,14 @@ impl Ring {
     }
 
     /// Waits until all of `nodes` have formed the membership `members`, and returns when the last of them logged it.
-    fn wait(&mut self, who: &[usize], members: &[usize]) -> Result<Instant, Error> {
-        let deadline = Instant::now() + PATIENCE;
+    fn wait(&mut self, nodes: &[usize], members: &[usize]) -> Result<Instant, Error> {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let formed = self.formed.recv_timeout(left);
             let formed = formed.map_err(|_| format!("corosync did not form {members:?}: {:?}", self.last))?;
             self.last[formed.node - 1] = formed.members;
-            if who.iter().all(|k| self.last[*k - 1] == members) {
+            if nodes.iter().all(|k| self.last[*k - 1] == members) {
                 return Ok(formed.at);
             }
         }
@@ -141,8 +142,8 @@ impl Ring {
         );
         self.on_bridge(&plug)?;
         writeln!(go, "go")?;
-        let tell = self.tell.clone();
-        std::thread::spawn(move || listen(k, log, &tell));
+        let sender = self.sender.clone();
+        std::thread::spawn(move || listen(k, log, &sender));
         Ok(())
     }
 
@@ -153,7 +154,7 @@ impl Ring {
     }
 }
 
-impl Drop for Ring {
+impl Drop for CorosyncCluster {
     fn drop(&mut self) {
         for child in self.nodes.iter_mut().flatten().chain([&mut self.hub]) {
             let _ = child.kill();
@@ -174,11 +175,11 @@ fn namespaces(kinds: &[&str], script: &str) -> Command {
 }
 
 /// Reads a node's log until it closes, and sends an event for every membership.
-fn listen(node: usize, log: BufReader<ChildStderr>, tell: &Sender<Formed>) {
+fn listen(node: usize, log: BufReader<ChildStderr>, sender: &Sender<MembershipEvent>) {
     for line in log.lines().map_while(Result::ok) {
         if let Some(members) = members(&line) {
             // The receiver may have been dropped.
-            let _ = tell.send(Formed { node, at: Instant::now(), members });
+            let _ = sender.send(MembershipEvent { node, at: Instant::now(), members });
         }
     }
 }

@@ -4,34 +4,34 @@
 
 use std::time::Duration;
 
-use super::one_test;
+use super::as_one_test;
 use crate::error::Error;
-use crate::place;
-use crate::tally::Tally;
-use crate::vm::{Machine, Part, quoted};
+use crate::paths;
+use crate::summary::TestSummary;
+use crate::vm::{GuestScript, Machine, quoted};
 
 /// Prints one line per result: wall time with both ends polling, then instruction counts with both ends sleeping. Counting uses
 /// one processor, on which a polling process would spin for its whole time slice.
-pub fn measured(machine: &Machine, limit: Duration) -> Result<Tally, Error> {
-    place::build(crate::bench::BUILD)?;
+pub fn run(machine: &Machine, timeout: Duration) -> Result<TestSummary, Error> {
+    paths::build(crate::bench::BUILD)?;
     println!("in time: noisy, for the processors are emulated");
-    let mut all = taken(machine, "poll", limit)?;
+    let mut all = run_pass(machine, "poll", timeout)?;
     println!(
         "in instructions of the processor, the kernel's and all: 1 us is 1,000, 1 MiB/s is 1 MiB in 10^9"
     );
-    all += taken(&machine.counting(), "sleep", limit)?;
+    all += run_pass(&machine.counting(), "sleep", timeout)?;
     Ok(all)
 }
 
-fn taken(machine: &Machine, wait: &str, limit: Duration) -> Result<Tally, Error> {
-    let program = place::target()?.join("release/ssi-benches");
+fn run_pass(machine: &Machine, wait: &str, timeout: Duration) -> Result<TestSummary, Error> {
+    let program = paths::target()?.join("release/ssi-benches");
     let line = format!("exec {} fabric-verbs {wait} rxe1a rxe2a", quoted(&program));
-    let part = Part { title: format!("verbs beside perftest, {wait}"), line, limit };
+    let script = GuestScript { title: format!("verbs beside perftest, {wait}"), line, timeout };
     let print = &mut |_, line: &str| {
         if line.starts_with('#') || line.starts_with("fabric.") {
             println!("{line}");
         }
     };
-    let outcomes = machine.run(std::slice::from_ref(&part), limit, print)?;
-    Ok(outcomes.first().map_or_else(Tally::default, |outcome| one_test(&part, outcome)))
+    let outcomes = machine.run(std::slice::from_ref(&script), timeout, print)?;
+    Ok(outcomes.first().map_or_else(TestSummary::default, |outcome| as_one_test(&script, outcome)))
 }

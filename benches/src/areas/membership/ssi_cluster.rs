@@ -12,80 +12,80 @@ use ssi_tests::{Cluster, run, ssi_binary, wait_until};
 use std::time::{Duration, Instant};
 
 /// The timeout of any single wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The settling time before each run.
 const QUIET: Duration = Duration::from_millis(300);
 
 /// The cluster, with the handles needed to restart its nodes.
-pub struct Field {
+pub struct SsiCluster {
     cluster: Cluster,
     nodes: u32,
     networks: Vec<Network>,
     probes: u32,
 }
 
-impl Field {
-    pub fn start(nodes: u32) -> Result<Field, Error> {
-        Field::start_with(nodes, &[])
+impl SsiCluster {
+    pub fn start(nodes: u32) -> Result<SsiCluster, Error> {
+        SsiCluster::start_with(nodes, &[])
     }
 
     /// Starts the cluster with additional flags for `ssi cluster up`.
-    pub fn start_with(nodes: u32, flags: &[&str]) -> Result<Field, Error> {
+    pub fn start_with(nodes: u32, flags: &[&str]) -> Result<SsiCluster, Error> {
         // `ip link` could not cut a shared-memory link.
         let cluster = cluster(nodes, &[&["--no-shm"], flags].concat())?;
         let networks = (1..=nodes).map(|k| cluster.network(k)).collect();
-        Ok(Field { cluster, nodes, networks, probes: 0 })
+        Ok(SsiCluster { cluster, nodes, networks, probes: 0 })
     }
 
     /// Subscribes to the membership views of all nodes but `victim`, and waits until the cluster has settled.
-    fn others(&self, victim: u32) -> Watch {
+    fn watch_others(&self, victim: u32) -> Watch {
         let nodes = self.nodes;
-        let mut watch = Watch::on(&self.cluster, (1..=nodes).filter(|k| *k != victim), PATIENCE);
-        watch.wait("all nodes are UP", PATIENCE, |view| all_up(view, nodes));
+        let mut watch = Watch::on(&self.cluster, (1..=nodes).filter(|k| *k != victim), TIMEOUT);
+        watch.wait("all nodes are UP", TIMEOUT, |view| all_up(view, nodes));
         watch.listen(QUIET);
-        watch.wait("all nodes are UP", PATIENCE, |view| all_up(view, nodes));
+        watch.wait("all nodes are UP", TIMEOUT, |view| all_up(view, nodes));
         watch
     }
 
     /// Microseconds from killing a node's `ssid` until all others report STALLED, and whether it was the master.
     pub fn daemon_killed(&mut self, victim: u32) -> (f64, bool) {
-        let mut watch = self.others(victim);
+        let mut watch = self.watch_others(victim);
         let master = watch.nodes[0].last().master == victim;
         // Pause the supervisor, which would restart the daemon before the last node had reported.
         let unkept = self.cluster.unkept(victim);
         let ssid = self.cluster.process(victim, "ssid");
         let kill = || signal(&ssid, Signal::KILL);
-        let took = watch.time("it is STALLED", PATIENCE, kill, |view| is(view, victim, NodeState::Stalled));
+        let took = watch.time("it is STALLED", TIMEOUT, kill, |view| is(view, victim, NodeState::Stalled));
         drop(unkept);
-        self.rest(&mut watch);
+        self.wait_until_recovered(&mut watch);
         (micros(took), master)
     }
 
     /// Microseconds from killing all processes of a node until all others report DOWN.
     pub fn node_killed(&mut self, victim: u32) -> f64 {
-        let mut watch = self.others(victim);
+        let mut watch = self.watch_others(victim);
         let all = self.cluster.pids(victim);
         let kill = || signal(&all, Signal::KILL);
-        let took = watch.time("it is DOWN", PATIENCE, kill, |view| is(view, victim, NodeState::Down));
-        self.bring_back(victim);
-        self.rest(&mut watch);
+        let took = watch.time("it is DOWN", TIMEOUT, kill, |view| is(view, victim, NodeState::Down));
+        self.restart(victim);
+        self.wait_until_recovered(&mut watch);
         micros(took)
     }
 
     /// Microseconds from cutting a node's link until all others report DOWN.
     pub fn link_cut(&mut self, victim: u32) -> f64 {
-        let mut watch = self.others(victim);
+        let mut watch = self.watch_others(victim);
         let cut = || self.cluster.set_link(victim, false);
-        let took = watch.time("it is DOWN", PATIENCE, cut, |view| is(view, victim, NodeState::Down));
+        let took = watch.time("it is DOWN", TIMEOUT, cut, |view| is(view, victim, NodeState::Down));
         self.cluster.set_link(victim, true);
-        self.rest(&mut watch);
+        self.wait_until_recovered(&mut watch);
         micros(took)
     }
 
     /// Microseconds from killing all processes of the master's node until a new master has committed a change. The change is an
     /// `ssi node join` through a survivor, retried until it succeeds.
     pub fn master_killed(&mut self) -> Result<f64, Error> {
-        let master = self.others(0).nodes[0].last().master;
+        let master = self.watch_others(0).nodes[0].last().master;
         let survivor = master % self.nodes + 1;
         self.probes += 1;
         let dir = self.cluster.dir.join(format!("probe{}", self.probes));
@@ -102,7 +102,7 @@ impl Field {
         let begin = Instant::now();
         signal(&all, Signal::KILL);
         let mut joined = join();
-        while joined.code != 0 && begin.elapsed() < PATIENCE {
+        while joined.code != 0 && begin.elapsed() < TIMEOUT {
             joined = join();
         }
         let took = begin.elapsed();
@@ -110,14 +110,14 @@ impl Field {
         if joined.code != 0 {
             return Err(format!("nobody took a machine in: {}{}", joined.out, joined.err).into());
         }
-        self.bring_back(master);
-        self.others(0);
+        self.restart(master);
+        self.watch_others(0);
         Ok(micros(took))
     }
 
     /// The number of (node, state) pairs other than UP that any node reports within `span`.
     pub fn alarms(&mut self, span: Duration) -> usize {
-        let mut watch = self.others(0);
+        let mut watch = self.watch_others(0);
         watch.listen(span);
         let nodes = self.nodes;
         watch.troubles().into_iter().filter(|(node, _)| *node <= nodes).count()
@@ -125,7 +125,7 @@ impl Field {
 
     /// The cores that one idle node uses.
     pub fn idle_cores(&self, span: Duration) -> f64 {
-        self.others(0);
+        self.watch_others(0);
         let pids: Vec<i32> = (1..=self.nodes).flat_map(|k| self.cluster.pids(k)).collect();
         let used = || pids.iter().map(|pid| ran_ns(*pid)).sum::<f64>();
         let before = used();
@@ -143,15 +143,15 @@ impl Field {
         pids.map(resident_kib).sum::<f64>() / f64::from(self.nodes)
     }
 
-    fn bring_back(&self, victim: u32) {
-        wait_until("all of it has ended", PATIENCE, || self.cluster.pids(victim).is_empty());
+    fn restart(&self, victim: u32) {
+        wait_until("all of it has ended", TIMEOUT, || self.cluster.pids(victim).is_empty());
         self.cluster.start_node(&self.networks[victim as usize - 1]);
     }
 
     /// Waits until every node is UP everywhere, and checks that all nodes reported the same table for each epoch.
-    fn rest(&self, watch: &mut Watch) {
+    fn wait_until_recovered(&self, watch: &mut Watch) {
         let nodes = self.nodes;
-        watch.wait("all nodes are UP again", PATIENCE, |view| all_up(view, nodes));
+        watch.wait("all nodes are UP again", TIMEOUT, |view| all_up(view, nodes));
         watch.check_agreement();
     }
 }

@@ -5,44 +5,44 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Packages;
+use crate::apt::DOWNLOAD_TIMEOUT;
 use crate::error::Error;
-use crate::package::DOWNLOAD_LIMIT;
-use crate::place::{self, root};
-use crate::run::Run;
-use crate::setup::{self, Purpose};
-use crate::tally::Tally;
-use crate::vm::{Part, quoted};
+use crate::paths::{self, root};
+use crate::run::Cmd;
+use crate::setup::{self, Prerequisites};
+use crate::summary::TestSummary;
+use crate::vm::{GuestScript, quoted};
 use crate::{sys, verbs};
 
 const TITLE: &str = "vm the packages install and run under systemd";
-const LIMIT: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Installs and uses both packages. Counts as one test.
-pub fn test(packages: &Packages) -> Result<Tally, Error> {
+pub fn test(packages: &Packages) -> Result<TestSummary, Error> {
     if !sys::is_root() {
         return Ok(verbs::skipped(TITLE, "only root can make a Debian root"));
     }
-    setup::packages_for(Purpose::PackageTest)?;
-    let heat = place::target()?.join("package/heat");
+    setup::packages_for(Prerequisites::PackageTest)?;
+    let heat = paths::target()?.join("package/heat");
     let source = root().join("examples/heat/heat.c");
-    Run::line("mpicc.mpich -O2 -o").args([&heat, &source]).args(["-lm"]).checked()?;
+    Cmd::line("mpicc.mpich -O2 -o").args([&heat, &source]).args(["-lm"]).checked()?;
     let line = format!(
         "ROOT={}\nDEB={}\nTARBALL={}\nHEAT={}\n{}",
         quoted(debian_root()?),
         quoted(&packages.deb),
         quoted(&packages.tarball),
         quoted(&heat),
-        include_str!("trial.sh")
+        include_str!("install_test.sh")
     );
     println!("test: installing the packages in a virtual machine");
-    let tally = verbs::alone(&Part { title: TITLE.into(), line, limit: LIMIT });
+    let summary = verbs::run_as_test(&GuestScript { title: TITLE.into(), line, timeout: TIMEOUT });
     fs::remove_file(&heat).map_err(Error::io("remove heat"))?;
-    tally
+    summary
 }
 
 /// A minimal Debian 12 with systemd and an MPI library, made once.
 fn debian_root() -> Result<PathBuf, Error> {
-    let tree = place::target()?.join("debian-root");
+    let tree = paths::target()?.join("debian-root");
     if tree.exists() {
         return Ok(tree);
     }
@@ -51,7 +51,11 @@ fn debian_root() -> Result<PathBuf, Error> {
     let bootstrap =
         "mmdebstrap --quiet --variant=apt --include=systemd,iproute2,procps,logrotate,libmpich12 bookworm";
     // In a mount namespace of its own, so that an interrupted run leaves nothing mounted.
-    Run::line("unshare --mount").args(bootstrap.split(' ')).args([&stage]).limit(DOWNLOAD_LIMIT).checked()?;
+    Cmd::line("unshare --mount")
+        .args(bootstrap.split(' '))
+        .args([&stage])
+        .timeout(DOWNLOAD_TIMEOUT)
+        .checked()?;
     fs::rename(&stage, &tree).map_err(Error::io(format!("make {}", tree.display())))?;
     Ok(tree)
 }

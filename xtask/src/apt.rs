@@ -5,25 +5,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::run::Run;
-use crate::{place, sys};
+use crate::run::Cmd;
+use crate::{paths, sys};
 
 /// Enough for 70 megabytes on a slow line.
-pub const DOWNLOAD_LIMIT: Duration = Duration::from_secs(900);
-const UNPACK_LIMIT: Duration = Duration::from_secs(180);
+pub const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(900);
+const UNPACK_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// An apt index of packages.
-pub enum Index {
+pub enum AptIndex {
     /// The host's index.
     Host,
     /// A private index for arm64, from the host's sources. The host's dpkg does not learn of the architecture.
     Arm64(PathBuf),
 }
 
-impl Index {
+impl AptIndex {
     /// The arm64 index under `target/`. It is downloaded when first needed.
     pub fn arm64() -> Result<Self, Error> {
-        let state = place::target()?.join("apt-arm64");
+        let state = paths::target()?.join("apt-arm64");
         fs::create_dir_all(state.join("lists/partial"))
             .and_then(|()| fs::write(state.join("status"), ""))
             .map_err(Error::io(format!("make {}", state.display())))?;
@@ -31,8 +31,8 @@ impl Index {
     }
 
     /// An `apt-get` or `apt-cache` command that uses this index.
-    pub fn command(&self, line: &str) -> Run {
-        let run = Run::line(line).limit(DOWNLOAD_LIMIT);
+    pub fn command(&self, line: &str) -> Cmd {
+        let run = Cmd::line(line).timeout(DOWNLOAD_TIMEOUT);
         let Self::Arm64(state) = self else { return run };
         let state = state.display();
         run.args([
@@ -81,7 +81,7 @@ pub fn unpack(directory: &Path, tree: &Path) -> Result<(), Error> {
     let entries = fs::read_dir(directory).map_err(Error::io(format!("read {}", directory.display())))?;
     let packages: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     for package in packages.iter().filter(|path| path.extension().is_some_and(|end| end == "deb")) {
-        Run::line("dpkg-deb -x").args([package.as_path(), tree]).limit(UNPACK_LIMIT).checked()?;
+        Cmd::line("dpkg-deb -x").args([package.as_path(), tree]).timeout(UNPACK_TIMEOUT).checked()?;
     }
     Ok(())
 }
@@ -105,7 +105,9 @@ pub fn staged(directory: &Path, fill: impl FnOnce(&Path, &Path) -> Result<(), Er
 
 /// Unpacks packages of the host's index into `directory`, unless it exists.
 pub fn unpacked(packages: &[impl AsRef<str>], directory: &Path) -> Result<(), Error> {
-    staged(directory, |stage, tree| Index::Host.download(packages, stage).and_then(|()| unpack(stage, tree)))
+    staged(directory, |stage, tree| {
+        AptIndex::Host.download(packages, stage).and_then(|()| unpack(stage, tree))
+    })
 }
 
 /// As `unpacked`, and includes the dependencies that are not installed.
@@ -113,7 +115,7 @@ pub fn unpacked_with_dependencies(packages: &[&str], directory: &Path) -> Result
     if directory.exists() {
         return Ok(());
     }
-    let needed = Index::Host.with_dependencies(packages)?;
+    let needed = AptIndex::Host.with_dependencies(packages)?;
     println!(
         "setup: unpacking {} in {} ({} packages)",
         packages.join(", "),

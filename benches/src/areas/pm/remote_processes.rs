@@ -13,16 +13,16 @@ use std::time::{Duration, Instant};
 
 const BLOCKS: usize = 3;
 const PROCESSES: usize = 1_000;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// After this long, nothing that a reader of /proc caused to be cached remains. An unresponsive node's last state is shown for 10
 /// s.
-const FORGOTTEN: Duration = Duration::from_secs(21);
+const CACHE_EXPIRY: Duration = Duration::from_secs(21);
 
 /// Measures and prints the results whose names contain `part`.
 pub fn run(part: &str) -> Result<(), Error> {
-    let told = Target::Limit(100_000.0);
-    figure(part, "pm.death.told1000", told_after_detection, Unit::Micros, told)?;
-    figure(part, "pm.memory.foreign", grown_by_each, Unit::Kib, Target::Limit(0.5))
+    let target = Target::Limit(100_000.0);
+    figure(part, "pm.death.told1000", notification_delay, Unit::Micros, target)?;
+    figure(part, "pm.memory.foreign", memory_per_process, Unit::Kib, Target::Limit(0.5))
 }
 
 fn figure(
@@ -42,34 +42,33 @@ fn figure(
 fn sleeping(cluster: &Cluster, k: u32) {
     let count = || cluster.sh(k, "grep -sxc sleep /run/ssi/localproc/[0-9]*/comm | grep -c :1").out;
     let all = || count().trim().parse::<usize>().is_ok_and(|count| count >= PROCESSES);
-    ssi_tests::wait_until("all processes run", PATIENCE, all);
+    ssi_tests::wait_until("all processes run", TIMEOUT, all);
 }
 
 /// Microseconds from the membership view that marks a node DOWN until a shell has reaped all its children there.
-fn told_after_detection() -> Result<f64, Error> {
+fn notification_delay() -> Result<f64, Error> {
     let cluster = cluster(3, &[])?;
     let start = "onnode 3 sleep 1000 < /dev/null > /dev/null 2>&1 &";
     let script = format!("for i in $(seq {PROCESSES}); do {start} done; wait; echo told");
     let mut shell = cluster.command(1, &["bash", "-c", &script]).stdout(Stdio::piped()).spawn()?;
-    let mut said = BufReader::new(shell.stdout.take().ok_or("no output")?);
+    let mut output = BufReader::new(shell.stdout.take().ok_or("no output")?);
     sleeping(&cluster, 3);
     let silent = |why| format!("node 1 tells no view: {why:?}");
-    let mut views = Views::of(1, &cluster.node_dir(1).join("run/admin.sock"), PATIENCE).map_err(silent)?;
-    let told = std::thread::spawn(move || said.read_line(&mut String::new()).map(|_| Instant::now()));
+    let mut views = Views::of(1, &cluster.node_dir(1).join("run/admin.sock"), TIMEOUT).map_err(silent)?;
+    let notified = std::thread::spawn(move || output.read_line(&mut String::new()).map(|_| Instant::now()));
     cluster.kill_node(3);
-    let down =
-        views.until(Instant::now() + PATIENCE, &|view| is(view, 3, NodeState::Down)).map_err(silent)?;
-    let told = told.join().map_err(|_| "the reader has failed")??;
+    let down = views.until(Instant::now() + TIMEOUT, &|view| is(view, 3, NodeState::Down)).map_err(silent)?;
+    let notified = notified.join().map_err(|_| "the reader has failed")??;
     shell.wait()?;
-    Ok(told.saturating_duration_since(down).as_secs_f64() * 1e6)
+    Ok(notified.saturating_duration_since(down).as_secs_f64() * 1e6)
 }
 
 /// The growth of `ssid` in KiB for each remote process that ps(1) has listed, after the /proc caches have expired.
-fn grown_by_each() -> Result<f64, Error> {
+fn memory_per_process() -> Result<f64, Error> {
     let cluster = cluster(2, &[])?;
     let shown = || {
         (0..5).for_each(|_| drop(cluster.ok(1, "ps -e")));
-        std::thread::park_timeout(FORGOTTEN);
+        std::thread::park_timeout(CACHE_EXPIRY);
     };
     shown();
     let before = memory_of_daemon(&cluster)?;

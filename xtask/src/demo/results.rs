@@ -6,35 +6,35 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use super::job::FOLDER;
+use super::job::JOB_DIR;
 use crate::cluster::{Cluster, NodeRow};
 use crate::error::Error;
-use crate::picture::Grey;
-use crate::run::{self, Run};
+use crate::picture::GreyImage;
+use crate::run::{self, Cmd};
 
 /// How soon `loads` must show that a node has become busy.
-const LOADS_LIMIT: Duration = Duration::from_secs(20);
+const LOADS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Checks that every node reads the same result, and writes it as a picture into `out`.
 pub fn files(cluster: &Cluster, printed: &str, out: &Path) -> Result<Vec<String>, Error> {
     let last = cluster.nodes();
-    let result = format!("{FOLDER}/result.pgm");
-    let listed = cluster.says(1, &["onnode", &last.to_string(), "ls", "-l", FOLDER])?;
+    let result = format!("{JOB_DIR}/result.pgm");
+    let listed = cluster.stdout_of(1, &["onnode", &last.to_string(), "ls", "-l", JOB_DIR])?;
     let row = listed.lines().find(|line| line.ends_with(" result.pgm"));
     let row = row.ok_or_else(|| Error::check("`ls` must list result.pgm", listed.clone()))?.to_owned();
     let mut sums = Vec::new();
     for node in 1..=last {
-        sums.push(cluster.says(node, &["sha256sum", &result])?);
+        sums.push(cluster.stdout_of(node, &["sha256sum", &result])?);
     }
     let copy = out.join("result.pgm");
-    let bytes = cluster.at(2, &["cat", &result])?.stdout;
+    let bytes = cluster.run_on(2, &["cat", &result])?.stdout;
     fs::write(&copy, &bytes).map_err(Error::io(format!("write {}", copy.display())))?;
-    sums.push(Run::line("sha256sum").args([&copy]).checked()?.text());
+    sums.push(Cmd::line("sha256sum").args([&copy]).checked()?.text());
     let digests: Vec<&str> = sums.iter().filter_map(|sum| sum.split_whitespace().next()).collect();
     if digests.len() != sums.len() || digests.iter().any(|digest| *digest != digests[0]) {
         return Err(Error::check("every node must read the same result", sums.join("\n")));
     }
-    let picture = Grey::from_pgm(&bytes)?;
+    let picture = GreyImage::from_pgm(&bytes)?;
     let computed = format!("checksum {:016x}", picture.heat_checksum());
     if !printed.contains(&computed) {
         return Err(Error::check(
@@ -48,7 +48,7 @@ pub fn files(cluster: &Cluster, printed: &str, out: &Path) -> Result<Vec<String>
     let digest: String = digests[0].chars().take(16).collect();
     Ok(vec![
         format!(
-            "onnode {last} ls -l {FOLDER}: {} files, among them",
+            "onnode {last} ls -l {JOB_DIR}: {} files, among them",
             listed.lines().count().saturating_sub(1)
         ),
         row,
@@ -67,11 +67,11 @@ pub fn loads(cluster: &Cluster, nodes: &[NodeRow]) -> Result<Vec<String>, Error>
     let words = ["onnode", &before.to_string(), "timeout", "100", "sh", "-c", &spin];
     let mut spinner = cluster.start(1, &words)?;
     let mut last = String::new();
-    let after = run::until(LOADS_LIMIT, || {
+    let after = run::until(LOADS_TIMEOUT, || {
         if spinner.has_ended()? {
             return Err(Error::check("the busy command must go on", spinner.text()));
         }
-        last = cluster.at(1, &["loads"])?.text();
+        last = cluster.run_on(1, &["loads"])?.text();
         let now = fastest(cluster)?;
         Ok((now != before && busiest(&last) == Some(before)).then_some(now))
     })?;
@@ -82,8 +82,8 @@ pub fn loads(cluster: &Cluster, nodes: &[NodeRow]) -> Result<Vec<String>, Error>
 }
 
 fn fastest(cluster: &Cluster) -> Result<u32, Error> {
-    let said = cluster.says(1, &["fastnode"])?;
-    said.parse().map_err(|_| Error::check("`fastnode` must print the number of a node", said))
+    let printed_id = cluster.stdout_of(1, &["fastnode"])?;
+    printed_id.parse().map_err(|_| Error::check("`fastnode` must print the number of a node", printed_id))
 }
 
 /// The node with the highest load in what `loads` prints.

@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 
 /// The combined results of test runs.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Tally {
+pub struct TestSummary {
     pub passed: usize,
     pub failed: usize,
     /// Tests that were ignored or skipped themselves.
@@ -18,8 +18,8 @@ pub struct Tally {
     pub reasons: BTreeMap<String, String>,
 }
 
-impl AddAssign<Tally> for Tally {
-    fn add_assign(&mut self, other: Tally) {
+impl AddAssign<TestSummary> for TestSummary {
+    fn add_assign(&mut self, other: TestSummary) {
         self.passed += other.passed;
         self.failed += other.failed;
         self.skipped += other.skipped;
@@ -28,14 +28,14 @@ impl AddAssign<Tally> for Tally {
     }
 }
 
-impl Tally {
+impl TestSummary {
     /// The summary line that ends every test run.
     pub fn line(&self) -> String {
         format!("{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped)
     }
 
     /// One failure, for a run that produced no usable result.
-    pub fn broken(name: &str, output: &str) -> Self {
+    pub fn failure(name: &str, output: &str) -> Self {
         Self { failed: 1, failures: vec![(name.to_owned(), output.to_owned())], ..Self::default() }
     }
 
@@ -61,13 +61,13 @@ impl Tally {
     }
 
     /// Parses libtest's output. `None` if it has no result line.
-    pub fn of_libtest(text: &str) -> Option<Self> {
+    pub fn from_libtest(text: &str) -> Option<Self> {
         let results: Vec<&str> = text.lines().filter(|line| line.starts_with("test result: ")).collect();
         if results.is_empty() {
             return None;
         }
         let sum = |what: &str| results.iter().filter_map(|line| number_before(line, what)).sum();
-        let mut tally =
+        let mut summary =
             Self { passed: sum("passed"), failed: sum("failed"), skipped: sum("ignored"), ..Self::default() };
         let failed: Vec<&str> = text
             .lines()
@@ -75,9 +75,9 @@ impl Tally {
             .map(str::trim)
             .collect();
         for (name, body) in libtest_sections(text) {
-            tally.note(name, &body, failed.contains(&name));
+            summary.note(name, &body, failed.contains(&name));
         }
-        Some(tally)
+        Some(summary)
     }
 
     /// Records one test's output: a failure, or a reason for skipping.
@@ -134,14 +134,14 @@ mod tests {
 
     #[test]
     fn skips_are_reported_once_per_reason() {
-        let mut tally = Tally::broken("d", "panicked");
+        let mut summary = TestSummary::failure("d", "panicked");
         for (name, output) in
             [("a", "skipped: needs root"), ("b", "skipped: no gcc"), ("c", "skipped: needs root")]
         {
-            tally.note(name, output, false);
+            summary.note(name, output, false);
         }
         assert_eq!(
-            tally.report(),
+            summary.report(),
             "skipped: needs root (2 tests)\nskipped: no gcc (b)\nFAILED d\n    panicked\n"
         );
     }
@@ -173,15 +173,16 @@ test result: FAILED. 2 passed; 1 failed; 4 ignored; 0 measured; 7 filtered out; 
 
     #[test]
     fn the_standard_runner_is_counted() {
-        let tally = Tally::of_libtest(LIBTEST).unwrap();
-        assert_eq!(tally.line(), "1 passed, 1 failed, 5 skipped");
-        assert_eq!(tally.failures, [("a::breaks".to_owned(), "assertion failed\n\n".to_owned())]);
-        let twice = Tally::of_libtest(&format!("{LIBTEST}{}", LIBTEST.replace("a::", "b::"))).unwrap();
+        let summary = TestSummary::from_libtest(LIBTEST).unwrap();
+        assert_eq!(summary.line(), "1 passed, 1 failed, 5 skipped");
+        assert_eq!(summary.failures, [("a::breaks".to_owned(), "assertion failed\n\n".to_owned())]);
+        let twice =
+            TestSummary::from_libtest(&format!("{LIBTEST}{}", LIBTEST.replace("a::", "b::"))).unwrap();
         assert_eq!(twice.line(), "2 passed, 2 failed, 10 skipped");
     }
 
     #[test]
     fn a_run_that_tells_nothing_is_no_result() {
-        assert!(Tally::of_libtest("Segmentation fault").is_none());
+        assert!(TestSummary::from_libtest("Segmentation fault").is_none());
     }
 }

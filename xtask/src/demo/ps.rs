@@ -4,7 +4,7 @@
 
 /// One row of `ps -ef`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Row {
+pub struct PsRow {
     pub pid: u32,
     /// The command line.
     pub command: String,
@@ -12,7 +12,7 @@ pub struct Row {
     pub line: String,
 }
 
-impl Row {
+impl PsRow {
     /// True if the process runs the program of this name.
     pub fn runs(&self, name: &str) -> bool {
         let first = self.command.split_whitespace().next().unwrap_or("");
@@ -21,12 +21,12 @@ impl Row {
 }
 
 /// The rows after the header.
-pub fn rows(text: &str) -> Vec<Row> {
+pub fn parse(text: &str) -> Vec<PsRow> {
     text.lines().filter_map(row).collect()
 }
 
 /// `UID PID PPID C STIME TTY TIME CMD`
-fn row(line: &str) -> Option<Row> {
+fn row(line: &str) -> Option<PsRow> {
     let mut rest = line;
     let mut cell = || {
         let (cell, after) = rest.trim_start().split_once(' ')?;
@@ -37,12 +37,12 @@ fn row(line: &str) -> Option<Row> {
     for _ in 2..7 {
         cell()?;
     }
-    Some(Row { pid, command: rest.trim().to_owned(), line: line.trim_end().to_owned() })
+    Some(PsRow { pid, command: rest.trim().to_owned(), line: line.trim_end().to_owned() })
 }
 
 /// The processes that run the program of this name, sorted by pid.
-pub fn of<'a>(rows: &'a [Row], name: &str) -> Vec<&'a Row> {
-    let mut found: Vec<&Row> = rows.iter().filter(|row| row.runs(name)).collect();
+pub fn running<'a>(rows: &'a [PsRow], name: &str) -> Vec<&'a PsRow> {
+    let mut found: Vec<&PsRow> = rows.iter().filter(|row| row.runs(name)).collect();
     found.sort_by_key(|row| row.pid);
     found
 }
@@ -62,15 +62,15 @@ root       16391       1 12 15:10 ?        00:00:03 [heat]
 
     #[test]
     fn rows_are_read_and_chosen_by_their_program() {
-        let all = rows(PS);
+        let all = parse(PS);
         assert_eq!(all.len(), 5);
-        assert_eq!(of(&all, "heat").iter().map(|row| row.pid).collect::<Vec<_>>(), [16388, 16390]);
-        assert_eq!(of(&all, "ssirun").len(), 1);
+        assert_eq!(running(&all, "heat").iter().map(|row| row.pid).collect::<Vec<_>>(), [16388, 16390]);
+        assert_eq!(running(&all, "ssirun").len(), 1);
         assert_eq!(all[1].command, "/ssi/demo/heat -s 800");
     }
 
     #[test]
     fn what_is_no_row_is_left_out() {
-        assert!(rows("").is_empty() && rows("error: no /proc\n").is_empty());
+        assert!(parse("").is_empty() && parse("error: no /proc\n").is_empty());
     }
 }
