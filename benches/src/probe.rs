@@ -1,7 +1,4 @@
-//! What is timed, on whichever side: each probe prints one number.
-
-mod bare;
-mod relay;
+//! Small timed workloads that run both on a node and on the host. Each prints one number.
 
 use crate::Error;
 use rustix::process::{Pid, getpid, getpriority_process, test_kill_process};
@@ -10,7 +7,6 @@ use ssi_benches::blocks::quantile;
 use std::fs::File;
 use std::hint::black_box;
 use std::io::Read;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
@@ -18,20 +14,13 @@ use std::time::Instant;
 pub fn run(name: &str, rest: &[&str]) -> Result<(), Error> {
     let value = match (name, rest) {
         ("time", [count, command @ ..]) if !command.is_empty() => time(count.parse()?, command)?,
-        ("storm", [count, command @ ..]) if !command.is_empty() => storm(count.parse()?, command)?,
+        ("burst", [count, command @ ..]) if !command.is_empty() => burst(count.parse()?, command)?,
         ("call", [call]) => per_call(call)?,
-        ("call", [call, "filtered"]) => bare::allow_all().and_then(|()| per_call(call))?,
         ("kill", [pid]) => of_process(pid, test_kill_process)?,
-        ("trap", []) => bare::trap()?,
         ("getpriority", [pid]) => of_process(pid, |pid| getpriority_process(Some(pid)).map(drop))?,
         ("idle", [count]) => idle(count.parse()?)?,
         ("ps", [count]) => ps(count.parse()?)?,
         ("stat", [pid]) => stat(pid)?,
-        ("relay", [address, way]) => relay::relay(address, way, false)?,
-        ("relay", [address, way, "sealed"]) => relay::relay(address, way, true)?,
-        ("served", [dir]) => bare::served(Path::new(dir), false)?,
-        ("served", [dir, "away"]) => bare::served(Path::new(dir), true)?,
-        ("tell", [address]) => bare::tell(address)?,
         _ => return Err(format!("no probe {name} {rest:?}").into()),
     };
     println!("{value}");
@@ -53,8 +42,8 @@ fn time(count: usize, command: &[&str]) -> Result<f64, Error> {
     Ok(median(times))
 }
 
-/// Commands a second, all started at once.
-fn storm(count: usize, command: &[&str]) -> Result<f64, Error> {
+/// Commands a second, when all are started at once.
+fn burst(count: usize, command: &[&str]) -> Result<f64, Error> {
     let start = Instant::now();
     let mut one = Command::new(command[0]);
     one.args(&command[1..]).stdin(Stdio::null());
@@ -68,13 +57,13 @@ fn storm(count: usize, command: &[&str]) -> Result<f64, Error> {
     Ok(count as f64 / start.elapsed().as_secs_f64())
 }
 
-/// Median time of `ps -e` beside `count` processes of our own, microseconds.
+/// Median time of `ps -e` with `count` sleeping children, microseconds.
 fn ps(count: usize) -> Result<f64, Error> {
     let _sleepers = Sleepers::start(count)?;
     time(7, &["ps", "-e"])
 }
 
-/// Starts so many processes, says the pid of the first and waits to be killed.
+/// Starts `count` sleeping processes, prints the first one's pid, and waits to be killed.
 fn idle(count: usize) -> Result<f64, Error> {
     let sleepers = Sleepers::start(count)?;
     println!("{}", sleepers.0.first().ok_or("none")?.id());
@@ -83,11 +72,10 @@ fn idle(count: usize) -> Result<f64, Error> {
     }
 }
 
-/// Processes that do nothing, and end with this value.
+/// Sleeping processes, killed on drop.
 pub struct Sleepers(Vec<Child>);
 
 impl Sleepers {
-    /// Starts so many.
     pub fn start(count: usize) -> Result<Sleepers, Error> {
         let sleep = || Command::new("sleep").arg("1000").stdin(Stdio::null()).stdout(Stdio::null()).spawn();
         Ok(Sleepers((0..count).map(|_| sleep()).collect::<Result<_, _>>()?))

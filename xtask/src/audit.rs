@@ -1,13 +1,12 @@
-//! Licences and advisories of everything that we build on, by cargo-deny and deny.toml.
+//! Checks the licences and security advisories of all dependencies, with cargo-deny and deny.toml.
 //!
-//! Invariant: never a part of `test`: it needs the network, and the world's advisories change under a commit.
+//! It is not part of `test`: it needs the network, and new advisories would make an unchanged commit fail.
 
-use crate::args::Given;
 use crate::error::Error;
-use crate::place::cargo;
+use crate::paths::cargo;
 
-/// The verb `audit`.
-pub fn verb(_given: &Given) -> Result<(), Error> {
+/// Runs `cargo xtask audit`.
+pub fn command() -> Result<(), Error> {
     if cargo("deny --version").checked().is_err() {
         println!("audit: cargo-deny is missing; installing it, which takes some minutes");
         println!("audit: $ cargo install cargo-deny --locked");

@@ -1,32 +1,45 @@
-//! Measuring: our figures beside a peer's, in one run.
+//! `cargo xtask bench`: sets up the peers, builds `ssi-benches` and runs it for each area.
 //!
-//! Invariant: only what was built with all optimisations is measured.
+//! Invariant: only release builds are measured.
 
-use crate::args::Given;
 use crate::error::Error;
-use crate::place;
-use crate::run::Run;
-use crate::setup::{self, Purpose};
+use crate::run::Cmd;
+use crate::setup::{self, Prerequisites};
+use crate::{paths, peers};
 
 const AREAS: [&str; 7] = ["launch", "pm", "migrate", "fs", "membership", "dlm", "fabric"];
+/// Must enable the same features of all dependencies as the builds of `demo` and `install`, or cargo compiles everything again.
+pub const BUILD: &str = "build --release --package node --package ssi-benches";
 
-/// The verb `bench`.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let areas = chosen(&given.operands)?;
-    setup::ready_for(Purpose::Bench)?;
-    if areas.contains(&"launch") {
-        setup::slurm()?;
-    }
-    let took = place::build("build --release --package node --package ssi-benches")?;
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// The areas to measure, or all
+    #[arg(value_name = "AREA")]
+    areas: Vec<String>,
+    /// Only these rows. Of fs: stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
+    /// repair, mapped, quota, scaling, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000
+    #[arg(long, value_name = "ROW,..")]
+    only: Option<String>,
+}
+
+/// Runs `cargo xtask bench`.
+pub fn command(options: &Options) -> Result<(), Error> {
+    let areas = chosen(&options.areas)?;
+    areas.iter().try_for_each(|area| set_up(area))?;
+    let took = paths::build(BUILD)?;
     println!("build {:.1} s", took.as_secs_f32());
-    let rows: Vec<&str> = given.value("only").map_or(Vec::new(), |rows| rows.split(',').collect());
+    let rows: Vec<&str> = options.only.as_ref().map_or(Vec::new(), |rows| rows.split(',').collect());
     for area in areas {
+        if area == "fabric" {
+            crate::verbs::bench_fabric()?;
+            continue;
+        }
         // The row `rdma` of `fs` runs in the virtual machine, all others here.
         let (in_vm, here): (Vec<&str>, Vec<&str>) =
             rows.iter().partition(|row| (area, **row) == ("fs", "rdma"));
         if rows.is_empty() || !here.is_empty() {
-            let benches = Run::new([place::target()?.join("release/ssi-benches")]).directory(place::root());
-            benches.args([area]).args(here).on_terminal()?;
+            let benches = Cmd::new([paths::target()?.join("release/ssi-benches")]).directory(paths::root());
+            benches.env("PATH", peers::search_path()?).args([area]).args(here).on_terminal()?;
         }
         if area == "fs" && (rows.is_empty() || !in_vm.is_empty()) {
             crate::verbs::bench_fs()?;
@@ -35,9 +48,25 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     Ok(())
 }
 
-fn chosen(operands: &[String]) -> Result<Vec<&str>, Error> {
+/// Provides what one area needs on this machine. The virtual machine has a set-up of its own.
+fn set_up(area: &str) -> Result<(), Error> {
+    match area {
+        "launch" => {
+            setup::ready_for(Prerequisites::BenchLaunch)?;
+            setup::slurm()?;
+            peers::OPENSSH.provide()
+        }
+        "pm" | "migrate" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::IPERF.provide()),
+        "fs" => setup::ready_for(Prerequisites::BenchFs).and_then(|()| peers::MOOSEFS.provide()),
+        "membership" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::COROSYNC.provide()),
+        "fabric" => Ok(()),
+        _ => setup::ready_for(Prerequisites::Cluster),
+    }
+}
+
+fn chosen(args: &[String]) -> Result<Vec<&str>, Error> {
     let known = || AREAS.join(", ");
-    match operands {
+    match args {
         [] => Err(Error::Usage(format!("which area? One of {}, or all", known()))),
         [all] if all == "all" => Ok(AREAS.to_vec()),
         named => named
@@ -57,8 +86,23 @@ mod tests {
 
     #[test]
     fn the_help_names_every_area() {
-        let bench = crate::VERBS.iter().find(|verb| verb.name == "bench").unwrap();
-        AREAS.iter().for_each(|area| assert!(bench.summary.contains(area), "{area}"));
+        let cli = <crate::cli::Cli as clap::CommandFactory>::command();
+        let summary = cli.find_subcommand("bench").unwrap().get_about().unwrap().to_string();
+        AREAS.iter().for_each(|area| assert!(summary.contains(area), "{area}"));
+    }
+
+    #[test]
+    fn the_benchmarks_enable_no_feature_that_the_node_lacks() {
+        let features = |packages: &str| {
+            let tree = paths::cargo(&format!(
+                "tree --edges normal,build --prefix none --no-dedupe {packages} --format"
+            ));
+            tree.args(["{p} [{f}]"]).timeout(std::time::Duration::from_secs(600)).checked().unwrap().text()
+        };
+        let both = features(BUILD.strip_prefix("build --release ").unwrap());
+        let (node, both) = (features("--package node"), std::collections::BTreeSet::from_iter(both.lines()));
+        let rebuilt: Vec<&str> = node.lines().filter(|line| !both.contains(line)).collect();
+        assert!(node.contains("tokio") && rebuilt.is_empty(), "compiled twice: {rebuilt:?}");
     }
 
     #[test]

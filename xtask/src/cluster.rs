@@ -1,38 +1,34 @@
-//! A local cluster that this program has started, and will end.
+//! A local cluster that xtask starts and stops.
 //!
-//! Invariant: whatever happens after [`Cluster::up`] was called, the cluster is ended when the value is dropped, unless
-//! it was given away by [`Cluster::keep`].
+//! Invariant: dropping a `Cluster` stops it, even after a failed start, unless `Cluster::keep` was called.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::leftovers::{self, Trace};
-use crate::run::{Background, Output, Run};
-use crate::sys::{self, Signal, Whom};
+use crate::leftovers::{self, ClusterFootprint};
+use crate::run::{Cmd, Output, RunningCmd};
+use crate::sys::{self, Signal, SignalTarget};
 
-const UP_LIMIT: Duration = Duration::from_secs(60);
-const DOWN_LIMIT: Duration = Duration::from_secs(30);
+const UP_TIMEOUT: Duration = Duration::from_secs(60);
+const DOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A local cluster.
+/// A running local cluster, stopped on drop.
 pub struct Cluster {
     ssi: PathBuf,
     dir: PathBuf,
     nodes: u32,
-    ours: bool,
+    stop_on_drop: bool,
 }
 
 /// One row of `ssi nodes`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NodeRow {
-    /// The node's number.
     pub id: u32,
-    /// Its name.
     pub name: String,
-    /// Its state.
     pub state: String,
-    /// The cores that it gives.
+    /// The cores that the node offers.
     pub cpus: u32,
 }
 
@@ -45,51 +41,51 @@ impl Cluster {
                 dir.display().to_string(),
             ));
         }
-        let cluster = Self { ssi, dir, nodes, ours: true };
+        let cluster = Self { ssi, dir, nodes, stop_on_drop: true };
         let count = nodes.to_string();
         cluster
             .ssi(["cluster", "up", "--nodes", &count, "--dir"])
             .args([&cluster.dir])
-            .limit(UP_LIMIT)
+            .timeout(UP_TIMEOUT)
             .checked()?;
         Ok(cluster)
     }
 
-    /// What would be left if it did not clean up.
-    pub fn trace(&self) -> Trace {
-        Trace::of(&self.ssi, &self.dir)
+    /// Records the cluster's resources, to check for leaks after it stops.
+    pub fn footprint(&self) -> ClusterFootprint {
+        ClusterFootprint::of(&self.ssi, &self.dir)
     }
 
-    /// How many nodes it was started with.
+    /// The number of nodes at start.
     pub fn nodes(&self) -> u32 {
         self.nodes
     }
 
-    fn ssi<W: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = W>) -> Run {
-        Run::new([&self.ssi]).args(words)
+    fn ssi<W: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Cmd {
+        Cmd::new([&self.ssi]).args(args)
     }
 
-    fn shell(&self, node: u32, words: &[&str]) -> Run {
+    fn shell(&self, node: u32, args: &[&str]) -> Cmd {
         let node = node.to_string();
-        self.ssi(["shell", "--node", &node, "--"]).args(words).env("SSI_DIR", &self.dir)
+        self.ssi(["shell", "--node", &node, "--"]).args(args).env("SSI_DIR", &self.dir)
     }
 
-    /// A command in the view of a node, run to its end; anything but success is an error.
-    pub fn at(&self, node: u32, words: &[&str]) -> Result<Output, Error> {
-        self.shell(node, words).checked()
+    /// Runs a command on a node, under `ssi shell`. A non-zero exit status is an error.
+    pub fn run_on(&self, node: u32, args: &[&str]) -> Result<Output, Error> {
+        self.shell(node, args).checked()
     }
 
-    /// The standard output of a command in the view of a node, without the spaces around it.
-    pub fn says(&self, node: u32, words: &[&str]) -> Result<String, Error> {
-        Ok(self.at(node, words)?.text().trim().to_owned())
+    /// Runs a command on a node, and returns its trimmed standard output.
+    pub fn stdout_of(&self, node: u32, args: &[&str]) -> Result<String, Error> {
+        Ok(self.run_on(node, args)?.text().trim().to_owned())
     }
 
-    /// A command in the view of a node that runs beside us.
-    pub fn start(&self, node: u32, words: &[&str]) -> Result<Background, Error> {
-        self.shell(node, words).start()
+    /// Starts a command on a node in the background.
+    pub fn start(&self, node: u32, args: &[&str]) -> Result<RunningCmd, Error> {
+        self.shell(node, args).start()
     }
 
-    /// What `ssi nodes` prints, and the rows in it.
+    /// The output of `ssi nodes`, and its parsed rows.
     pub fn table(&self) -> Result<(String, Vec<NodeRow>), Error> {
         let text = self.ssi(["nodes"]).env("SSI_DIR", &self.dir).checked()?.text();
         match node_rows(&text) {
@@ -101,7 +97,7 @@ impl Cluster {
     /// Kills all processes of a node.
     pub fn kill_node(&self, node: u32) -> Result<(), Error> {
         let pids = leftovers::of_node(&self.ssi, &self.dir, node);
-        pids.iter().for_each(|pid| sys::send(Whom::Process(*pid), Signal::Kill));
+        pids.iter().for_each(|pid| sys::send(SignalTarget::Process(*pid), Signal::Kill));
         if pids.is_empty() {
             Err(Error::check(format!("node {node} must be running"), String::new()))
         } else {
@@ -109,16 +105,16 @@ impl Cluster {
         }
     }
 
-    /// Ends it.
+    /// Stops the cluster.
     pub fn down(&mut self) -> Result<(), Error> {
-        self.ours = false;
+        self.stop_on_drop = false;
         let run = self.ssi(["cluster", "down", "--dir"]).args([&self.dir]);
-        run.limit(DOWN_LIMIT).uninterruptible().checked().map(|_| ())
+        run.timeout(DOWN_TIMEOUT).uninterruptible().checked().map(|_| ())
     }
 
-    /// Leaves it up; says how to enter and how to end it.
+    /// Leaves the cluster running, and returns the commands that enter and stop it.
     pub fn keep(mut self) -> String {
-        self.ours = false;
+        self.stop_on_drop = false;
         let (ssi, dir) = (self.ssi.display(), self.dir.display());
         format!(
             "    enter it:  SSI_DIR={dir} {ssi} shell --node 2\n    end it:    {ssi} cluster down --dir {dir}"
@@ -128,14 +124,14 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if !self.ours {
+        if !self.stop_on_drop {
             return;
         }
         if let Err(error) = self.down() {
             eprintln!("xtask: {error}");
         }
-        // `cluster down` may be what is broken: nothing may stay even so.
-        leftovers::end(&self.ssi, &self.dir);
+        // `cluster down` itself may be broken, so remove any remains by force.
+        leftovers::remove_by_force(&self.ssi, &self.dir);
     }
 }
 

@@ -1,69 +1,76 @@
-//! The demo: the main job on a local cluster, told in eight steps on one screen.
+//! `cargo xtask demo`: an MPI job on a local cluster, in eight steps that fit on one screen.
 //!
-//! Invariant: every line that is printed was checked; however the demo ends, the cluster ends with it (unless `--keep`
-//! was given and everything went well).
+//! Invariant: every printed claim was checked. The cluster is stopped however the demo ends, unless it succeeds with `--keep`.
 
 mod checkpoint;
 mod failover;
 mod job;
 mod levelling;
-mod rows;
-mod shown;
+mod ps;
+mod results;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::args::Given;
 use crate::cluster::{Cluster, NodeRow};
 use crate::error::Error;
-use crate::leftovers::Trace;
-use crate::picture::Grey;
-use crate::place;
+use crate::leftovers::ClusterFootprint;
+use crate::paths;
+use crate::picture::GreyImage;
 use crate::run;
-use crate::setup::{self, Purpose};
-use job::{FOLDER, Job, Seen};
+use crate::setup::{self, Prerequisites};
+use job::{JOB_DIR, Job, JobSnapshot};
 
-/// Two ranks a node.
-const RANKS_A_NODE: u32 = 2;
-/// Steps of the first try: some ten seconds on two cores.
+const RANKS_PER_NODE: u32 = 2;
+/// The job's time steps in the first attempt: about ten seconds on two cores.
 const STEPS: u32 = 800;
-/// A machine on which even so many steps are over before we have looked is not one that we know.
+/// The limit for lengthening a job that ends before it has been inspected.
 const STEPS_MAX: u32 = STEPS * 256;
-/// The job tells of its progress this many times.
+/// How many progress lines the job prints.
 const REPORTS: u32 = 32;
-/// More steps than anybody waits for: that job is killed.
+/// The time steps of the job that gets killed, which must not finish first.
 const STEPS_ENDLESS: u32 = 100_000_000;
-/// How long the job may take.
-const JOB_LIMIT: Duration = Duration::from_secs(300);
+const JOB_TIMEOUT: Duration = Duration::from_secs(300);
 /// Width and height of the plate.
 const PLATE: (usize, usize) = (620, 300);
 
-/// The verb `demo`.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let nodes = given.number("nodes", 3, 3..=8)?;
-    let dir = match given.value("dir") {
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Run the checkpoint job on Soft-RoCE, in a virtual machine
+    #[arg(long, conflicts_with_all = ["keep", "dir"])]
+    rdma: bool,
+    /// Leave the cluster running at the end
+    #[arg(long)]
+    keep: bool,
+    /// The number of nodes, 3 to 8
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(3..=8))]
+    nodes: u32,
+    /// The cluster's directory, which must not exist yet
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+/// Runs `cargo xtask demo`.
+pub fn command(options: &Options) -> Result<(), Error> {
+    let nodes = options.nodes;
+    let dir = match &options.dir {
         Some(dir) => std::path::absolute(dir).map_err(Error::io("find the directory"))?,
         None => std::env::temp_dir().join(format!("ssi-demo-{}", std::process::id())),
     };
-    if given.has("rdma") && (given.has("keep") || given.value("dir").is_some()) {
-        return Err(Error::Usage(
-            "with --rdma the cluster is in a virtual machine: omit --keep and --dir".into(),
-        ));
-    }
-    setup::ready_for(Purpose::Demo)?;
-    let built = place::build("build --release --package node")?;
+    setup::ready_for(Prerequisites::Mpi)?;
+    let built = paths::build("build --release --package node")?;
     run::stop_if_interrupted()?;
-    let out = place::root().join("demo-out");
+    let out = paths::root().join("demo-out");
     fs::create_dir_all(&out).map_err(Error::io(format!("create {}", out.display())))?;
 
     let begin = Instant::now();
-    let ranks = if given.has("rdma") {
+    let ranks = if options.rdma {
         crate::verbs::checkpoint_demo(nodes)?;
         nodes
     } else {
-        tell(nodes, dir, &out, given.has("keep"))?;
-        nodes * RANKS_A_NODE
+        run_steps(nodes, dir, &out, options.keep)?;
+        nodes * RANKS_PER_NODE
     };
     let took = begin.elapsed().as_secs_f32();
     println!("build {:.1} s, demo {took:.1} s", built.as_secs_f32());
@@ -71,20 +78,20 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     Ok(())
 }
 
-/// All steps in their order.
-fn tell(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
+/// Runs all steps in order.
+fn run_steps(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
     let begin = Instant::now();
-    let cluster = step(1, "a cluster", || Cluster::up(place::target()?.join("release/ssi"), dir, nodes))?;
+    let cluster = step(1, "a cluster", || Cluster::up(paths::target()?.join("release/ssi"), dir, nodes))?;
     let table = step(1, "a cluster", || up(&cluster))?;
     let title =
         format!("a local cluster of {nodes} nodes, up in {:.1} s: ssi nodes", begin.elapsed().as_secs_f32());
     show(1, &title, table.0.lines());
-    let trace = cluster.trace();
+    let footprint = cluster.footprint();
 
-    let told = job_and_files(&cluster, &table.1, out, keep);
-    if let Err(error) = told {
+    let result = job_and_files(&cluster, &table.1, out, keep);
+    if let Err(error) = result {
         drop(cluster);
-        let left = trace.settled();
+        let left = footprint.settled();
         let all = if left.is_empty() { "nothing of it is left" } else { "but this is left:" };
         eprintln!("the cluster was taken down; {all}");
         left.iter().for_each(|line| eprintln!("    {line}"));
@@ -95,31 +102,31 @@ fn tell(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
         println!("{}", cluster.keep());
         return Ok(());
     }
-    let namespaces = trace.namespaces();
-    step(8, "all is gone", || gone(cluster, &trace))?;
+    let namespaces = footprint.namespaces();
+    step(8, "all is gone", || stop_and_check(cluster, &footprint))?;
     show(8, &format!("all is gone: processes, mounts, {namespaces} namespaces, files"), [] as [&str; 0]);
     Ok(())
 }
 
 /// Steps 2 to 7. A cluster that is to be kept loses no node.
 fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -> Result<(), Error> {
-    let ranks = (cluster.nodes() * RANKS_A_NODE) as usize;
+    let ranks = (cluster.nodes() * RANKS_PER_NODE) as usize;
     let last = cluster.nodes();
     step(2, "the job", || compile(cluster, out))?;
-    let (job, seen, steps) = watched(cluster, ranks)?;
+    let (job, seen, steps) = start_and_inspect(cluster, ranks)?;
     let started = format!(
-        "ssirun -n {ranks} -ppn 2 {FOLDER}/heat: an unmodified MPI program, two ranks a node, {steps} steps"
+        "ssirun -n {ranks} -ppn 2 {JOB_DIR}/heat: an unmodified MPI program, two ranks a node, {steps} steps"
     );
     show(2, &started, [] as [&str; 0]);
-    let places: Vec<String> = seen.places.iter().map(|(pid, node)| format!("{pid}:{node}")).collect();
+    let placement: Vec<String> = seen.placement.iter().map(|(pid, node)| format!("{pid}:{node}")).collect();
     let title = format!("ps -ef on node 2 (the same pids on every node; {} other processes)", seen.others);
-    let places = format!("where_pid (pid:node): {}", places.join(" "));
-    show(3, &title, seen.rows.iter().chain([&places]));
+    let placement = format!("where_pid (pid:node): {}", placement.join(" "));
+    show(3, &title, seen.rows.iter().chain([&placement]));
     let stopped = format!(
         "kill -STOP from node {last}: the rank on node 1 stops (state T on node 2), the job stands still"
     );
     show(4, &stopped, ["kill -CONT: it goes on"]);
-    let printed = step(2, "the job", || job.finish(JOB_LIMIT))?;
+    let printed = step(2, "the job", || job.finish(JOB_TIMEOUT))?;
 
     let (message, took) = step(4, "a killed rank", || {
         Job::start(cluster, ranks, STEPS_ENDLESS, STEPS / REPORTS)?.kill_one(last)
@@ -127,10 +134,10 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -
     let killed =
         format!("kill -KILL from node {last}: the job ended in {:.2} s, exit code 137", took.as_secs_f32());
     show(4, &killed, [message]);
-    show(5, "the files on every node", step(5, "the files", || shown::files(cluster, &printed, out))?);
+    show(5, "the files on every node", step(5, "the files", || results::files(cluster, &printed, out))?);
     let (restarted, checksum) = step(5, "the checkpoint", || checkpoint::write_and_restart(cluster))?;
     show(5, "MPI-IO to one shared file, and a restart from it with another rank count", restarted);
-    show(6, "the least loaded node", step(6, "the least loaded node", || shown::loads(cluster, nodes))?);
+    show(6, "the least loaded node", step(6, "the least loaded node", || results::loads(cluster, nodes))?);
     let spread = step(6, "load levelling", || levelling::spread(cluster, nodes))?;
     show(6, "load levelling: running programs move, and keep their pids", spread);
     if !keep {
@@ -140,27 +147,27 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -
     Ok(())
 }
 
-/// Runs the job long enough for all that is to be seen of it while it runs.
-fn watched(cluster: &Cluster, ranks: usize) -> Result<(Job<'_>, Seen, u32), Error> {
+/// Starts the job and inspects it while it runs. Retries with more time steps if it finishes too early.
+fn start_and_inspect(cluster: &Cluster, ranks: usize) -> Result<(Job<'_>, JobSnapshot, u32), Error> {
     let mut steps = STEPS;
     loop {
         let mut job = step(2, "the job", || Job::start(cluster, ranks, steps, steps / REPORTS))?;
-        let seen = step(3, "one view of all processes", || job.look()).and_then(|seen| {
-            let rank = seen.places.iter().rfind(|(_, node)| **node == 1).map_or(0, |(pid, _)| *pid);
+        let seen = step(3, "one view of all processes", || job.inspect()).and_then(|seen| {
+            let rank = seen.placement.iter().rfind(|(_, node)| **node == 1).map_or(0, |(pid, _)| *pid);
             step(4, "stop and continue", || job.stop_and_continue(rank, cluster.nodes()))?;
             Ok(seen)
         });
         match seen {
             Ok(seen) => return Ok((job, seen, steps)),
             Err(error) if error.is_interruption() => return Err(error),
-            // A fast machine: over before we had seen everything. Nothing was wrong but the length.
+            // On a fast machine the job can succeed before the inspection is complete.
             Err(_) if steps < STEPS_MAX && job.has_succeeded()? => steps *= 4,
             Err(error) => return Err(error),
         }
     }
 }
 
-/// All nodes are UP.
+/// Checks that all nodes are UP.
 fn up(cluster: &Cluster) -> Result<(String, Vec<NodeRow>), Error> {
     let (text, rows) = cluster.table()?;
     let right = rows.len() == cluster.nodes() as usize && rows.iter().all(|row| row.state == "UP");
@@ -168,26 +175,26 @@ fn up(cluster: &Cluster) -> Result<(String, Vec<NodeRow>), Error> {
     if right { Ok((text, rows)) } else { Err(Error::check(why, text)) }
 }
 
-/// Puts the program and its plate into the shared filesystem.
+/// Compiles the MPI program into the shared filesystem, and copies its input there.
 fn compile(cluster: &Cluster, out: &Path) -> Result<(), Error> {
     let (width, height) = PLATE;
     let plate = out.join("plate.pgm");
     let what = format!("write {}", plate.display());
-    fs::write(&plate, Grey::plate(width, height).to_pgm()).map_err(Error::io(what))?;
-    let source = place::root().join("examples/heat/heat.c").display().to_string();
-    cluster.at(1, &["mkdir", "-p", FOLDER])?;
-    let copied = cluster.at(1, &["cp", &plate.display().to_string(), &format!("{FOLDER}/plate.pgm")]);
+    fs::write(&plate, GreyImage::plate(width, height).to_pgm()).map_err(Error::io(what))?;
+    let source = paths::root().join("examples/heat/heat.c").display().to_string();
+    cluster.run_on(1, &["mkdir", "-p", JOB_DIR])?;
+    let copied = cluster.run_on(1, &["cp", &plate.display().to_string(), &format!("{JOB_DIR}/plate.pgm")]);
     fs::remove_file(&plate).map_err(Error::io(format!("remove {}", plate.display())))?;
     copied?;
-    // By its full name: where Open MPI is installed too, `mpicc` may be that one's.
-    cluster.at(1, &["mpicc.mpich", "-O2", "-o", &format!("{FOLDER}/heat"), &source, "-lm"])?;
+    // Plain `mpicc` may be Open MPI's, if that is installed too.
+    cluster.run_on(1, &["mpicc.mpich", "-O2", "-o", &format!("{JOB_DIR}/heat"), &source, "-lm"])?;
     Ok(())
 }
 
-/// Ends the cluster; nothing of it may be left.
-fn gone(mut cluster: Cluster, trace: &Trace) -> Result<(), Error> {
+/// Stops the cluster, and checks that it left nothing behind.
+fn stop_and_check(mut cluster: Cluster, footprint: &ClusterFootprint) -> Result<(), Error> {
     cluster.down()?;
-    let left = trace.settled();
+    let left = footprint.settled();
     if left.is_empty() {
         Ok(())
     } else {
@@ -195,7 +202,7 @@ fn gone(mut cluster: Cluster, trace: &Trace) -> Result<(), Error> {
     }
 }
 
-/// Runs a step; its failure tells which it was.
+/// Runs a step, and labels its error with the step's number and title.
 fn step<T>(number: u32, title: &str, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     run().map_err(|cause| match cause {
         cause @ Error::Step { .. } => cause,
@@ -203,7 +210,7 @@ fn step<T>(number: u32, title: &str, run: impl FnOnce() -> Result<T, Error>) -> 
     })
 }
 
-/// Prints what a step has shown.
+/// Prints a step's title and results.
 fn show<L: AsRef<str>>(number: u32, title: &str, lines: impl IntoIterator<Item = L>) {
     println!("[{number}] {title}");
     lines.into_iter().for_each(|line| println!("    {}", line.as_ref()));

@@ -1,30 +1,29 @@
-//! Installing what was built where the system's tools look for it.
+//! `cargo xtask install`: copies a build into the standard directories under a prefix.
 //!
 //! ```text
 //! PREFIX/bin/ssi, ssi-quick                    the daemons and the commands
 //! PREFIX/bin/ssirun, onnode, ...               links to ssi, as is PREFIX/sbin/mount.ssi
 //! PREFIX/lib/libssi.so.1, libssi.so            C programs: -lssi
 //! PREFIX/include/{ssi,sys}/cluster.h, ssi/process.h
-//! PREFIX/lib/ssi/libdlm{,_lt}.so.3             beside the distribution's, not over it: LD_LIBRARY_PATH=PREFIX/lib/ssi
+//! PREFIX/lib/ssi/libdlm{,_lt}.so.3             keeps the distribution's; use LD_LIBRARY_PATH=PREFIX/lib/ssi
 //! PREFIX/lib/ssi/pbs/qsub, qstat, ...          links to ssi, for a site to add to PATH
 //! PREFIX/lib/systemd/system/ssi{,-monitor}.service
 //! PREFIX/share/ssi/ssi-alerts.yml              alert rules for Prometheus
 //! PREFIX/share/man/man{1,3,7}, PREFIX/share/bash-completion/completions/ssi
 //! ```
 //!
-//! Invariant: a file is replaced as a whole, so a daemon or program that runs keeps the one that it has.
+//! Invariant: files are replaced by rename, so a running daemon or program keeps the old file.
 
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::args::Given;
 use crate::error::Error;
-use crate::place;
-use crate::run::Run;
+use crate::paths;
+use crate::run::Cmd;
 
-/// As it was built, as it is installed.
+/// Each library's name in the build directory, and its path under the prefix.
 pub const LIBRARIES: [(&str, &str); 3] = [
     ("libssi.so", "lib/libssi.so.1"),
     ("liblibdlm.so", "lib/ssi/libdlm.so.3"),
@@ -48,12 +47,22 @@ const COMMANDS: [&str; 12] = [
 const PBS_COMMANDS: [&str; 6] = ["qsub", "qstat", "qdel", "qhold", "qrls", "pbsnodes"];
 const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];
 
-/// The verb `install`.
-pub fn verb(given: &Given) -> Result<(), Error> {
-    let prefix = absolute(given.value("prefix").unwrap_or("/usr/local"))?;
-    install(&built(given)?, &prefix)?;
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Where to install
+    #[arg(long, value_name = "DIR", default_value = "/usr/local")]
+    prefix: PathBuf,
+    /// Install the build in DIR instead of building
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+}
+
+/// Runs `cargo xtask install`.
+pub fn command(options: &Options) -> Result<(), Error> {
+    let prefix = absolute(&options.prefix)?;
+    install(&built(options.from.as_deref())?, &prefix)?;
     units(&prefix, &prefix.to_string_lossy())?;
-    // mount(8) looks for its helpers only there.
+    // mount(8) looks for its helpers only in /sbin.
     if prefix == Path::new("/usr/local") && crate::sys::is_root() {
         link("/usr/local/bin/ssi", Path::new("/sbin/mount.ssi"))?;
     }
@@ -65,23 +74,23 @@ pub fn verb(given: &Given) -> Result<(), Error> {
     Ok(())
 }
 
-fn absolute(path: &str) -> Result<PathBuf, Error> {
+fn absolute(path: &Path) -> Result<PathBuf, Error> {
     std::path::absolute(path).map_err(Error::io("find the working directory"))
 }
 
 /// The directory that `--from` names, or else a fresh release build.
-pub fn built(given: &Given) -> Result<PathBuf, Error> {
-    if let Some(from) = given.value("from") {
+pub fn built(from: Option<&Path>) -> Result<PathBuf, Error> {
+    if let Some(from) = from {
         return absolute(from);
     }
-    place::build("build --release -p node -p libssi -p libdlm -p libdlm_lt")?;
-    Ok(place::target()?.join("release"))
+    paths::build("build --release -p node -p libssi -p libdlm -p libdlm_lt")?;
+    Ok(paths::target()?.join("release"))
 }
 
 /// Writes the systemd units into `tree`, for programs that will be found below `prefix`.
 pub fn units(tree: &Path, prefix: &str) -> Result<(), Error> {
     for name in ["ssi.service", "ssi-monitor.service"] {
-        let unit = fs::read_to_string(place::root().join("packaging").join(name));
+        let unit = fs::read_to_string(paths::root().join("packaging").join(name));
         let unit = unit.map_err(Error::io(format!("read {name}")))?.replace("@PREFIX@", prefix);
         write(&tree.join("lib/systemd/system").join(name), unit.as_bytes())?;
     }
@@ -97,13 +106,13 @@ pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     }
     link("libssi.so.1", &prefix.join("lib/libssi.so"))?;
     for header in HEADERS {
-        let source = place::root().join("capi/libssi/include").join(header);
+        let source = paths::root().join("capi/libssi/include").join(header);
         put(&source, &prefix.join("include").join(header), 0o644)?;
     }
-    put(&place::root().join("packaging/ssi-alerts.yml"), &prefix.join("share/ssi/ssi-alerts.yml"), 0o644)?;
+    put(&paths::root().join("packaging/ssi-alerts.yml"), &prefix.join("share/ssi/ssi-alerts.yml"), 0o644)?;
     let ssi = prefix.join("bin/ssi");
     manual(&ssi, prefix)?;
-    let completion = Run::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;
+    let completion = Cmd::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;
     link("../bin/ssi", &prefix.join("sbin/mount.ssi"))?;
     for command in PBS_COMMANDS {
         link("../../../bin/ssi", &prefix.join("lib/ssi/pbs").join(command))?;
@@ -120,12 +129,12 @@ pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     write(&prefix.join("share/bash-completion/completions/ssi"), &completion.stdout)
 }
 
-/// Each page in the directory of its section.
+/// Installs each man page in the directory of its section.
 fn manual(ssi: &Path, prefix: &Path) -> Result<(), Error> {
     let man = prefix.join("share/man");
     let fresh = man.join(".ssi-new");
     create(&fresh)?;
-    Run::new([ssi.as_os_str(), "man".as_ref(), fresh.as_os_str()]).checked()?;
+    Cmd::new([ssi.as_os_str(), "man".as_ref(), fresh.as_os_str()]).checked()?;
     let pages = fs::read_dir(&fresh).map_err(Error::io("read the manual's pages"))?;
     for page in pages.flatten().map(|page| page.path()) {
         let section = page.extension().and_then(OsStr::to_str).unwrap_or("1").to_owned();
@@ -143,23 +152,23 @@ pub fn put(from: &Path, to: &Path, mode: u32) -> Result<(), Error> {
         .map_err(Error::io(format!("give {} its mode", to.display())))
 }
 
-/// Beside its place first, then over what stands there.
+/// Replaces a file atomically, by writing a temporary file and renaming it.
 pub fn write(to: &Path, content: &[u8]) -> Result<(), Error> {
-    let fresh = beside(to)?;
+    let fresh = temporary_path(to)?;
     fs::write(&fresh, content).map_err(Error::io(format!("write {}", fresh.display())))?;
     fs::rename(&fresh, to).map_err(Error::io(format!("write {}", to.display())))
 }
 
 fn link(target: &str, to: &Path) -> Result<(), Error> {
-    let fresh = beside(to)?;
+    let fresh = temporary_path(to)?;
     let _ = fs::remove_file(&fresh);
     symlink(target, &fresh)
         .and_then(|()| fs::rename(&fresh, to))
         .map_err(Error::io(format!("link {} to {target}", to.display())))
 }
 
-/// A new name in the directory of `to`, which is made if need be.
-fn beside(to: &Path) -> Result<PathBuf, Error> {
+/// A temporary path in the directory of `to`. Creates that directory if necessary.
+fn temporary_path(to: &Path) -> Result<PathBuf, Error> {
     create(to.parent().unwrap_or(to))?;
     Ok(to.with_extension("ssi-new"))
 }

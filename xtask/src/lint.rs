@@ -1,17 +1,16 @@
 //! `cargo xtask lint`: the layer check, rustfmt and clippy, with warnings as errors.
 
-use crate::args::Given;
 use crate::error::Error;
 use crate::layers;
-use crate::place::cargo;
-use crate::run::Run;
+use crate::paths::cargo;
+use crate::run::Cmd;
 
 /// The rustup component, its cargo subcommand and the arguments.
 const CHECKS: [(&str, &str, &str); 2] =
     [("rustfmt", "fmt", "--all --check"), ("clippy", "clippy", "--workspace --all-targets -- -D warnings")];
 
 /// Runs all checks, installing a missing tool through rustup.
-pub fn verb(_given: &Given) -> Result<(), Error> {
+pub fn command() -> Result<(), Error> {
     layers::check()?;
     for (component, subcommand, arguments) in CHECKS {
         if cargo(subcommand).args(["--version"]).checked().is_err() {
@@ -24,8 +23,8 @@ pub fn verb(_given: &Given) -> Result<(), Error> {
 }
 
 fn install(component: &str) -> Result<(), Error> {
-    let rustup = Run::new(["rustup", "component", "add", component]);
-    println!("setup: $ {}", rustup.shown());
+    let rustup = Cmd::new(["rustup", "component", "add", component]);
+    println!("setup: $ {}", rustup.command_line());
     rustup.on_terminal().map_err(|error| match error {
         Error::Interrupted => error,
         _ => {

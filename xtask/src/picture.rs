@@ -1,6 +1,6 @@
-//! The demo's pictures: the plate to heat, and the result in colours.
+//! The demo's images: the heat simulation's input plate, and its result in colour.
 //!
-//! Invariant: what comes from a file is checked before it is used: size, depth and length.
+//! Invariant: a file's dimensions, depth and length are validated before use.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -8,32 +8,30 @@ use std::path::Path;
 
 use crate::error::Error;
 
-/// A picture of one brightness per point, 0 to 255.
+/// An 8-bit greyscale image.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Grey {
-    /// Points in a row.
+pub struct GreyImage {
     pub width: usize,
-    /// Rows.
     pub height: usize,
-    /// Row by row.
-    pub points: Vec<u8>,
+    /// In row-major order.
+    pub pixels: Vec<u8>,
 }
 
-/// The letters on the plate: a row of bits a line, seven wide.
+/// Bitmaps of the letters on the plate: nine rows of seven bits each.
 const LETTERS: [[u8; 9]; 3] = [
     [0b0111110, 0b1100011, 0b1100000, 0b1100000, 0b0111110, 0b0000011, 0b0000011, 0b1100011, 0b0111110],
     [0b0111110, 0b1100011, 0b1100000, 0b1100000, 0b0111110, 0b0000011, 0b0000011, 0b1100011, 0b0111110],
     [0b0111110, 0b0011100, 0b0011100, 0b0011100, 0b0011100, 0b0011100, 0b0011100, 0b0011100, 0b0111110],
 ];
 
-/// Neither a heater nor a heat sink: `heat` keeps white and black points as they are.
+/// Neither a heat source nor a sink: `heat` holds only white and black pixels constant.
 const LUKEWARM: u8 = 40;
 
-impl Grey {
+impl GreyImage {
     /// A lukewarm plate with hot letters and a cold left edge.
     pub fn plate(width: usize, height: usize) -> Self {
-        let mut plate = Self { width, height, points: vec![LUKEWARM; width * height] };
-        plate.points.chunks_mut(width).for_each(|row| row[0] = 0);
+        let mut plate = Self { width, height, pixels: vec![LUKEWARM; width * height] };
+        plate.pixels.chunks_mut(width).for_each(|row| row[0] = 0);
         // 3 letters of 7 cells, 2 between them, 3 at each side; 9 cells high, 3 above and below.
         let cell = (width / 31).min(height / 15).max(1);
         for (at, letter) in LETTERS.iter().enumerate() {
@@ -48,26 +46,28 @@ impl Grey {
 
     fn heat_cell(&mut self, left: usize, top: usize, size: usize) {
         for y in top..(top + size).min(self.height) {
-            let row = &mut self.points[y * self.width..(y + 1) * self.width];
+            let row = &mut self.pixels[y * self.width..(y + 1) * self.width];
             let (from, to) = (left.min(row.len()), (left + size).min(row.len()));
             row[from..to].fill(255);
         }
     }
 
-    /// As a binary PGM file.
+    /// Encodes the image as a binary PGM file.
     pub fn to_pgm(&self) -> Vec<u8> {
         let mut file = format!("P5\n{} {}\n255\n", self.width, self.height).into_bytes();
-        file.extend(&self.points);
+        file.extend(&self.pixels);
         file
     }
 
-    /// From a PGM file, binary (P5) or plain (P2), of up to 65,535 levels.
+    /// Decodes a PGM file, binary (P5) or plain (P2), of up to 65,535 levels.
     pub fn from_pgm(file: &[u8]) -> Result<Self, Error> {
-        let bad = |why: &str| Error::check(format!("the picture must be a PGM file, but {why}"), shown(file));
+        let bad =
+            |why: &str| Error::check(format!("the picture must be a PGM file, but {why}"), preview(file));
         let mut rest = file;
-        let magic = word(&mut rest).ok_or_else(|| bad("it is empty"))?;
-        let mut number =
-            |what| word(&mut rest).and_then(|word| word.parse::<usize>().ok()).ok_or_else(|| bad(what));
+        let magic = next_token(&mut rest).ok_or_else(|| bad("it is empty"))?;
+        let mut number = |what| {
+            next_token(&mut rest).and_then(|token| token.parse::<usize>().ok()).ok_or_else(|| bad(what))
+        };
         let width = number("it tells no width")?;
         let height = number("it tells no height")?;
         let levels = number("it tells no depth")?;
@@ -77,32 +77,32 @@ impl Grey {
             return Err(bad("its depth makes no sense"));
         }
         let scaled = |value: usize| u8::try_from(value.min(levels) * 255 / levels).unwrap_or(255);
-        let points: Vec<u8> = match (magic.as_str(), levels) {
-            // One white byte ends the header; `word` has taken it.
+        let pixels: Vec<u8> = match (magic.as_str(), levels) {
+            // One whitespace byte ends the header, and `next_token` has consumed it.
             ("P5", ..=255) => rest.iter().take(count).map(|byte| scaled(usize::from(*byte))).collect(),
             ("P5", _) => {
                 let pairs = rest.chunks_exact(2).take(count);
                 pairs.map(|pair| scaled(usize::from(u16::from_be_bytes([pair[0], pair[1]])))).collect()
             }
             ("P2", _) => {
-                std::iter::from_fn(|| word(&mut rest)?.parse().ok()).take(count).map(scaled).collect()
+                std::iter::from_fn(|| next_token(&mut rest)?.parse().ok()).take(count).map(scaled).collect()
             }
             _ => return Err(bad("it is of another kind")),
         };
-        if points.len() < count {
+        if pixels.len() < count {
             return Err(bad("it ends too early"));
         }
-        Ok(Self { width, height, points })
+        Ok(Self { width, height, pixels })
     }
 
-    /// The sum that `heat` prints: of the points, weighted by their place.
+    /// The checksum that `heat` prints: the sum of the pixels, weighted by position.
     pub fn heat_checksum(&self) -> u64 {
         let weighted =
-            (0u64..).zip(&self.points).map(|(place, point)| u64::from(*point) * (place % 65_521 + 1));
+            (0u64..).zip(&self.pixels).map(|(index, pixel)| u64::from(*pixel) * (index % 65_521 + 1));
         weighted.fold(0, u64::wrapping_add)
     }
 
-    /// Writes it as a PNG file in the colours of glowing iron.
+    /// Writes the image as a PNG file with a heat colour map.
     pub fn write_png(&self, path: &Path) -> Result<(), Error> {
         let what = format!("write {}", path.display());
         let file = File::create(path).map_err(Error::io(&what))?;
@@ -113,7 +113,7 @@ impl Grey {
         let mut encoder = png::Encoder::new(BufWriter::new(file), width, height);
         encoder.set_color(png::ColorType::Rgb);
         encoder.set_depth(png::BitDepth::Eight);
-        let colours: Vec<u8> = self.points.iter().flat_map(|point| glow(*point)).collect();
+        let colours: Vec<u8> = self.pixels.iter().flat_map(|pixel| heat_colour(*pixel)).collect();
         let written = encoder.write_header().and_then(|mut writer| {
             writer.write_image_data(&colours)?;
             writer.finish()
@@ -122,14 +122,14 @@ impl Grey {
     }
 }
 
-/// Black, red, yellow, white.
-fn glow(heat: u8) -> [u8; 3] {
+/// The colour map: from black through red and yellow to white.
+fn heat_colour(heat: u8) -> [u8; 3] {
     let third = |from: u32| u8::try_from((u32::from(heat) * 3).saturating_sub(from).min(255)).unwrap_or(255);
     [third(0), third(255), third(510)]
 }
 
-/// The next word of a PGM header and the one white byte after it; comments go to the end of their line.
-fn word(rest: &mut &[u8]) -> Option<String> {
+/// Consumes the next token of a PGM header and one whitespace byte after it, skipping comments.
+fn next_token(rest: &mut &[u8]) -> Option<String> {
     const WORD_BYTES_MAX: usize = 20;
     loop {
         let start = rest.iter().position(|byte| !byte.is_ascii_whitespace())?;
@@ -141,12 +141,12 @@ fn word(rest: &mut &[u8]) -> Option<String> {
         *rest = &rest[end..];
     }
     let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
-    let word = rest.get(..end).filter(|word| word.len() <= WORD_BYTES_MAX)?;
+    let token = rest.get(..end).filter(|token| token.len() <= WORD_BYTES_MAX)?;
     *rest = rest.get(end + 1..).unwrap_or(&[]);
-    String::from_utf8(word.to_vec()).ok()
+    String::from_utf8(token.to_vec()).ok()
 }
 
-fn shown(file: &[u8]) -> String {
+fn preview(file: &[u8]) -> String {
     let start = String::from_utf8_lossy(&file[..file.len().min(40)]).escape_debug().to_string();
     format!("{} bytes: {start}", file.len())
 }
@@ -157,24 +157,24 @@ mod tests {
 
     #[test]
     fn a_plate_comes_back_from_its_file() {
-        let plate = Grey::plate(310, 150);
-        let hot = plate.points.iter().filter(|point| **point == 255).count();
+        let plate = GreyImage::plate(310, 150);
+        let hot = plate.pixels.iter().filter(|pixel| **pixel == 255).count();
         assert!(hot > 310 * 150 / 20 && hot < 310 * 150 / 2, "{hot} hot points");
-        assert_eq!(Grey::from_pgm(&plate.to_pgm()).unwrap(), plate);
+        assert_eq!(GreyImage::from_pgm(&plate.to_pgm()).unwrap(), plate);
     }
 
     #[test]
     fn the_checksum_weighs_points_by_their_place() {
-        let picture = Grey { width: 3, height: 1, points: vec![1, 0, 2] };
+        let picture = GreyImage { width: 3, height: 1, pixels: vec![1, 0, 2] };
         assert_eq!(picture.heat_checksum(), 1 + 2 * 3);
     }
 
     #[test]
     fn plain_deep_and_commented_files_are_read() {
-        let plain = Grey::from_pgm(b"P2 # plain\n# size\n2 2\n100\n0 50\n100 25\n").unwrap();
-        assert_eq!(plain.points, [0, 127, 255, 63]);
-        let deep = Grey::from_pgm(b"P5 1 2 65535\n\xff\xff\x80\x00").unwrap();
-        assert_eq!(deep.points, [255, 127]);
+        let plain = GreyImage::from_pgm(b"P2 # plain\n# size\n2 2\n100\n0 50\n100 25\n").unwrap();
+        assert_eq!(plain.pixels, [0, 127, 255, 63]);
+        let deep = GreyImage::from_pgm(b"P5 1 2 65535\n\xff\xff\x80\x00").unwrap();
+        assert_eq!(deep.pixels, [255, 127]);
     }
 
     #[test]
@@ -190,13 +190,13 @@ mod tests {
             b"P2 2 1 9\n1 x\n",
         ];
         for file in files {
-            assert!(Grey::from_pgm(file).is_err(), "{:?}", String::from_utf8_lossy(file));
+            assert!(GreyImage::from_pgm(file).is_err(), "{:?}", String::from_utf8_lossy(file));
         }
     }
 
     #[test]
     fn colours_go_from_black_to_white() {
-        assert_eq!((glow(0), glow(255)), ([0, 0, 0], [255, 255, 255]));
-        assert_eq!(glow(85), [255, 0, 0]);
+        assert_eq!((heat_colour(0), heat_colour(255)), ([0, 0, 0], [255, 255, 255]));
+        assert_eq!(heat_colour(85), [255, 0, 0]);
     }
 }

@@ -1,8 +1,8 @@
-//! Running commands: with an end to every wait, all output kept, and nothing left running.
+//! Runs commands with a timeout, captures their output, and leaves none running.
 //!
-//! Invariant: a command of ours that captures output is the leader of a process group of its own. If it does not end
-//! by itself (a deadline, ^C, a dropped [`Background`]), the whole group is ended; what a command that has ended by
-//! itself leaves behind is its own affair (`ssi cluster up` leaves a cluster).
+//! Invariant: a command whose output is captured leads its own process group. On a timeout, on ^C, or when its `RunningCmd` is
+//! dropped, the whole group is killed. If the command exits by itself, its children are left alone (`ssi cluster up` leaves a
+//! cluster).
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, PipeReader, Read as _};
@@ -13,33 +13,30 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
-use crate::sys::{self, Signal, Whom};
+use crate::sys::{self, Signal, SignalTarget};
 
-/// How long a command may take if nobody says otherwise.
-const LIMIT: Duration = Duration::from_secs(30);
-/// How long a command that was asked to end may take before it is killed.
+/// The default timeout of a command.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(3);
-/// How long one look at the world lasts when no descriptor tells of a change.
-const GLANCE: Duration = Duration::from_millis(40);
+/// How often `until` checks its condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// What a finished command left.
+/// The exit status and output of a finished command.
 #[derive(Debug)]
 pub struct Output {
-    /// How it ended.
     pub status: ExitStatus,
-    /// What it wrote to its standard output.
     pub stdout: Vec<u8>,
-    /// What it wrote to its standard error.
     pub stderr: Vec<u8>,
 }
 
 impl Output {
-    /// Its standard output as text.
+    /// The standard output as text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
-    /// All that it wrote.
+    /// The standard output, followed by the standard error.
     pub fn all(&self) -> String {
         let mut text = self.text();
         if !text.is_empty() && !text.ends_with('\n') {
@@ -50,22 +47,22 @@ impl Output {
     }
 }
 
-/// A command to run.
+/// A builder for a command line, its environment and its timeout.
 #[derive(Debug, Clone)]
-pub struct Run {
-    words: Vec<OsString>,
+pub struct Cmd {
+    argv: Vec<OsString>,
     env: Vec<(OsString, OsString)>,
     directory: Option<PathBuf>,
-    limit: Duration,
+    timeout: Duration,
     interruptible: bool,
 }
 
-impl Run {
+impl Cmd {
     /// A command and its arguments.
-    pub fn new<W: AsRef<OsStr>>(words: impl IntoIterator<Item = W>) -> Self {
-        let words: Vec<OsString> = words.into_iter().map(|word| word.as_ref().to_owned()).collect();
-        assert!(!words.is_empty(), "a command has a name");
-        Self { words, env: Vec::new(), directory: None, limit: LIMIT, interruptible: true }
+    pub fn new<W: AsRef<OsStr>>(argv: impl IntoIterator<Item = W>) -> Self {
+        let argv: Vec<OsString> = argv.into_iter().map(|word| word.as_ref().to_owned()).collect();
+        assert!(!argv.is_empty(), "a command has a name");
+        Self { argv, env: Vec::new(), directory: None, timeout: TIMEOUT, interruptible: true }
     }
 
     /// A command and its arguments, from one line that needs no quoting.
@@ -73,51 +70,52 @@ impl Run {
         Self::new(line.split_whitespace())
     }
 
-    /// More arguments.
-    pub fn args<W: AsRef<OsStr>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
-        self.words.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
+    /// Appends arguments.
+    pub fn args<W: AsRef<OsStr>>(mut self, argv: impl IntoIterator<Item = W>) -> Self {
+        self.argv.extend(argv.into_iter().map(|word| word.as_ref().to_owned()));
         self
     }
 
-    /// One more variable of its environment.
+    /// Sets an environment variable.
     pub fn env(mut self, name: impl Into<OsString>, value: impl Into<OsString>) -> Self {
         self.env.push((name.into(), value.into()));
         self
     }
 
-    /// Where it runs.
+    /// Sets the working directory.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
         self.directory = Some(directory.into());
         self
     }
 
-    /// How long it may take.
-    pub fn limit(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    /// Sets the timeout.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
-    /// It runs to its end even if somebody asks us to stop: it is part of cleaning up.
+    /// Lets the command finish even after ^C. For clean-up commands.
     pub fn uninterruptible(mut self) -> Self {
         self.interruptible = false;
         self
     }
 
-    /// The command as a person would type it.
-    pub fn shown(&self) -> String {
+    /// The command line, quoted for a shell.
+    pub fn command_line(&self) -> String {
         let env = self.env.iter().map(|(name, value)| format!("{}={}", name.display(), quoted(value)));
-        env.chain(self.words.iter().map(|word| quoted(word))).collect::<Vec<_>>().join(" ")
+        env.chain(self.argv.iter().map(|word| quoted(word))).collect::<Vec<_>>().join(" ")
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.words[0]);
-        // What cargo has said of this program. Build scripts watch it: all above them would be built anew between a chore and a plain `cargo build`.
+        let mut command = Command::new(&self.argv[0]);
+        // Cargo set these variables for xtask. Build scripts watch them, so passing them on would cause rebuilds whenever a task
+        // alternates with a plain `cargo build`.
         for (name, _) in std::env::vars_os() {
             if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|ours| name.to_string_lossy().starts_with(ours)) {
                 command.env_remove(name);
             }
         }
-        command.args(&self.words[1..]).envs(self.env.iter().cloned()).stdin(Stdio::null());
+        command.args(&self.argv[1..]).envs(self.env.iter().cloned()).stdin(Stdio::null());
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
         }
@@ -125,21 +123,21 @@ impl Run {
     }
 
     fn failed(&self, why: impl Into<String>, output: impl Into<String>) -> Error {
-        Error::Command { why: why.into(), command: self.shown(), output: output.into() }
+        Error::Command { why: why.into(), command: self.command_line(), output: output.into() }
     }
 
-    /// Runs it to its end, whatever that is, and keeps what it writes.
+    /// Runs the command and captures its output, whatever its exit status.
     pub fn output(&self) -> Result<Output, Error> {
         let (stdout, stdout_end) = pipe()?;
         let (stderr, stderr_end) = pipe()?;
         let mut running = self.start_into(stdout_end, stderr_end, vec![stdout, stderr])?;
-        let status = running.finish(self.limit, self.interruptible)?;
+        let status = running.finish(self.timeout, self.interruptible)?;
         let mut taken = running.sources.iter_mut().map(|source| std::mem::take(&mut source.taken));
         let (stdout, stderr) = (taken.next().unwrap_or_default(), taken.next().unwrap_or_default());
         Ok(Output { status, stdout, stderr })
     }
 
-    /// Runs it; anything but success is an error.
+    /// Runs the command. A non-zero exit status is an error.
     pub fn checked(&self) -> Result<Output, Error> {
         let output = self.output()?;
         if output.status.success() {
@@ -148,8 +146,8 @@ impl Run {
         Err(self.failed(ended(output.status), output.all()))
     }
 
-    /// Starts it; what it writes to both its outputs is kept together.
-    pub fn start(&self) -> Result<Background, Error> {
+    /// Starts the command, capturing its standard output and error in one stream.
+    pub fn start(&self) -> Result<RunningCmd, Error> {
         let (reader, end) = pipe()?;
         let twin = end.try_clone().map_err(Error::io("duplicate a pipe"))?;
         self.start_into(end, twin, vec![reader])
@@ -160,23 +158,24 @@ impl Run {
         out: impl Into<Stdio>,
         err: impl Into<Stdio>,
         pipes: Vec<PipeReader>,
-    ) -> Result<Background, Error> {
+    ) -> Result<RunningCmd, Error> {
         let mut command = self.command();
         command.stdout(out).stderr(err).process_group(0);
         let child = command.spawn().map_err(|error| self.failed(format!("cannot start it: {error}"), ""))?;
-        // The writing ends live in `command`: ours must be closed, or we would never see the end.
+        // `command` holds our copies of the pipes' write ends. Without closing them, we would never read end-of-file.
         drop(command);
-        let sources = pipes.into_iter().map(|pipe| Source { pipe: Some(pipe), taken: Vec::new() }).collect();
+        let sources =
+            pipes.into_iter().map(|pipe| OutputPipe { pipe: Some(pipe), taken: Vec::new() }).collect();
         let mut running =
-            Background { run: self.clone(), child, pidfd: None, sources, ended: None, noticed: 0 };
+            RunningCmd { run: self.clone(), child, pidfd: None, sources, ended: None, reported: 0 };
         running.pidfd = Some(sys::open_pidfd(running.child.id()).map_err(Error::io("pidfd_open"))?);
         for source in running.sources.iter().filter_map(|source| source.pipe.as_ref()) {
-            sys::unblock(source.as_fd()).map_err(Error::io("fcntl"))?;
+            sys::set_nonblocking(source.as_fd()).map_err(Error::io("fcntl"))?;
         }
         Ok(running)
     }
 
-    /// Runs it on our own terminal and in our own process group, so that it may ask; anything but success is an error.
+    /// Runs the command on our terminal and in our process group, so that it can prompt. A non-zero exit status is an error.
     pub fn on_terminal(&self) -> Result<(), Error> {
         let mut child = self
             .command()
@@ -187,10 +186,10 @@ impl Run {
         let mut fds = vec![pidfd.as_fd()];
         fds.extend(sys::interruption());
         loop {
-            let ready = sys::poll(&fds, LIMIT).map_err(Error::io("poll"))?;
+            let ready = sys::poll(&fds, TIMEOUT).map_err(Error::io("poll"))?;
             let interrupted = ready.get(1) == Some(&true);
             if interrupted {
-                sys::send(Whom::Process(child.id()), Signal::Terminate);
+                sys::send(SignalTarget::Process(child.id()), Signal::Terminate);
             }
             if !interrupted && !ready[0] {
                 continue;
@@ -209,13 +208,13 @@ fn pipe() -> Result<(PipeReader, io::PipeWriter), Error> {
     io::pipe().map_err(Error::io("make a pipe"))
 }
 
-struct Source {
+struct OutputPipe {
     pipe: Option<PipeReader>,
     taken: Vec<u8>,
 }
 
-impl Source {
-    /// Takes what is there now, and not more than a bound.
+impl OutputPipe {
+    /// Reads the available output, up to a bound, without blocking.
     fn take(&mut self) {
         const ONE_TURN_BYTES: u64 = 4 << 20;
         let Some(pipe) = &mut self.pipe else { return };
@@ -227,58 +226,58 @@ impl Source {
     }
 }
 
-/// A command that runs beside us.
-pub struct Background {
-    run: Run,
+/// A command that runs in the background. Dropping it stops the command.
+pub struct RunningCmd {
+    run: Cmd,
     child: Child,
     pidfd: Option<OwnedFd>,
-    sources: Vec<Source>,
+    sources: Vec<OutputPipe>,
     ended: Option<ExitStatus>,
-    /// Bytes of output that [`Background::writes_within`] has told of.
-    noticed: usize,
+    /// The bytes of output that `writes_within` has already reported.
+    reported: usize,
 }
 
-impl Background {
-    /// All that it has written so far and that [`Background::pump`] has taken.
+impl RunningCmd {
+    /// The output that `pump` has read so far.
     pub fn text(&self) -> String {
         self.sources.iter().map(|source| String::from_utf8_lossy(&source.taken)).collect()
     }
 
-    /// The command as a person would type it.
-    pub fn shown(&self) -> String {
-        self.run.shown()
+    /// The command line, quoted for a shell.
+    pub fn command_line(&self) -> String {
+        self.run.command_line()
     }
 
-    /// Takes output until there is more of it, the command has ended, or the time is over.
-    pub fn pump(&mut self, limit: Duration, interruptible: bool) -> Result<(), Error> {
+    /// Waits for more output, the command's exit or the timeout, and reads what is available.
+    pub fn pump(&mut self, timeout: Duration, interruptible: bool) -> Result<(), Error> {
         let mut fds: Vec<_> = self.pidfd.iter().map(|fd| fd.as_fd()).collect();
         fds.extend(self.sources.iter().filter_map(|source| source.pipe.as_ref()).map(|pipe| pipe.as_fd()));
         let own = fds.len();
         if interruptible {
             fds.extend(sys::interruption());
         }
-        let ready = sys::poll(&fds, limit).map_err(Error::io("poll"))?;
+        let ready = sys::poll(&fds, timeout).map_err(Error::io("poll"))?;
         if ready[own..].contains(&true) {
             return Err(Error::Interrupted);
         }
         if ready[0] && self.ended.is_none() {
             self.ended = Some(self.child.wait().map_err(Error::io("wait"))?);
         }
-        self.sources.iter_mut().for_each(Source::take);
+        self.sources.iter_mut().for_each(OutputPipe::take);
         Ok(())
     }
 
-    /// True once the command has ended.
+    /// True once the command has exited.
     pub fn has_ended(&mut self) -> Result<bool, Error> {
         self.pump(Duration::ZERO, true)?;
         Ok(self.ended.is_some())
     }
 
-    /// True if the command has written something since this was asked last, or writes something within `limit`.
-    pub fn writes_within(&mut self, limit: Duration) -> Result<bool, Error> {
-        let before = self.noticed;
+    /// True if the command has written output since the last call, or does so within the timeout.
+    pub fn writes_within(&mut self, timeout: Duration) -> Result<bool, Error> {
+        let before = self.reported;
         self.pump(Duration::ZERO, true)?;
-        let until = Instant::now() + limit;
+        let until = Instant::now() + timeout;
         while self.ended.is_none() && self.written() == before {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -286,36 +285,36 @@ impl Background {
             }
             self.pump(left, true)?;
         }
-        self.noticed = self.written();
-        Ok(self.noticed > before)
+        self.reported = self.written();
+        Ok(self.reported > before)
     }
 
     fn written(&self) -> usize {
         self.sources.iter().map(|source| source.taken.len()).sum()
     }
 
-    /// Waits for its end, whatever that is.
-    pub fn wait(&mut self, limit: Duration) -> Result<ExitStatus, Error> {
-        self.finish(limit, true)
+    /// Waits for the command to exit, with any status.
+    pub fn wait(&mut self, timeout: Duration) -> Result<ExitStatus, Error> {
+        self.finish(timeout, true)
     }
 
-    fn finish(&mut self, limit: Duration, interruptible: bool) -> Result<ExitStatus, Error> {
-        let until = Instant::now() + limit;
+    fn finish(&mut self, timeout: Duration, interruptible: bool) -> Result<ExitStatus, Error> {
+        let until = Instant::now() + timeout;
         loop {
             self.pump(until.saturating_duration_since(Instant::now()), interruptible)?;
             if let Some(status) = self.ended {
                 return Ok(status);
             }
             if Instant::now() >= until {
-                let why = format!("not finished after {} s", limit.as_secs_f32());
+                let why = format!("not finished after {} s", timeout.as_secs_f32());
                 return Err(self.run.failed(why, self.text()));
             }
         }
     }
 
-    /// Asks it to end, then ends it.
+    /// Sends SIGTERM to the process group, and SIGKILL after a grace period.
     pub fn stop(&mut self) {
-        let group = Whom::Group(self.child.id());
+        let group = SignalTarget::Group(self.child.id());
         if self.ended.is_none() {
             sys::send(group, Signal::Terminate);
             let _ = self.finish(GRACE, false);
@@ -327,33 +326,33 @@ impl Background {
     }
 }
 
-impl Drop for Background {
+impl Drop for RunningCmd {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-/// Looks again and again until `look` finds something or the time is over.
+/// Polls `check` until it returns a value. `None` after the timeout.
 pub fn until<T>(
-    limit: Duration,
-    mut look: impl FnMut() -> Result<Option<T>, Error>,
+    timeout: Duration,
+    mut check: impl FnMut() -> Result<Option<T>, Error>,
 ) -> Result<Option<T>, Error> {
-    let until = Instant::now() + limit;
+    let until = Instant::now() + timeout;
     loop {
-        if let Some(found) = look()? {
+        if let Some(found) = check()? {
             return Ok(Some(found));
         }
         if Instant::now() >= until {
             return Ok(None);
         }
         let fds: Vec<_> = sys::interruption().into_iter().collect();
-        if sys::poll(&fds, GLANCE).map_err(Error::io("poll"))?.contains(&true) {
+        if sys::poll(&fds, POLL_INTERVAL).map_err(Error::io("poll"))?.contains(&true) {
             return Err(Error::Interrupted);
         }
     }
 }
 
-/// Whether somebody has asked us to stop.
+/// Fails with `Error::Interrupted` if a termination signal has arrived.
 pub fn stop_if_interrupted() -> Result<(), Error> {
     let fds: Vec<_> = sys::interruption().into_iter().collect();
     match sys::poll(&fds, Duration::ZERO).map_err(Error::io("poll"))?.contains(&true) {
@@ -362,7 +361,7 @@ pub fn stop_if_interrupted() -> Result<(), Error> {
     }
 }
 
-/// How a command ended, in words.
+/// Describes an exit status.
 pub fn ended(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("ended with exit code {code}"),
@@ -387,14 +386,14 @@ mod tests {
 
     #[test]
     fn both_outputs_and_the_status_come_back() {
-        let output = Run::new(["sh", "-c", "echo out; echo err >&2; exit 3"]).output().unwrap();
+        let output = Cmd::new(["sh", "-c", "echo out; echo err >&2; exit 3"]).output().unwrap();
         assert_eq!((output.text().as_str(), output.status.code()), ("out\n", Some(3)));
         assert_eq!(output.all(), "out\nerr\n");
     }
 
     #[test]
     fn much_output_does_not_block_the_command() {
-        let output = Run::new(["sh", "-c", "head -c 9000000 /dev/zero; head -c 300000 /dev/zero >&2"])
+        let output = Cmd::new(["sh", "-c", "head -c 9000000 /dev/zero; head -c 300000 /dev/zero >&2"])
             .checked()
             .unwrap();
         assert_eq!((output.stdout.len(), output.stderr.len()), (9_000_000, 300_000));
@@ -403,7 +402,7 @@ mod tests {
     #[test]
     fn a_command_that_takes_too_long_is_ended_with_all_its_children() {
         let begin = Instant::now();
-        let run = Run::new(["sh", "-c", "sleep 100 & echo started; wait"]).limit(Duration::from_secs(2));
+        let run = Cmd::new(["sh", "-c", "sleep 100 & echo started; wait"]).timeout(Duration::from_secs(2));
         let error = run.output().unwrap_err().to_string();
         assert!(error.contains("not finished after") && error.contains("started"), "{error}");
         assert!(begin.elapsed() < Duration::from_secs(50));
@@ -411,9 +410,9 @@ mod tests {
 
     #[test]
     fn a_daemon_that_keeps_the_pipe_does_not_keep_us() {
-        let mut running = Run::new(["sh", "-c", "sleep 100 & echo done"]).start().unwrap();
+        let mut running = Cmd::new(["sh", "-c", "sleep 100 & echo done"]).start().unwrap();
         let status = running.wait(Duration::from_secs(10));
-        sys::send(Whom::Group(running.child.id()), Signal::Kill);
+        sys::send(SignalTarget::Group(running.child.id()), Signal::Kill);
         assert!(status.unwrap().success());
         assert_eq!(running.text(), "done\n");
     }
@@ -421,17 +420,17 @@ mod tests {
     #[test]
     fn a_failure_shows_the_command_line() {
         let error =
-            Run::new(["sh", "-c", "echo no; exit 7"]).env("A", "b c").checked().unwrap_err().to_string();
+            Cmd::new(["sh", "-c", "echo no; exit 7"]).env("A", "b c").checked().unwrap_err().to_string();
         assert!(
             error.contains("exit code 7") && error.contains("$ A='b c' sh -c 'echo no; exit 7'"),
             "{error}"
         );
-        assert!(Run::line("/does/not/exist").output().unwrap_err().to_string().contains("cannot start"));
+        assert!(Cmd::line("/does/not/exist").output().unwrap_err().to_string().contains("cannot start"));
     }
 
     #[test]
     fn output_that_came_before_we_looked_counts_once() {
-        let mut running = Run::new(["sh", "-c", "echo one; exec sleep 100"]).start().unwrap();
+        let mut running = Cmd::new(["sh", "-c", "echo one; exec sleep 100"]).start().unwrap();
         while running.text().is_empty() {
             running.pump(Duration::from_secs(10), true).unwrap();
         }
@@ -441,11 +440,11 @@ mod tests {
 
     #[test]
     fn a_background_command_is_watched_and_stopped() {
-        let mut cat = Run::new(["sh", "-c", "echo one; exec sleep 100"]).start().unwrap();
+        let mut cat = Cmd::new(["sh", "-c", "echo one; exec sleep 100"]).start().unwrap();
         assert!(cat.writes_within(Duration::from_secs(10)).unwrap());
         assert!(!cat.writes_within(Duration::from_millis(20)).unwrap());
         assert!(!cat.has_ended().unwrap());
-        sys::send(Whom::Group(cat.child.id()), Signal::Terminate);
+        sys::send(SignalTarget::Group(cat.child.id()), Signal::Terminate);
         assert!(!cat.writes_within(Duration::from_secs(10)).unwrap());
         cat.stop();
         assert!(cat.has_ended().unwrap());

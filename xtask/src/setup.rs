@@ -8,15 +8,15 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::args::Given;
+use crate::apt;
 use crate::error::Error;
-use crate::package;
-use crate::place;
-use crate::run::Run;
+use crate::paths;
+use crate::peers;
+use crate::run::Cmd;
 use crate::sys;
 
 /// Long enough for a package index and a few hundred megabytes on a slow line.
-const APT_LIMIT: Duration = Duration::from_secs(1_800);
+const APT_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// `--no-remove` makes apt-get fail on a conflict instead of resolving it.
 const INSTALL: &[&str] = &[
@@ -29,130 +29,126 @@ const INSTALL: &[&str] = &[
     "-oDPkg::Lock::Timeout=600",
 ];
 
-/// What the machine is wanted for.
+/// A set of prerequisites. A task names the sets that it needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
-    /// Building and running the demo.
-    Demo,
+pub enum Prerequisites {
+    /// Running a local cluster.
+    Cluster,
+    /// Compiling and running MPI programs, with MPICH.
+    Mpi,
     /// Running the tests.
-    Run,
-    /// Running the tests of `--long` too.
-    Long,
-    /// Measuring beside peers.
-    Bench,
+    Tests,
+    /// The additional tests of `--long`.
+    LongTests,
+    /// Running Python programs on a cluster.
+    Python,
+    /// `bench launch`.
+    BenchLaunch,
+    /// `bench fs`.
+    BenchFs,
     /// Soft-RoCE in a virtual machine.
     Verbs,
     /// Building the packages.
     Package,
-    /// Testing them.
+    /// Testing the packages.
     PackageTest,
-    /// Building for aarch64, and the machines of two architectures.
+    /// Building for aarch64, and running machines of two architectures.
     Mixed,
 }
 
-impl Purpose {
-    /// Every purpose that runs a cluster needs the demo's packages besides its own.
+impl Prerequisites {
+    /// The other sets that this one builds on.
+    fn requires(self) -> &'static [Self] {
+        match self {
+            Self::Cluster | Self::Package => &[],
+            Self::Mpi | Self::Python | Self::Verbs => &[Self::Cluster],
+            Self::BenchLaunch | Self::PackageTest | Self::Mixed => &[Self::Mpi],
+            Self::BenchFs => &[Self::Python],
+            Self::Tests => &[Self::Mpi, Self::Python],
+            Self::LongTests => &[Self::Tests],
+        }
+    }
+
     fn includes(self, other: Self) -> bool {
-        other == self || (other == Self::Demo && self != Self::Package)
+        other == self || self.requires().iter().any(|required| required.includes(other))
     }
 }
 
-/// One thing that must be there.
-struct Need {
-    /// What must be found: a program in PATH, or a file if it starts with `/`.
-    what: &'static str,
-    /// The Debian package that brings it.
-    package: &'static str,
-    /// What it is needed for.
-    purpose: Purpose,
-}
-
-const NEEDS: &[Need] = &[
-    Need { what: "gcc", package: "gcc", purpose: Purpose::Demo },
-    Need { what: "/usr/include/stdio.h", package: "libc6-dev", purpose: Purpose::Demo },
-    Need { what: "git", package: "git", purpose: Purpose::Run },
-    Need { what: "ip", package: "iproute2", purpose: Purpose::Demo },
-    Need { what: "ps", package: "procps", purpose: Purpose::Demo },
-    Need { what: "kill", package: "procps", purpose: Purpose::Demo },
-    Need { what: "fuser", package: "psmisc", purpose: Purpose::Run },
-    Need { what: "htop", package: "htop", purpose: Purpose::Run },
-    Need { what: "lsof", package: "lsof", purpose: Purpose::Run },
-    Need { what: "gdb", package: "gdb", purpose: Purpose::Run },
-    Need { what: "strace", package: "strace", purpose: Purpose::Run },
-    Need { what: "busybox", package: "busybox", purpose: Purpose::Run },
-    Need { what: "/usr/bin/python3", package: "python3", purpose: Purpose::Run },
-    Need { what: "/sbin/mkfs.ext4", package: "e2fsprogs", purpose: Purpose::Run },
-    Need { what: "scp", package: "openssh-client", purpose: Purpose::Run },
-    Need { what: "rsync", package: "rsync", purpose: Purpose::Run },
-    Need { what: "zsh", package: "zsh", purpose: Purpose::Run },
-    Need { what: "script", package: "bsdutils", purpose: Purpose::Run },
-    Need { what: "newuidmap", package: "uidmap", purpose: Purpose::Run },
-    Need { what: "unshare", package: "util-linux", purpose: Purpose::Demo },
-    Need { what: "/usr/include/libdlm.h", package: "libdlm-dev", purpose: Purpose::Run },
-    Need { what: "mpicc.mpich", package: "libmpich-dev", purpose: Purpose::Demo },
-    Need { what: "mpiexec.hydra", package: "mpich", purpose: Purpose::Demo },
-    Need { what: "/usr/lib/python3/dist-packages/mpi4py", package: "python3-mpi4py", purpose: Purpose::Run },
-    Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Run },
-    Need { what: "/usr/share/doc/libpmix-dev", package: "libpmix-dev", purpose: Purpose::Run },
-    Need { what: "pkg-config", package: "pkg-config", purpose: Purpose::Run },
-    Need { what: "hpcc", package: "hpcc", purpose: Purpose::Long },
-    Need { what: "/usr/share/doc/python3-h5py-mpi", package: "python3-h5py-mpi", purpose: Purpose::Long },
-    Need { what: "/usr/share/doc/python3-venv", package: "python3-venv", purpose: Purpose::Long },
-    Need { what: "chromium", package: "chromium", purpose: Purpose::Long },
-    Need { what: "strip", package: "binutils", purpose: Purpose::Package },
-    Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Package },
-    Need { what: "mmdebstrap", package: "mmdebstrap", purpose: Purpose::PackageTest },
-    Need { what: "aarch64-linux-gnu-gcc", package: "gcc-aarch64-linux-gnu", purpose: Purpose::Mixed },
-    Need {
-        what: "/usr/aarch64-linux-gnu/include/stdio.h",
-        package: "libc6-dev-arm64-cross",
-        purpose: Purpose::Mixed,
-    },
-    Need { what: "busybox", package: "busybox", purpose: Purpose::Mixed },
-    Need { what: "clang", package: "clang", purpose: Purpose::Long },
-    Need { what: "mpirun.openmpi", package: "openmpi-bin", purpose: Purpose::Bench },
-    Need { what: "/usr/share/doc/libopenmpi-dev", package: "libopenmpi-dev", purpose: Purpose::Bench },
-    Need { what: "ssh", package: "openssh-client", purpose: Purpose::Bench },
-    Need { what: "sshd", package: "openssh-server", purpose: Purpose::Bench },
-    Need { what: "mfsmaster", package: "moosefs-master", purpose: Purpose::Bench },
-    Need { what: "mfschunkserver", package: "moosefs-chunkserver", purpose: Purpose::Bench },
-    Need { what: "mfsmount", package: "moosefs-client", purpose: Purpose::Bench },
-    Need {
-        what: "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c",
-        package: "libfuse3-dev",
-        purpose: Purpose::Bench,
-    },
-    Need { what: "iperf3", package: "iperf3", purpose: Purpose::Bench },
-    Need { what: "etcd", package: "etcd-server", purpose: Purpose::Bench },
-    Need { what: "corosync", package: "corosync", purpose: Purpose::Bench },
-    Need { what: "setpriv", package: "util-linux", purpose: Purpose::Bench },
-    Need { what: "setpriv", package: "util-linux", purpose: Purpose::Verbs },
-    Need { what: "apt-get", package: "apt", purpose: Purpose::Verbs },
-    Need { what: "dpkg-deb", package: "dpkg", purpose: Purpose::Verbs },
-    Need { what: "depmod", package: "kmod", purpose: Purpose::Verbs },
-    Need { what: "xz", package: "xz-utils", purpose: Purpose::Run },
-    // The machine runs these of ours.
-    Need { what: "rdma", package: "iproute2", purpose: Purpose::Verbs },
-    Need { what: "ibv_rc_pingpong", package: "ibverbs-utils", purpose: Purpose::Verbs },
-    Need { what: "/etc/libibverbs.d/rxe.driver", package: "ibverbs-providers", purpose: Purpose::Verbs },
-    Need { what: "ib_send_lat", package: "perftest", purpose: Purpose::Verbs },
+/// What is needed, the Debian packages that provide it, and what for. The first is a program in `PATH`, or a file if it
+/// starts with `/`. A package that starts or enables a service does not belong here: see `peers`.
+const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
+    ("gcc", "gcc", Prerequisites::Cluster),
+    ("/usr/include/stdio.h", "libc6-dev", Prerequisites::Cluster),
+    ("ip", "iproute2", Prerequisites::Cluster),
+    ("ps", "procps", Prerequisites::Cluster),
+    ("kill", "procps", Prerequisites::Cluster),
+    ("unshare", "util-linux", Prerequisites::Cluster),
+    ("setpriv", "util-linux", Prerequisites::Cluster),
+    ("mpicc.mpich", "libmpich-dev", Prerequisites::Mpi),
+    ("mpiexec.hydra", "mpich", Prerequisites::Mpi),
+    ("/usr/bin/python3", "python3", Prerequisites::Python),
+    ("git", "git", Prerequisites::Tests),
+    ("fuser", "psmisc", Prerequisites::Tests),
+    ("htop", "htop", Prerequisites::Tests),
+    ("lsof", "lsof", Prerequisites::Tests),
+    ("gdb", "gdb", Prerequisites::Tests),
+    ("strace", "strace", Prerequisites::Tests),
+    ("busybox", "busybox", Prerequisites::Tests),
+    ("/sbin/mkfs.ext4", "e2fsprogs", Prerequisites::Tests),
+    ("scp", "openssh-client", Prerequisites::Tests),
+    // Its daemon is installed disabled.
+    ("rsync", "rsync", Prerequisites::Tests),
+    ("zsh", "zsh", Prerequisites::Tests),
+    ("script", "bsdutils", Prerequisites::Tests),
+    ("newuidmap", "uidmap", Prerequisites::Tests),
+    ("/usr/include/libdlm.h", "libdlm-dev", Prerequisites::Tests),
+    ("/usr/lib/python3/dist-packages/mpi4py", "python3-mpi4py", Prerequisites::Tests),
+    ("mpirun.openmpi", "openmpi-bin", Prerequisites::Tests),
+    ("/usr/share/doc/libpmix-dev", "libpmix-dev", Prerequisites::Tests),
+    ("pkg-config", "pkg-config", Prerequisites::Tests),
+    ("xz", "xz-utils", Prerequisites::Tests),
+    ("hpcc", "hpcc", Prerequisites::LongTests),
+    ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Prerequisites::LongTests),
+    ("/usr/share/doc/python3-venv", "python3-venv", Prerequisites::LongTests),
+    ("clang", "clang", Prerequisites::LongTests),
+    // Without dbus-x11, apt would choose a session bus that brings in systemd and the system bus.
+    ("chromium", "chromium dbus-x11", Prerequisites::LongTests),
+    ("strip", "binutils", Prerequisites::Package),
+    ("dpkg-deb", "dpkg", Prerequisites::Package),
+    ("mmdebstrap", "mmdebstrap", Prerequisites::PackageTest),
+    ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", Prerequisites::Mixed),
+    ("/usr/aarch64-linux-gnu/include/stdio.h", "libc6-dev-arm64-cross", Prerequisites::Mixed),
+    ("busybox", "busybox", Prerequisites::Mixed),
+    ("mpirun.openmpi", "openmpi-bin", Prerequisites::BenchLaunch),
+    ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Prerequisites::BenchLaunch),
+    ("ssh", "openssh-client", Prerequisites::BenchLaunch),
+    ("/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c", "libfuse3-dev", Prerequisites::BenchFs),
+    ("apt-get", "apt", Prerequisites::Verbs),
+    ("dpkg-deb", "dpkg", Prerequisites::Verbs),
+    ("depmod", "kmod", Prerequisites::Verbs),
+    ("xz", "xz-utils", Prerequisites::Verbs),
+    // The virtual machine runs these from the host's filesystem.
+    ("rdma", "iproute2", Prerequisites::Verbs),
+    ("ibv_rc_pingpong", "ibverbs-utils", Prerequisites::Verbs),
+    ("/etc/libibverbs.d/rxe.driver", "ibverbs-providers", Prerequisites::Verbs),
+    ("ib_send_lat", "perftest", Prerequisites::Verbs),
 ];
 
-/// The verb `setup`.
-pub fn verb(_given: &Given) -> Result<(), Error> {
-    ready_for(Purpose::Run)?;
+/// Runs `cargo xtask setup`.
+pub fn command() -> Result<(), Error> {
+    ready_for(Prerequisites::Tests)?;
     if cfg!(target_arch = "x86_64") {
-        packages_for(Purpose::Verbs)?;
+        packages_for(Prerequisites::Verbs)?;
         crate::vm::qemu(crate::vm::Arch::X86_64)?;
     }
-    stock_programs()?;
+    unpack_test_tools()?;
     println!("setup: ready for the demo and the tests");
     Ok(())
 }
 
 /// Unpacks Debian's `dlm_tool`, `fence_dummy` and `sshd` below cargo's target: installing them would start daemons or pull in
 /// many packages. Without them their tests are skipped.
-pub fn stock_programs() -> Result<(), Error> {
+pub fn unpack_test_tools() -> Result<(), Error> {
     const PROGRAMS: [(&str, &str, &[&str]); 2] = [
         ("dlm_tool", "debian", &["dlm-controld", "libdlmcontrol3"]),
         (
@@ -161,7 +157,7 @@ pub fn stock_programs() -> Result<(), Error> {
             &["fence-agents", "python3-pexpect", "python3-ptyprocess", "python3-pycurl", "libcurl3-gnutls"],
         ),
     ];
-    if !knows_apt(&fs::read_to_string("/etc/os-release").unwrap_or_default()) {
+    if !uses_apt(&fs::read_to_string("/etc/os-release").unwrap_or_default()) {
         return Ok(());
     }
     let optional = |name: &str, unpacked| match unpacked {
@@ -172,12 +168,11 @@ pub fn stock_programs() -> Result<(), Error> {
         }
         Ok(()) => Ok(()),
     };
-    let target = place::target()?;
+    let target = paths::target()?;
     for (name, directory, packages) in PROGRAMS.into_iter().filter(|(name, ..)| program(name).is_none()) {
-        optional(name, package::unpacked(packages, &target.join(directory)))?;
+        optional(name, apt::unpacked(packages, &target.join(directory)))?;
     }
-    let openssh = ["openssh-server", "openssh-sftp-server"];
-    optional("sshd", package::unpacked_with_dependencies(&openssh, &target.join("openssh")))
+    optional("sshd", peers::OPENSSH.unpack().map(drop))
 }
 
 /// Unpacks Slurm below cargo's target. Installing it would start its services.
@@ -186,19 +181,19 @@ pub fn slurm() -> Result<(), Error> {
     if program("apt-get").is_none() {
         return Ok(());
     }
-    package::unpacked_with_dependencies(&PACKAGES, &place::target()?.join("slurm"))
+    apt::unpacked_with_dependencies(&PACKAGES, &paths::target()?.join("slurm"))
 }
 
 /// Installs dask-jobqueue from PyPI into a virtual environment below cargo's target.
 pub fn dask() -> Result<(), Error> {
-    let environment = place::target()?.join("dask");
+    let environment = paths::target()?.join("dask");
     if environment.join("bin/dask").exists() {
         return Ok(());
     }
     println!("setup: installing dask-jobqueue in {}", environment.display());
-    Run::line("/usr/bin/python3 -m venv").args([&environment]).checked()?;
-    let pip = Run::new([environment.join("bin/pip")]).args(["install", "--quiet", "dask-jobqueue==0.9.0"]);
-    pip.limit(APT_LIMIT).checked().map(drop)
+    Cmd::line("/usr/bin/python3 -m venv").args([&environment]).checked()?;
+    let pip = Cmd::new([environment.join("bin/pip")]).args(["install", "--quiet", "dask-jobqueue==0.9.0"]);
+    pip.timeout(APT_TIMEOUT).checked().map(drop)
 }
 
 /// Unpacks Prometheus below cargo's target, for `promtool`. Installing it would start its server.
@@ -206,48 +201,51 @@ pub fn promtool() -> Result<(), Error> {
     if program("apt-get").is_none() {
         return Ok(());
     }
-    package::unpacked(&["prometheus"], &place::target()?.join("prometheus"))
+    apt::unpacked(&["prometheus"], &paths::target()?.join("prometheus"))
 }
 
-/// Makes the machine ready, or says what it lacks.
-pub fn ready_for(purpose: Purpose) -> Result<(), Error> {
-    packages_for(purpose)?;
+/// Installs the missing packages, and checks that FUSE and namespaces are available.
+pub fn ready_for(wanted: Prerequisites) -> Result<(), Error> {
+    packages_for(wanted)?;
     fuse_device()?;
     namespaces()
 }
 
-/// Installs the packages that are missing, or says which they are.
-pub fn packages_for(purpose: Purpose) -> Result<(), Error> {
-    let missing = missing_packages(purpose, &found);
+/// Installs the missing packages, or returns an error that lists them.
+pub fn packages_for(wanted: Prerequisites) -> Result<(), Error> {
+    let missing = missing_packages(wanted, &found);
     if !missing.is_empty() {
         let os_release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-        install(&missing, knows_apt(&os_release))?;
-        let still = missing_packages(purpose, &found);
+        install(&missing, uses_apt(&os_release))?;
+        let still = missing_packages(wanted, &found);
         if !still.is_empty() {
-            return Err(Error::Missing(format!("still missing after apt-get: {}", told(&still))));
+            return Err(Error::Missing(format!("still missing after apt-get: {}", describe(&still))));
         }
     }
     Ok(())
 }
 
-/// What is missing: (thing, package).
-fn missing_packages(purpose: Purpose, found: &dyn Fn(&str) -> bool) -> Vec<(&'static str, &'static str)> {
-    let needed = NEEDS.iter().filter(|need| purpose.includes(need.purpose));
-    needed.filter(|need| !found(need.what)).map(|need| (need.what, need.package)).collect()
+/// Each missing program or file, with its packages.
+fn missing_packages(
+    wanted: Prerequisites,
+    found: &dyn Fn(&str) -> bool,
+) -> Vec<(&'static str, &'static str)> {
+    let needed = PREREQUISITES.iter().filter(|(what, _, set)| wanted.includes(*set) && !found(what));
+    needed.map(|(what, packages, _)| (*what, *packages)).collect()
 }
 
 fn found(what: &str) -> bool {
     what.starts_with('/') && Path::new(what).exists() || program(what).is_some()
 }
 
-/// Where a program is. Looks beyond PATH too: an ordinary user's PATH lacks the sbin directories.
+/// Finds a program in PATH or in the sbin directories, which an ordinary user's PATH lacks.
 pub fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let more = ["/usr/local/sbin", "/usr/sbin", "/sbin"].map(PathBuf::from);
     std::env::split_paths(&path).chain(more).map(|dir| dir.join(name)).find(|path| path.is_file())
 }
 
-fn told(missing: &[(&str, &str)]) -> String {
+fn describe(missing: &[(&str, &str)]) -> String {
     missing
         .iter()
         .map(|(what, package)| format!("{what} (Debian package {package})"))
@@ -255,8 +253,8 @@ fn told(missing: &[(&str, &str)]) -> String {
         .join(", ")
 }
 
-/// True if /etc/os-release tells of Debian, Ubuntu or one of their children.
-fn knows_apt(os_release: &str) -> bool {
+/// True if /etc/os-release names Debian, Ubuntu or a derivative.
+fn uses_apt(os_release: &str) -> bool {
     let ids =
         os_release.lines().filter_map(|line| line.strip_prefix("ID=").or(line.strip_prefix("ID_LIKE=")));
     ids.flat_map(|ids| ids.trim_matches(['"', '\'']).split_whitespace())
@@ -265,40 +263,40 @@ fn knows_apt(os_release: &str) -> bool {
 
 fn install(missing: &[(&str, &str)], apt: bool) -> Result<(), Error> {
     if !apt {
-        let text = format!("this is neither Debian nor Ubuntu: please install {}", told(missing));
+        let text = format!("this is neither Debian nor Ubuntu: please install {}", describe(missing));
         return Err(Error::Missing(text));
     }
-    let mut packages: Vec<&str> = missing.iter().map(|(_, package)| *package).collect();
+    let mut packages: Vec<&str> = missing.iter().flat_map(|(_, packages)| packages.split(' ')).collect();
     packages.sort_unstable();
     packages.dedup();
-    println!("setup: missing {}", told(missing));
+    println!("setup: missing {}", describe(missing));
     let by_hand = format!("apt-get install --no-install-recommends {}", packages.join(" "));
     for words in [vec!["update", "-q"], [INSTALL, &packages[..]].concat()] {
         let run = apt_get(&words, sys::is_root(), std::io::stdin().is_terminal());
-        println!("setup: $ {}", run.shown());
-        run.limit(APT_LIMIT).on_terminal().map_err(|error| match error {
+        println!("setup: $ {}", run.command_line());
+        run.timeout(APT_TIMEOUT).on_terminal().map_err(|error| match error {
             Error::Interrupted => error,
             error => Error::Missing(format!(
                 "{error}\nmissing: {}\nSet-up needs root, and stops if an installed package would be removed. \
                  To review the changes yourself, run as root: {by_hand}",
-                told(missing)
+                describe(missing)
             )),
         })?;
     }
     Ok(())
 }
 
-/// `apt-get` that never asks; `sudo` may ask for a password, but only on a terminal.
-fn apt_get(words: &[&str], root: bool, terminal: bool) -> Run {
+/// A non-interactive `apt-get`. `sudo` may prompt for a password, but only on a terminal.
+fn apt_get(words: &[&str], root: bool, terminal: bool) -> Cmd {
     let sudo: &[&str] = match (root, terminal) {
         (true, _) => &[],
         (false, true) => &["sudo"],
         (false, false) => &["sudo", "-n"],
     };
-    Run::new(sudo.iter().copied().chain(["env", "DEBIAN_FRONTEND=noninteractive", "apt-get"])).args(words)
+    Cmd::new(sudo.iter().copied().chain(["env", "DEBIAN_FRONTEND=noninteractive", "apt-get"])).args(words)
 }
 
-/// The kernel's FUSE device must be there and open to us.
+/// Checks that this user can open /dev/fuse, loading the module if necessary.
 fn fuse_device() -> Result<(), Error> {
     const DEVICE: &str = "/dev/fuse";
     let open = || fs::OpenOptions::new().read(true).write(true).open(DEVICE);
@@ -307,8 +305,8 @@ fn fuse_device() -> Result<(), Error> {
     }
     if sys::is_root() && !Path::new(DEVICE).exists() {
         println!("setup: $ modprobe fuse");
-        // Whether it helped shows below.
-        let _ = Run::line("modprobe fuse").output();
+        // The next open shows whether this worked.
+        let _ = Cmd::line("modprobe fuse").output();
     }
     let Err(error) = open() else { return Ok(()) };
     Err(Error::Missing(match error.kind() {
@@ -319,10 +317,10 @@ fn fuse_device() -> Result<(), Error> {
     }))
 }
 
-/// Namespaces of every kind that a node lives in must be ours to make.
+/// Checks that this user can create every kind of namespace that a node uses.
 fn namespaces() -> Result<(), Error> {
     let kinds = if sys::is_root() { "-nmpfiu" } else { "-Urnmpfiu" };
-    let Err(error) = Run::new(["unshare", kinds, "true"]).checked() else { return Ok(()) };
+    let Err(error) = Cmd::new(["unshare", kinds, "true"]).checked() else { return Ok(()) };
     if error.is_interruption() {
         return Err(error);
     }
@@ -330,12 +328,12 @@ fn namespaces() -> Result<(), Error> {
     Err(Error::Missing(format!("{error}\n{}", namespace_advice(sys::is_root(), &read))))
 }
 
-/// What to enable, from what the kernel's switches say.
+/// Advice on enabling namespaces, based on the current sysctl values.
 fn namespace_advice(root: bool, read: &dyn Fn(&str) -> Option<String>) -> String {
     if root {
         return "root may not make namespaces here: in a container, start it with --privileged".to_owned();
     }
-    const SWITCHES: [(&str, &str, &str); 3] = [
+    const SYSCTLS: [(&str, &str, &str); 3] = [
         ("kernel/unprivileged_userns_clone", "0", "kernel.unprivileged_userns_clone=1"),
         ("user/max_user_namespaces", "0", "user.max_user_namespaces=15000"),
         (
@@ -345,14 +343,14 @@ fn namespace_advice(root: bool, read: &dyn Fn(&str) -> Option<String>) -> String
         ),
     ];
     let off =
-        SWITCHES.iter().filter(|(path, bad, _)| read(&format!("/proc/sys/{path}")).as_deref() == Some(*bad));
-    let cures: Vec<String> = off.map(|(_, _, cure)| format!("  sysctl -w {cure}")).collect();
-    if cures.is_empty() {
+        SYSCTLS.iter().filter(|(path, bad, _)| read(&format!("/proc/sys/{path}")).as_deref() == Some(*bad));
+    let remedies: Vec<String> = off.map(|(_, _, remedy)| format!("  sysctl -w {remedy}")).collect();
+    if remedies.is_empty() {
         return "an ordinary user may not make user namespaces here, and no sysctl that we know forbids it: \
                 a container or a security module does. Run as root, or allow them there."
             .to_owned();
     }
-    format!("unprivileged user namespaces are switched off. As root:\n{}", cures.join("\n"))
+    format!("unprivileged user namespaces are switched off. As root:\n{}", remedies.join("\n"))
 }
 
 #[cfg(test)]
@@ -361,35 +359,48 @@ mod tests {
 
     #[test]
     fn debian_and_its_children_are_known() {
-        assert!(knows_apt("PRETTY_NAME=\"Debian\"\nID=debian\n"));
-        assert!(knows_apt("ID=linuxmint\nID_LIKE=\"ubuntu debian\"\n"));
-        assert!(!knows_apt("ID=fedora\nVERSION_ID=41\n"));
-        assert!(!knows_apt("ID=arch\nNAME=\"not debian\"\n") && !knows_apt(""));
+        assert!(uses_apt("PRETTY_NAME=\"Debian\"\nID=debian\n"));
+        assert!(uses_apt("ID=linuxmint\nID_LIKE=\"ubuntu debian\"\n"));
+        assert!(!uses_apt("ID=fedora\nVERSION_ID=41\n"));
+        assert!(!uses_apt("ID=arch\nNAME=\"not debian\"\n") && !uses_apt(""));
     }
 
     #[test]
     fn every_missing_thing_is_named_with_its_package() {
-        let missing = missing_packages(Purpose::Run, &|what| what != "ip" && what != "mpicc.mpich");
+        let missing = missing_packages(Prerequisites::Tests, &|what| what != "ip" && what != "mpicc.mpich");
         assert_eq!(missing, [("ip", "iproute2"), ("mpicc.mpich", "libmpich-dev")]);
         let error = install(&missing, false).unwrap_err().to_string();
         assert!(error.contains("iproute2") && error.contains("libmpich-dev"), "{error}");
     }
 
     #[test]
-    fn what_only_a_bench_needs_is_not_asked_for_otherwise() {
-        let found = |what: &str| !what.starts_with("ssh") && what != "iperf3";
-        assert!(missing_packages(Purpose::Run, &found).is_empty());
-        assert_eq!(missing_packages(Purpose::Bench, &found).len(), 3);
-        assert!(missing_packages(Purpose::Demo, &|what| what != "gdb").is_empty());
-        assert!(missing_packages(Purpose::Bench, &|what| what != "depmod").is_empty());
-        assert_eq!(missing_packages(Purpose::Verbs, &|what| what != "depmod").len(), 1);
+    fn a_task_needs_only_its_own_packages() {
+        let needs =
+            |wanted, package| missing_packages(wanted, &|_| false).iter().any(|(_, name)| *name == package);
+        assert!(needs(Prerequisites::Cluster, "iproute2") && !needs(Prerequisites::Cluster, "mpich"));
+        assert!(
+            needs(Prerequisites::Mpi, "iproute2")
+                && needs(Prerequisites::Mpi, "mpich")
+                && !needs(Prerequisites::Mpi, "gdb")
+        );
+        assert!(
+            ["gcc", "mpich", "python3", "gdb"]
+                .into_iter()
+                .all(|package| needs(Prerequisites::Tests, package))
+        );
+        assert!(needs(Prerequisites::BenchFs, "libfuse3-dev") && !needs(Prerequisites::BenchFs, "mpich"));
+        assert!(
+            needs(Prerequisites::BenchLaunch, "libopenmpi-dev")
+                && !needs(Prerequisites::BenchLaunch, "libfuse3-dev")
+        );
+        assert!(needs(Prerequisites::Verbs, "xz-utils") && !needs(Prerequisites::Verbs, "mpich"));
     }
 
     #[test]
     fn apt_never_asks() {
-        let run = apt_get(&["install", "x"], false, false).shown();
+        let run = apt_get(&["install", "x"], false, false).command_line();
         assert_eq!(run, "sudo -n env DEBIAN_FRONTEND=noninteractive apt-get install x");
-        assert!(!apt_get(&["update"], true, true).shown().contains("sudo"));
+        assert!(!apt_get(&["update"], true, true).command_line().contains("sudo"));
     }
 
     #[test]

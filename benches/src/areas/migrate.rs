@@ -1,13 +1,13 @@
-//! Migration: how long a process stands still, how fast its memory travels, and what automatic levelling costs against placing by hand.
+//! Migration: a process's freeze time, the transfer rate of its memory, and automatic load levelling against manual placement.
 
 use super::cluster::cluster;
 use super::fabric::peers::iperf;
-use super::{own_path, print};
+use super::{own_path, print, print_alone};
 use crate::Error;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use ssi_benches::{Figure, Target, Unit, alternate};
+use ssi_benches::{Target, Unit, alternate};
 use ssi_tests::Cluster;
 use std::hint::black_box;
 use std::io::{BufRead, BufReader, Write};
@@ -26,33 +26,33 @@ pub fn run(part: &str) -> Result<(), Error> {
 }
 
 /// `migrate-worker hold MIB MIB_PER_SECOND` or `migrate-worker spin ROUNDS`.
-pub fn worker(words: &[&str]) -> Result<(), Error> {
-    match words {
+pub fn worker(args: &[&str]) -> Result<(), Error> {
+    match args {
         ["hold", size, rate] => hold(size.parse()?, rate.parse()?),
         ["spin", rounds] => rounds.parse().map(spin).map_err(Into::into),
-        _ => Err(format!("no worker {words:?}").into()),
+        _ => Err(format!("no worker {args:?}").into()),
     }
 }
 
-/// Fills memory and keeps rewriting it. Answers each line with the longest time in microseconds that it has not run since the last one.
+/// Fills memory and keeps dirtying it. For each input line, prints the longest pause in microseconds since the previous line.
 fn hold(mib: usize, mib_per_second: usize) -> Result<(), Error> {
     let mut memory = vec![1u8; mib << 20];
     println!("{}", std::process::id());
     let (began, input) = (Instant::now(), std::io::stdin());
     let (mut last, mut longest, mut written) = (began, Duration::ZERO, 0);
     loop {
-        let is_asked =
+        let has_input =
             poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 500_000 }))?
                 > 0;
         longest = longest.max(last.elapsed());
         last = Instant::now();
         let due = (began.elapsed().as_secs_f64() * ((mib_per_second << 20) / PAGE) as f64) as usize;
-        // Scattered over all of it, and never so many at once that it would look like a freeze.
+        // Scatter the writes over all memory, in batches too small to look like a freeze.
         for page in (written..due).take(16) {
             black_box(&mut memory)[page * 7_919 % ((mib << 20) / PAGE) * PAGE] = page as u8;
             written += 1;
         }
-        if is_asked {
+        if has_input {
             if input.read_line(&mut String::new())? == 0 {
                 return Ok(());
             }
@@ -96,12 +96,6 @@ fn measure(cluster: &Cluster, mib: u32, rate: u32, route: &[u32], flags: &str) -
     drop(input);
     child.wait()?;
     Ok(measured.ok_or("no route")?)
-}
-
-fn print_alone(name: &str, values: &[f64], unit: Unit, target: Target) {
-    if let Some(figure) = Figure::alone(name, values, unit) {
-        println!("{}   {}", figure.clone().with_target(target), figure.spread());
-    }
 }
 
 fn small() -> Result<(), Error> {

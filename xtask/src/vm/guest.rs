@@ -1,7 +1,7 @@
-//! What happens inside the machine: its first file system, its network, the parts of a job and their report.
+//! The guest side of the virtual machine: its initramfs, its network, the scripts that it runs, and their report.
 //!
-//! Invariant: whatever a part prints, a line of ours is told from it by its first word, and a part that was not told to
-//! have ended has no exit code.
+//! Invariant: init's control lines are distinguished from script output by a prefix. A script whose end was not reported has no
+//! exit code.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
@@ -13,35 +13,40 @@ use super::cpio::Archive;
 use crate::error::Error;
 
 const INIT: &str = include_str!("init.sh");
-/// How a line of ours begins.
-const MARK: &str = "ssi-vm: ";
-/// Rails a node: its name, and the second byte of its addresses.
+/// The prefix of init's control lines.
+const CONTROL_PREFIX: &str = "ssi-vm: ";
+/// Each node's network rails: the name, and the second byte of the addresses.
 const RAILS: [(char, u32); 2] = [('a', 77), ('b', 78)];
-/// What fits a packet of 4096 bytes with all its headers.
+/// Enough for an RDMA packet of 4096 bytes with all its headers.
 const MTU: u32 = 4_200;
 
-/// One command of a job.
+/// A shell script that runs in the guest.
 #[derive(Debug, Clone)]
-pub struct Part {
-    /// What it shows.
+pub struct GuestScript {
+    /// The name in reports.
     pub title: String,
-    /// A line for the host's shell.
+    /// The script's text, run by the shell of the guest's root filesystem.
     pub line: String,
-    /// How long it may take.
-    pub limit: Duration,
+    /// The guest kills the script after this long.
+    pub timeout: Duration,
 }
 
-/// What became of a part.
+/// The output and exit code of a script.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Outcome {
-    /// What it wrote to both its outputs.
+pub struct ScriptResult {
+    /// Its standard output and error, interleaved.
     pub text: String,
-    /// Its exit code (137: its time was over). `None`: the machine ended before it did.
+    /// 137 after a timeout. `None` if the machine stopped before the script did.
     pub code: Option<i32>,
 }
 
-/// The first file system: programs and modules of `kernel`, and the job.
-pub fn first_files(kernel: &Path, nodes: u32, parts: &[Part], kept: &[&Path]) -> Result<Vec<u8>, Error> {
+/// Builds the initramfs from the programs and modules in `kernel`, and the scripts.
+pub fn initramfs(
+    kernel: &Path,
+    nodes: u32,
+    scripts: &[GuestScript],
+    kept: &[&Path],
+) -> Result<Vec<u8>, Error> {
     let read = |path: &Path| fs::read(path).map_err(Error::io(format!("read {}", path.display())));
     let mut archive = Archive::new();
     for directory in ["bin", "dev", "host", "job", "modules", "proc", "sys"] {
@@ -60,19 +65,19 @@ pub fn first_files(kernel: &Path, nodes: u32, parts: &[Part], kept: &[&Path]) ->
     let kept: String = kept.iter().map(|path| format!("{}\n", path.display())).collect();
     archive.file("job/kept", kept.as_bytes());
     let mut list = String::new();
-    for (at, part) in parts.iter().enumerate() {
-        let _ = writeln!(list, "{at} {}", part.limit.as_secs().max(1));
-        archive.file(&format!("job/part{at}"), part.line.as_bytes());
+    for (at, script) in scripts.iter().enumerate() {
+        let _ = writeln!(list, "{at} {}", script.timeout.as_secs().max(1));
+        archive.file(&format!("job/part{at}"), script.line.as_bytes());
     }
     archive.file("job/parts", list.as_bytes());
     Ok(archive.finish())
 }
 
-/// For `ip -batch`: a switch a rail, and a cable from it to each node.
+/// Commands for `ip -batch`: one bridge for each rail, and a veth pair from it to each node.
 ///
-/// All nodes live in one network namespace, because rxe knows no other. A packet to an address of this machine would
-/// never leave it: so what is bound to a device (and only rxe binds) looks its route up in that device's table, before
-/// the table of local addresses.
+/// All nodes share one network namespace, because rxe supports no other. A packet to a local address would never cross the
+/// bridge, so sockets bound to a device (only rxe binds) look up their route in that device's table, before the table of local
+/// addresses.
 fn network(nodes: u32) -> String {
     let mut batch = String::from("link set lo up\nrule add pref 100 lookup local\nrule del pref 0\n");
     for (rail, net) in RAILS {
@@ -104,35 +109,35 @@ fn hardware_address(net: u32, node: u32) -> String {
     format!("02:00:00:00:{net}:{node:02}")
 }
 
-/// For `rdma -b`: a device for each cable.
+/// Commands for `rdma -b`: one rxe device for each link.
 fn devices(nodes: u32) -> String {
     let cables = RAILS.iter().flat_map(|(rail, _)| (1..=nodes).map(move |node| format!("{node}{rail}")));
     cables.map(|cable| format!("link add rxe{cable} type rxe netdev e{cable}\n")).collect()
 }
 
-/// A word as the shell reads it back.
+/// Quotes a word for the shell.
 pub fn quoted(word: impl AsRef<OsStr>) -> String {
     format!("'{}'", word.as_ref().to_string_lossy().replace('\'', r"'\''"))
 }
 
-/// Makes the outcomes of a job out of the lines that come from it.
-pub struct Report {
-    outcomes: Vec<Outcome>,
+/// Splits the guest's output into the results of its scripts.
+pub struct ReportParser {
+    outcomes: Vec<ScriptResult>,
     current: Option<usize>,
-    /// What was printed outside of every part.
+    /// The output outside of any script.
     pub stray: String,
 }
 
-impl Report {
-    /// Of so many parts.
-    pub fn new(parts: usize) -> Self {
-        Self { outcomes: vec![Outcome::default(); parts], current: None, stray: String::new() }
+impl ReportParser {
+    /// A parser for this many scripts.
+    pub fn new(scripts: usize) -> Self {
+        Self { outcomes: vec![ScriptResult::default(); scripts], current: None, stray: String::new() }
     }
 
-    /// Takes one line in. Gives it back with its part if the part printed it.
+    /// Consumes one line. If a script printed it, returns the script's index and the line.
     pub fn line<'a>(&mut self, line: &'a str) -> Option<(usize, &'a str)> {
-        if let Some(ours) = line.strip_prefix(MARK) {
-            self.note(ours);
+        if let Some(control) = line.strip_prefix(CONTROL_PREFIX) {
+            self.note(control);
             return None;
         }
         let text = match self.current {
@@ -144,15 +149,15 @@ impl Report {
         self.current.map(|at| (at, line))
     }
 
-    fn note(&mut self, ours: &str) {
-        let words: Vec<&str> = ours.split_whitespace().collect();
-        let part = words.get(1).and_then(|at| at.parse().ok()).filter(|at| *at < self.outcomes.len());
-        match (words.first().copied(), part) {
-            (Some("begin"), part) => self.current = part,
-            (Some("end"), Some(part)) => {
-                let outcome = &mut self.outcomes[part];
+    fn note(&mut self, control: &str) {
+        let words: Vec<&str> = control.split_whitespace().collect();
+        let script = words.get(1).and_then(|at| at.parse().ok()).filter(|at| *at < self.outcomes.len());
+        match (words.first().copied(), script) {
+            (Some("begin"), script) => self.current = script,
+            (Some("end"), Some(script)) => {
+                let outcome = &mut self.outcomes[script];
                 outcome.code = words.get(2).and_then(|code| code.parse().ok());
-                // The line end that stands before our line in any case.
+                // Drop the newline that init always prints before a control line.
                 if outcome.text.ends_with("\n\n") || outcome.text == "\n" {
                     outcome.text.pop();
                 }
@@ -162,13 +167,13 @@ impl Report {
         }
     }
 
-    /// The part that is running.
+    /// The index of the running script.
     pub fn current(&self) -> Option<usize> {
         self.current
     }
 
-    /// What became of every part.
-    pub fn outcomes(self) -> Vec<Outcome> {
+    /// The result of every script.
+    pub fn outcomes(self) -> Vec<ScriptResult> {
         self.outcomes
     }
 }
@@ -177,8 +182,8 @@ impl Report {
 mod tests {
     use super::*;
 
-    fn report(parts: usize, text: &str) -> Vec<Outcome> {
-        let mut report = Report::new(parts);
+    fn report(scripts: usize, text: &str) -> Vec<ScriptResult> {
+        let mut report = ReportParser::new(scripts);
         text.lines().for_each(|line| {
             report.line(line);
         });
@@ -189,21 +194,21 @@ mod tests {
     fn outputs_and_exit_codes_find_their_parts() {
         let text = "qemu: a warning\nssi-vm: begin 0\none\ntwo\n\nssi-vm: end 0 0\nssi-vm: begin 1\nhalf\nssi-vm: end 1 7\n";
         let outcomes = report(2, text);
-        assert_eq!(outcomes[0], Outcome { text: "one\ntwo\n".into(), code: Some(0) });
-        assert_eq!(outcomes[1], Outcome { text: "half\n".into(), code: Some(7) });
+        assert_eq!(outcomes[0], ScriptResult { text: "one\ntwo\n".into(), code: Some(0) });
+        assert_eq!(outcomes[1], ScriptResult { text: "half\n".into(), code: Some(7) });
     }
 
     #[test]
     fn a_part_that_did_not_end_has_no_code() {
         let outcomes = report(2, "ssi-vm: begin 0\nxyz\n");
-        assert_eq!(outcomes[0], Outcome { text: "xyz\n".into(), code: None });
+        assert_eq!(outcomes[0], ScriptResult { text: "xyz\n".into(), code: None });
         assert_eq!(outcomes[1].code, None);
         assert_eq!(report(1, "ssi-vm: end 9 0\nssi-vm: begin\nssi-vm:\n")[0].code, None);
     }
 
     #[test]
     fn what_a_part_prints_is_passed_on_with_its_part() {
-        let mut report = Report::new(1);
+        let mut report = ReportParser::new(1);
         assert_eq!(report.line("early"), None);
         assert_eq!(report.line("ssi-vm: begin 0"), None);
         assert_eq!(report.line("text"), Some((0, "text")));
@@ -215,8 +220,8 @@ mod tests {
         let (network, devices) = (network(3), devices(3));
         assert_eq!(devices.lines().count(), 6);
         assert!(devices.contains("link add rxe3b type rxe netdev e3b\n"), "{devices}");
-        for part in ["addr add 10.78.0.3/24 dev e3b", "oif e3b ipproto udp lookup 783", "table 783"] {
-            assert!(network.contains(part), "{part} in {network}");
+        for script in ["addr add 10.78.0.3/24 dev e3b", "oif e3b ipproto udp lookup 783", "table 783"] {
+            assert!(network.contains(script), "{script} in {network}");
         }
         let rules: Vec<&str> = network.lines().filter(|line| line.starts_with("rule add")).collect();
         let preferences: std::collections::BTreeSet<&str> =

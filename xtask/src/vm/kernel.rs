@@ -1,6 +1,6 @@
-//! The kernel of the machine: Debian's, with Soft-RoCE. Downloaded and unpacked, never installed.
+//! The guest's kernel: Debian's, which has Soft-RoCE. It is downloaded and unpacked, never installed.
 //!
-//! Invariant: the directory of a kernel appears whole, by one rename, or not at all.
+//! Invariant: a kernel's directory appears atomically, by one rename.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Arch;
+use crate::apt::{self, AptIndex};
 use crate::error::Error;
-use crate::package::{self, Index};
-use crate::run::Run;
+use crate::run::Cmd;
 
-/// Brings the few programs of the first file system.
+/// Provides the programs of the initramfs.
 const BUSYBOX: &str = "busybox-static";
-const UNPACK_LIMIT: Duration = Duration::from_secs(180);
+const UNPACK_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// What the machine needs; that which these need comes with them. The last line is for a whole cluster inside.
+/// The modules to load; their dependencies are added. `fuse` and `overlay` are for running whole nodes in the guest.
 const MODULES: [&str; 14] = [
     "virtio_pci",
     "virtio_console",
@@ -25,7 +25,7 @@ const MODULES: [&str; 14] = [
     "9p",
     "9pnet_virtio",
     "rdma_rxe",
-    // Without it a device cannot be added; no module says that it needs it.
+    // Adding an rxe device needs it, but no module declares that dependency.
     "crc32_generic",
     "ib_uverbs",
     "rdma_ucm",
@@ -36,9 +36,10 @@ const MODULES: [&str; 14] = [
     "overlay",
 ];
 
-/// A kernel in a directory: `vmlinux`, `busybox`, modules, and `order`, which names the modules in loading order.
+/// Returns the directory with `vmlinux`, `busybox`, the modules, and `order`, which lists them in loading order. Downloads them
+/// on first use.
 pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
-    // Another list of modules, another directory.
+    // Raise the number in this name whenever `MODULES` changes.
     let kernel = cache.join(format!("kernel-2-{}", arch.name()));
     if kernel.join("order").exists() {
         return Ok(kernel);
@@ -46,7 +47,7 @@ pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
     let stage = cache.join(format!("stage.{}", std::process::id()));
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
     let outcome = fetch(&stage, arch).and_then(|whole| match fs::rename(&whole, &kernel) {
-        // Somebody else was faster.
+        // A concurrent run created it first.
         Err(_) if kernel.join("order").exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", kernel.display()))),
     });
@@ -54,12 +55,12 @@ pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
     outcome.map(|()| kernel)
 }
 
-/// Downloads and unpacks in `stage`; gives the directory that holds what is needed.
+/// Downloads and unpacks in `stage`, and returns the directory of the needed files.
 fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
     let kernel = downloaded(stage, arch)?;
     let (tree, whole) = (stage.join("tree"), stage.join("whole"));
     fs::create_dir(&whole).map_err(Error::io("make a directory"))?;
-    package::unpack(stage, &tree)?;
+    apt::unpack(stage, &tree)?;
     let version = kernel.trim_start_matches("linux-image-");
     copy(&tree.join("bin/busybox"), &whole.join("busybox"))?;
     let image = tree.join(format!("boot/vmlinuz-{version}"));
@@ -68,15 +69,15 @@ fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
         Arch::Aarch64 => copy(&image, &whole.join("vmlinux"))?,
     }
     let depmod = crate::setup::program("depmod").unwrap_or_else(|| "depmod".into());
-    Run::new([depmod])
+    Cmd::new([depmod])
         .args(["-b".as_ref(), tree.as_os_str(), version.as_ref()])
-        .limit(UNPACK_LIMIT)
+        .timeout(UNPACK_TIMEOUT)
         .checked()?;
     take_modules(&tree.join("lib/modules").join(version), &whole)?;
     Ok(whole)
 }
 
-/// Downloads the packages; gives the name of the kernel's. Without them there can be no machine, which is no failure.
+/// Downloads the packages and returns the kernel package's name. A failure is `Error::Missing`, so the tests are skipped.
 fn downloaded(stage: &Path, arch: Arch) -> Result<String, Error> {
     let index = arch.index()?;
     index.retrying(|| download(&index, arch.kernel_package(), stage)).map_err(|error| match error {
@@ -85,7 +86,7 @@ fn downloaded(stage: &Path, arch: Arch) -> Result<String, Error> {
     })
 }
 
-fn download(index: &Index, newest: &str, stage: &Path) -> Result<String, Error> {
+fn download(index: &AptIndex, newest: &str, stage: &Path) -> Result<String, Error> {
     let depends = index.command("apt-cache depends").args([newest]).checked()?.text();
     let kernel = kernel_package(&depends)
         .ok_or_else(|| Error::Missing(format!("the package index has no {newest}")))?;
@@ -94,7 +95,7 @@ fn download(index: &Index, newest: &str, stage: &Path) -> Result<String, Error> 
     Ok(kernel.to_owned())
 }
 
-/// `  Depends: linux-image-6.1.0-56-amd64`
+/// Finds the name in a line such as `  Depends: linux-image-6.1.0-56-amd64`.
 fn kernel_package(depends: &str) -> Option<&str> {
     depends
         .lines()
@@ -106,8 +107,8 @@ fn copy(from: &Path, to: &Path) -> Result<(), Error> {
     fs::copy(from, to).map(drop).map_err(Error::io(format!("copy {} to {}", from.display(), to.display())))
 }
 
-/// Takes the kernel itself out of its self-unpacking file: unpacking takes an emulated processor four seconds. Where
-/// that is not possible the file as it is boots too.
+/// Extracts the kernel from its self-decompressing image, which would take an emulated processor four seconds. Falls back to the
+/// image, which boots too.
 fn uncompress(packed: &Path, whole: &Path) -> Result<(), Error> {
     const XZ: &[u8] = b"\xfd7zXZ\0";
     let bytes = fs::read(packed).map_err(Error::io(format!("read {}", packed.display())))?;
@@ -116,7 +117,7 @@ fn uncompress(packed: &Path, whole: &Path) -> Result<(), Error> {
         let path = whole.join("vmlinux.xz");
         let written = fs::File::create(&path).and_then(|mut file| file.write_all(&bytes[begin..]));
         written.map_err(Error::io("write the compressed kernel"))?;
-        let unpacked = Run::line("xz -dk --single-stream").args([&path]).limit(UNPACK_LIMIT).checked();
+        let unpacked = Cmd::line("xz -dk --single-stream").args([&path]).timeout(UNPACK_TIMEOUT).checked();
         fs::remove_file(&path).map_err(Error::io("remove the compressed kernel"))?;
         if unpacked.is_ok() {
             return Ok(());
@@ -143,8 +144,8 @@ fn take_modules(modules: &Path, whole: &Path) -> Result<(), Error> {
     fs::write(whole.join("order"), names).map_err(Error::io("write the list of modules"))
 }
 
-/// The modules' files, each after those that it needs. `dep` has a line `file: file file ..` for each, in which what is
-/// loaded first stands last.
+/// The modules' files, each after its dependencies. `dep` is modules.dep: lines of `file: dependency ..`, to be loaded from right
+/// to left.
 fn loading_order<'a>(dep: &'a str, builtin: &str, wanted: &[&str]) -> Result<Vec<&'a str>, Error> {
     let stem = |path: &str| {
         path.rsplit('/').next().and_then(|name| name.split('.').next()).map(|n| n.replace('-', "_"))

@@ -1,4 +1,4 @@
-//! A command on another node beside one that is started here: alone, a hundred at once, and by libssi's rexec.
+//! Starting a command on another node against starting it locally: one at a time, a hundred at once, and by libssi's `rexec`.
 
 use crate::Error;
 use crate::areas::cluster::{cluster, in_view, number};
@@ -10,15 +10,15 @@ use std::process::Command;
 
 const BLOCKS: usize = 7;
 
-/// Measures and prints; node 2 is the other one.
+/// Measures from node 1 to node 2, and prints the results.
 pub fn run() -> Result<(), Error> {
     let cluster = cluster(2, &[])?;
     let probe = |words: &'static [&'static str]| || in_view(&cluster, 1, words);
     let ours = probe(&["time", "100", "onnode", "2", "true"]);
     let blocks = alternate(BLOCKS, ours, probe(&["time", "100", "sh", "-c", "true"]))?;
     print("pm.onnode.true.p50", &blocks, "sh -c true, here", Unit::Micros, Target::AtMost(3.0));
-    let ours = probe(&["storm", "100", "onnode", "2", "true"]);
-    let blocks = alternate(BLOCKS, ours, probe(&["storm", "100", "true"]))?;
+    let ours = probe(&["burst", "100", "onnode", "2", "true"]);
+    let blocks = alternate(BLOCKS, ours, probe(&["burst", "100", "true"]))?;
     print("pm.onnode.true.100", &blocks, "posix_spawn, here", Unit::PerSecond, Target::AtLeast(0.3));
     rexec(&cluster)
 }
@@ -32,17 +32,10 @@ fn rexec(cluster: &Cluster) -> Result<(), Error> {
     let time = |node: &str| number(cluster.command(1, &[program.as_str(), node, "20"]));
     let blocks = alternate(BLOCKS, || time("2"), || time("0"))?;
     print("pm.rexec.true.p50", &blocks, "execve, here", Unit::Micros, Target::AtMost(3.0));
-    println!(
-        "# bare: the same two forks, two execs and three processes between them, which pass on single bytes"
-    );
-    let Some(shadow) = gcc(dir.path(), "shadow", &["-static"])? else { return Ok(()) };
-    let bare = || number(cluster.command(1, &[program.as_str(), "0", "20", &shadow]));
-    let blocks = alternate(BLOCKS, bare, || time("0"))?;
-    print("pm.rexec.bare.p50", &blocks, "execve, here", Unit::Micros, Target::None);
     Ok(())
 }
 
-/// The program that forks and has its children execute `true`.
+/// Compiles rexec.c in `dir`. `None` if there is no compiler.
 fn compile(dir: &Path) -> Result<Option<String>, Error> {
     let own = std::env::current_exe()?;
     let beside = own.parent().ok_or("a program has a directory")?;
@@ -51,19 +44,11 @@ fn compile(dir: &Path) -> Result<Option<String>, Error> {
     for name in ["libssi.so", "libssi.so.1"] {
         std::fs::copy(library, dir.join(name))?;
     }
-    gcc(dir, "rexec", &["-Wl,-rpath,$ORIGIN", "-lssi"])
-}
-
-/// The program of `name`.c, made in `dir`; `None` if there is no compiler.
-fn gcc(dir: &Path, name: &str, flags: &[&str]) -> Result<Option<String>, Error> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let program = dir.join(name);
+    let program = dir.join("rexec");
     let mut gcc = Command::new("gcc");
-    gcc.arg("-O2")
-        .arg("-I")
-        .arg(here.join("../capi/libssi/include"))
-        .arg(here.join(format!("src/areas/pm/{name}.c")));
-    gcc.arg("-o").arg(&program).arg("-L").arg(dir).args(flags);
+    gcc.arg("-O2").arg("-I").arg(here.join("../capi/libssi/include")).arg(here.join("src/areas/pm/rexec.c"));
+    gcc.arg("-o").arg(&program).arg("-L").arg(dir).args(["-Wl,-rpath,$ORIGIN", "-lssi"]);
     match gcc.status() {
         Ok(status) if status.success() => Ok(Some(program.display().to_string())),
         Ok(status) => Err(format!("gcc: {status}").into()),

@@ -1,23 +1,10 @@
-//! iperf3 itself, one stream.
+//! Runs iperf3 with one stream.
 
 use crate::Error;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
-/// The client's words, for the reader of the figures.
-pub const SHOWN: &str = "iperf3 -s -1 -A 0; iperf3 -c 127.0.0.1 -t 1 -A 1";
-
-/// MiB a second of one run of a second on the loopback.
-pub fn once() -> Result<f64, Error> {
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string();
-    let (mut server, mut client) = (Command::new("iperf3"), Command::new("iperf3"));
-    server.args(["-s", "-1", "-p", &port, "-A", "0", "--forceflush"]);
-    client.args(["-c", "127.0.0.1", "-p", &port, "-t", "1", "-A", "1", "-J"]);
-    between(server, client)
-}
-
-/// MiB a second that this client sends to this server.
+/// Runs both commands, and returns the throughput in MiB a second.
 pub fn between(server: Command, mut client: Command) -> Result<f64, Error> {
     let mut server = Server::start(server)?;
     let client = client.stdin(Stdio::null()).output()?;
@@ -28,7 +15,7 @@ pub fn between(server: Command, mut client: Command) -> Result<f64, Error> {
     Ok(bits.ok_or_else(why)? / 8.0 / f64::from(1 << 20))
 }
 
-/// A server for one client; gone at the end.
+/// A server for one client, killed on drop.
 struct Server(Child);
 
 impl Server {
@@ -44,7 +31,7 @@ impl Server {
         if !lines.any(|line| line.contains("listening")) {
             return Err("the server of iperf3 ended".into());
         }
-        // What else it says is not wanted, but a closed pipe would end it.
+        // Keep draining its output: a closed pipe would kill it.
         std::thread::spawn(move || lines.for_each(drop));
         Ok(server)
     }
@@ -52,7 +39,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

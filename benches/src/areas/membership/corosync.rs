@@ -1,7 +1,7 @@
-//! The peer: corosync on nodes that are namespaces on a bridge, as ours are.
+//! A corosync cluster whose nodes are network namespaces on a bridge, like those of our local cluster.
 //!
-//! Invariant: nothing of the host's own corosync is touched: each node has its own /run, /dev/shm and state; every process
-//! dies with us, and with the last of them the network.
+//! Invariant: the host's own corosync is untouched, since each node has a private /run, /dev/shm and state. Every process dies
+//! with us, and the network disappears with the last one.
 
 use crate::Error;
 use std::io::{BufRead, BufReader, Write};
@@ -10,53 +10,57 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 /// How long it may take to form a membership.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The daemon, where Debian has it.
-const DAEMON: &str = "/usr/sbin/corosync";
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Looked up in `PATH`.
+const DAEMON: &str = "corosync";
 
-/// What corosync says in the log when a membership is ready: `[QUORUM] Members[2]: 1 2`.
-struct Formed {
+/// A node's log line for a new membership: `[QUORUM] Members[2]: 1 2`.
+struct MembershipEvent {
     node: usize,
     at: Instant,
     members: Vec<usize>,
 }
 
-/// The nodes.
-pub struct Ring {
+/// The running nodes, killed on drop.
+pub struct CorosyncCluster {
     hub: Child,
     nodes: Vec<Option<Child>>,
     last: Vec<Vec<usize>>,
-    formed: Receiver<Formed>,
-    tell: Sender<Formed>,
+    formed: Receiver<MembershipEvent>,
+    sender: Sender<MembershipEvent>,
     dir: tempfile::TempDir,
 }
 
-impl Ring {
-    /// Starts it; returns when all nodes have formed one membership.
-    pub fn start(nodes: usize) -> Result<Ring, Error> {
+impl CorosyncCluster {
+    /// Starts the nodes, and waits until they have formed one membership.
+    pub fn start(nodes: usize) -> Result<CorosyncCluster, Error> {
         if !rustix::process::geteuid().is_root() {
             return Err("corosync runs as root only: measure as root".into());
+        }
+        if Command::new(DAEMON).arg("-v").output().is_err() {
+            return Err("corosync is not in PATH: `cargo xtask bench membership` provides it".into());
         }
         let bridge = "ip link set lo up && ip link add br0 type bridge && ip link set br0 up && echo up && exec sleep infinity";
         let mut hub = namespaces(&["-n"], bridge).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
         BufReader::new(hub.stdout.take().ok_or("no output")?).read_line(&mut line)?;
-        let (tell, formed) = channel();
+        let (sender, formed) = channel();
         let dir = tempfile::tempdir()?;
         let none = || (0..nodes).map(|_| None).collect();
-        let mut ring = Ring { hub, nodes: none(), last: vec![Vec::new(); nodes], formed, tell, dir };
+        let mut cluster =
+            CorosyncCluster { hub, nodes: none(), last: vec![Vec::new(); nodes], formed, sender, dir };
         if line != "up\n" {
             return Err("no bridge could be made for corosync".into());
         }
-        std::fs::write(ring.dir.path().join("corosync.conf"), ring.config())?;
+        std::fs::write(cluster.dir.path().join("corosync.conf"), cluster.config())?;
         for k in 1..=nodes {
-            ring.start_node(k)?;
+            cluster.start_node(k)?;
         }
-        ring.wait(&all(nodes), &all(nodes))?;
-        Ok(ring)
+        cluster.wait(&all(nodes), &all(nodes))?;
+        Ok(cluster)
     }
 
-    /// Its configuration: the package's, with the nodes in it and the log on standard error.
+    /// Debian's default configuration, plus the nodes, a private state directory, and logging to standard error.
     pub fn config(&self) -> String {
         let node = |k: usize| {
             format!("  node {{\n    name: node{k}\n    nodeid: {k}\n    ring0_addr: 10.78.0.{k}\n  }}\n")
@@ -64,11 +68,12 @@ impl Ring {
         let nodes: String = (1..=self.nodes.len()).map(node).collect();
         format!(
             "totem {{\n  version: 2\n  cluster_name: debian\n  crypto_cipher: none\n  crypto_hash: none\n}}\nlogging {{\n  to_stderr: yes\n  \
-             to_logfile: no\n  to_syslog: no\n}}\nquorum {{\n  provider: corosync_votequorum\n}}\nnodelist {{\n{nodes}}}\n"
+             to_logfile: no\n  to_syslog: no\n}}\nquorum {{\n  provider: corosync_votequorum\n}}\n\
+             system {{\n  state_dir: /run/corosync\n}}\nnodelist {{\n{nodes}}}\n"
         )
     }
 
-    /// How a node is started.
+    /// A node's command line, for printing.
     pub fn shown(&self) -> String {
         format!("{DAEMON} -f -c corosync.conf")
     }
@@ -101,15 +106,15 @@ impl Ring {
         Ok((self.wait(&others, &others)? - begin).as_secs_f64() * 1e6)
     }
 
-    /// Waits until all of `who` have formed the membership `members`; the moment at which the last of them said so.
-    fn wait(&mut self, who: &[usize], members: &[usize]) -> Result<Instant, Error> {
-        let deadline = Instant::now() + PATIENCE;
+    /// Waits until all of `nodes` have formed the membership `members`, and returns when the last of them logged it.
+    fn wait(&mut self, nodes: &[usize], members: &[usize]) -> Result<Instant, Error> {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let formed = self.formed.recv_timeout(left);
             let formed = formed.map_err(|_| format!("corosync did not form {members:?}: {:?}", self.last))?;
             self.last[formed.node - 1] = formed.members;
-            if who.iter().all(|k| self.last[*k - 1] == members) {
+            if nodes.iter().all(|k| self.last[*k - 1] == members) {
                 return Ok(formed.at);
             }
         }
@@ -117,7 +122,7 @@ impl Ring {
 
     fn start_node(&mut self, k: usize) -> Result<(), Error> {
         let config = self.dir.path().join("corosync.conf").display().to_string();
-        let private = "for d in /run /dev/shm /var/lib/corosync /var/log/corosync; do mount -t tmpfs node $d || exit 1; done";
+        let private = "for d in /run /dev/shm /var/log; do mount -t tmpfs node $d || exit 1; done && mkdir /run/corosync";
         let network =
             format!("ip link set lo up && ip addr add 10.78.0.{k}/24 dev eth0 && ip link set eth0 up");
         let script =
@@ -129,7 +134,7 @@ impl Ring {
         let pid = child.id();
         self.last[k - 1].clear();
         self.nodes[k - 1] = Some(child);
-        // It is in its namespaces once it says something.
+        // Its first line shows that it has entered its namespaces.
         let mut line = String::new();
         log.read_line(&mut line)?;
         let plug = format!(
@@ -137,8 +142,8 @@ impl Ring {
         );
         self.on_bridge(&plug)?;
         writeln!(go, "go")?;
-        let tell = self.tell.clone();
-        std::thread::spawn(move || listen(k, log, &tell));
+        let sender = self.sender.clone();
+        std::thread::spawn(move || listen(k, log, &sender));
         Ok(())
     }
 
@@ -149,7 +154,7 @@ impl Ring {
     }
 }
 
-impl Drop for Ring {
+impl Drop for CorosyncCluster {
     fn drop(&mut self) {
         for child in self.nodes.iter_mut().flatten().chain([&mut self.hub]) {
             let _ = child.kill();
@@ -162,24 +167,24 @@ fn all(nodes: usize) -> Vec<usize> {
     (1..=nodes).collect()
 }
 
-/// A shell script in new namespaces, that ends with us.
+/// A shell script in new namespaces, killed if we die.
 fn namespaces(kinds: &[&str], script: &str) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare"]).args(kinds).args(["--", "sh", "-c", script]);
     command
 }
 
-/// Reads a node's log to its end and tells every membership in it.
-fn listen(node: usize, log: BufReader<ChildStderr>, tell: &Sender<Formed>) {
+/// Reads a node's log until it closes, and sends an event for every membership.
+fn listen(node: usize, log: BufReader<ChildStderr>, sender: &Sender<MembershipEvent>) {
     for line in log.lines().map_while(Result::ok) {
         if let Some(members) = members(&line) {
-            // Whoever measured may have ended.
-            let _ = tell.send(Formed { node, at: Instant::now(), members });
+            // The receiver may have been dropped.
+            let _ = sender.send(MembershipEvent { node, at: Instant::now(), members });
         }
     }
 }
 
-/// The members in a line of the log, if it tells of a membership that is ready.
+/// The members in a log line, if it announces a new membership.
 fn members(line: &str) -> Option<Vec<usize>> {
     let (_, list) = line.split_once("[QUORUM] Members[")?.1.split_once("]: ")?;
     list.split_whitespace().map(|word| word.parse().ok()).collect()

@@ -5,14 +5,12 @@
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
-/// The outcome of some test runs.
+/// The combined results of test runs.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Tally {
-    /// Tests that passed.
+pub struct TestSummary {
     pub passed: usize,
-    /// Tests that failed.
     pub failed: usize,
-    /// Tests that did not run, or said that they could not.
+    /// Tests that were ignored or skipped themselves.
     pub skipped: usize,
     /// Name and output of each failed test.
     pub failures: Vec<(String, String)>,
@@ -20,8 +18,8 @@ pub struct Tally {
     pub reasons: BTreeMap<String, String>,
 }
 
-impl AddAssign<Tally> for Tally {
-    fn add_assign(&mut self, other: Tally) {
+impl AddAssign<TestSummary> for TestSummary {
+    fn add_assign(&mut self, other: TestSummary) {
         self.passed += other.passed;
         self.failed += other.failed;
         self.skipped += other.skipped;
@@ -30,14 +28,14 @@ impl AddAssign<Tally> for Tally {
     }
 }
 
-impl Tally {
-    /// The line that ends every run of the tests.
+impl TestSummary {
+    /// The summary line that ends every test run.
     pub fn line(&self) -> String {
         format!("{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped)
     }
 
-    /// A run that went wrong as a whole.
-    pub fn broken(name: &str, output: &str) -> Self {
+    /// One failure, for a run that produced no usable result.
+    pub fn failure(name: &str, output: &str) -> Self {
         Self { failed: 1, failures: vec![(name.to_owned(), output.to_owned())], ..Self::default() }
     }
 
@@ -62,14 +60,14 @@ impl Tally {
         lines.concat()
     }
 
-    /// Counts what the standard test runner printed. `None`: there is no result in it.
-    pub fn of_libtest(text: &str) -> Option<Self> {
+    /// Parses libtest's output. `None` if it has no result line.
+    pub fn from_libtest(text: &str) -> Option<Self> {
         let results: Vec<&str> = text.lines().filter(|line| line.starts_with("test result: ")).collect();
         if results.is_empty() {
             return None;
         }
         let sum = |what: &str| results.iter().filter_map(|line| number_before(line, what)).sum();
-        let mut tally =
+        let mut summary =
             Self { passed: sum("passed"), failed: sum("failed"), skipped: sum("ignored"), ..Self::default() };
         let failed: Vec<&str> = text
             .lines()
@@ -77,12 +75,12 @@ impl Tally {
             .map(str::trim)
             .collect();
         for (name, body) in libtest_sections(text) {
-            tally.note(name, &body, failed.contains(&name));
+            summary.note(name, &body, failed.contains(&name));
         }
-        Some(tally)
+        Some(summary)
     }
 
-    /// Takes in what one test printed.
+    /// Records one test's output: a failure, or a reason for skipping.
     pub fn note(&mut self, name: &str, body: &str, failed: bool) {
         if failed {
             self.failures.push((name.to_owned(), body.to_owned()));
@@ -98,7 +96,7 @@ impl Tally {
     }
 }
 
-/// The number that stands directly before a word: 3 in `.. 3 passed (1 slow), ..`.
+/// The number directly before a word: 3 in `.. 3 passed (1 slow), ..`.
 fn number_before(text: &str, word: &str) -> Option<usize> {
     let words: Vec<&str> = text.split([' ', ',', ';', '(', ')']).filter(|part| !part.is_empty()).collect();
     let at = words.iter().position(|part| *part == word)?;
@@ -111,7 +109,7 @@ fn grouped<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>
     groups
 }
 
-/// `---- name stdout ----`, then what it printed, up to the next list or section.
+/// The name and captured output of each `---- name stdout ----` section.
 fn libtest_sections(text: &str) -> Vec<(&str, String)> {
     let mut sections: Vec<(&str, String)> = Vec::new();
     let mut inside = false;
@@ -136,14 +134,14 @@ mod tests {
 
     #[test]
     fn skips_are_reported_once_per_reason() {
-        let mut tally = Tally::broken("d", "panicked");
+        let mut summary = TestSummary::failure("d", "panicked");
         for (name, output) in
             [("a", "skipped: needs root"), ("b", "skipped: no gcc"), ("c", "skipped: needs root")]
         {
-            tally.note(name, output, false);
+            summary.note(name, output, false);
         }
         assert_eq!(
-            tally.report(),
+            summary.report(),
             "skipped: needs root (2 tests)\nskipped: no gcc (b)\nFAILED d\n    panicked\n"
         );
     }
@@ -175,15 +173,16 @@ test result: FAILED. 2 passed; 1 failed; 4 ignored; 0 measured; 7 filtered out; 
 
     #[test]
     fn the_standard_runner_is_counted() {
-        let tally = Tally::of_libtest(LIBTEST).unwrap();
-        assert_eq!(tally.line(), "1 passed, 1 failed, 5 skipped");
-        assert_eq!(tally.failures, [("a::breaks".to_owned(), "assertion failed\n\n".to_owned())]);
-        let twice = Tally::of_libtest(&format!("{LIBTEST}{}", LIBTEST.replace("a::", "b::"))).unwrap();
+        let summary = TestSummary::from_libtest(LIBTEST).unwrap();
+        assert_eq!(summary.line(), "1 passed, 1 failed, 5 skipped");
+        assert_eq!(summary.failures, [("a::breaks".to_owned(), "assertion failed\n\n".to_owned())]);
+        let twice =
+            TestSummary::from_libtest(&format!("{LIBTEST}{}", LIBTEST.replace("a::", "b::"))).unwrap();
         assert_eq!(twice.line(), "2 passed, 2 failed, 10 skipped");
     }
 
     #[test]
     fn a_run_that_tells_nothing_is_no_result() {
-        assert!(Tally::of_libtest("Segmentation fault").is_none());
+        assert!(TestSummary::from_libtest("Segmentation fault").is_none());
     }
 }
