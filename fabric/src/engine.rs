@@ -1,15 +1,15 @@
-//! The engine: one endpoint's links, sessions and setups, driven by whoever waits.
+//! The engine: one endpoint's links, sessions and connection setups. A turn is one iteration of its event loop.
 //!
 //! ```text
 //!   ready descriptor --> setup: a step of the handshake --> link
-//!                    \-> link.receive --> inlet --> Caller / Initiator --> calls settled, wakers to wake
-//!                                              \--> Callee / Target    --> requests to start (the inbox)
-//!   call, answer, received credit --> dirty link --> pump: next() of the cores --> link.push, flush
+//!                    \-> link.receive --> dispatch --> Caller / Initiator --> completed calls, wakers
+//!                                                  \--> Callee / Target    --> requests to start (the inbox)
+//!   call, reply, received credit --> dirty link --> pump: next() of the state machines --> link.push, flush
 //! ```
 //!
-//! It never blocks, calls no service and wakes nobody: it collects whom to wake and what to start, and the endpoint does that
-//! when the engine's lock is released. Time is told to it. Invariant: whatever can still produce a frame for a link that has room is
-//! either marked dirty or waits for a readiness that will mark it.
+//! The engine never blocks, calls a service or wakes a task. It records these as `DeferredWork`, which the endpoint runs after
+//! releasing the engine's lock. The current time is passed in. Invariant: a link that has room and frames to send is either
+//! marked dirty or waits for a readiness event that will mark it.
 
 mod calls;
 mod devices;
@@ -64,34 +64,31 @@ use timers::{Alarm, Timers};
 pub use outgoing::{Request, Transfer, judge};
 pub use rounds::Passed;
 
-/// A request of a guest that is to be started.
+/// A received request that is ready to be started.
 pub struct Arrived {
-    /// Which guest.
+    /// Index of the inbound peer.
     pub guest: usize,
-    /// Which life of his session, in case that he is forgotten meanwhile.
+    /// The session's incarnation, to detect that it expired while the request ran.
     pub life: u64,
-    /// Which of his calls.
+    /// Identifies the request within the session.
     pub turn: Turn,
-    /// Who he is.
     pub from: Peer,
-    /// Whom he asks.
     pub service: ServiceId,
-    /// What he asks.
     pub message: Message,
 }
 
-/// What the endpoint does for the engine once its lock is released.
+/// Work that the endpoint does for the engine after releasing its lock.
 #[derive(Default)]
 pub struct Errands {
     /// Requests to start, in order.
     pub inbox: Vec<Arrived>,
     /// Callers to wake.
     pub wakes: Vec<Waker>,
-    /// Events to tell.
+    /// Events to publish.
     pub events: Vec<LinkEvent>,
-    /// Connections to pass on.
+    /// Connections to relay.
     pub passed: Vec<Passed>,
-    /// What services answered at once; kept here for its memory.
+    /// Immediate replies of services; kept here only to reuse the allocation.
     pub answers: Vec<((usize, u64, Turn), Outcome)>,
 }
 
@@ -102,7 +99,7 @@ impl Errands {
     }
 }
 
-/// What a token stands for.
+/// The object that a reactor token refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Entry {
     Listener(usize),
@@ -111,7 +108,7 @@ enum Entry {
     Link(crate::session::LinkId),
 }
 
-/// One endpoint.
+/// The protocol state of one endpoint.
 pub struct Engine {
     simulated: Option<Simulated>,
     identity: Identity,
@@ -140,15 +137,15 @@ pub struct Engine {
     ready: Vec<Ready>,
     completed: Vec<Completed>,
     starts: Vec<Start>,
-    /// What the endpoint is to do.
+    /// Work for the endpoint to do after unlocking.
     pub errands: Errands,
     closed: bool,
-    /// When the last full turn was.
+    /// The time of the last full turn.
     now: Time,
 }
 
 impl Engine {
-    /// An engine that listens.
+    /// Creates an engine and opens its listeners and RDMA ports.
     ///
     /// # Errors
     /// [`Error::Listen`], or the system gives no descriptors.
@@ -212,17 +209,17 @@ impl Engine {
         &self.reactor
     }
 
-    /// The name under which it speaks.
+    /// This endpoint's identity.
     pub fn local(&self) -> crate::Peer {
         self.identity.local
     }
 
-    /// Where it listens first.
+    /// The primary listening address.
     pub fn address(&self) -> SocketAddr {
         self.simulated.as_ref().map_or_else(|| self.gate.address(), |simulated| simulated.address)
     }
 
-    /// Does all that can be done now. True if there is more to do at once.
+    /// A full turn: handles ready descriptors and due timers, then sends. True if more work is ready.
     pub fn turn(&mut self, now: Time) -> bool {
         self.now = now;
         self.links.look();
@@ -244,8 +241,8 @@ impl Engine {
         again || full && !self.ready.is_empty() || self.links.are_busy()
     }
 
-    /// Looks only at the links that spoke last, without asking the system for the time or which descriptors are ready: for whoever
-    /// polls, and has a full turn now and then.
+    /// A fast poll: checks only the recently active links, without calling epoll or reading the clock. For a spinning driver,
+    /// which must also run a full turn periodically.
     pub fn glance(&mut self) -> bool {
         let now = self.now;
         self.pump(now);
@@ -256,8 +253,7 @@ impl Engine {
         seen || self.links.are_busy()
     }
 
-    /// True if a glance is not enough: bulk links have moved so much that all links should be looked at, or others than those that spoke last
-    /// may have spoken.
+    /// True if a fast poll is not enough: bulk links have used up their quantum, or links outside the poll set may have input.
     pub fn owes_turn(&self) -> bool {
         self.links.recent.may_miss_some()
             || self.links.may_receive() == 0
@@ -265,22 +261,22 @@ impl Engine {
             || self.links.have_more()
     }
 
-    /// True if there is something that the next turn does.
+    /// True if the next turn has work to do.
     pub fn is_busy(&self) -> bool {
         self.links.are_busy()
     }
 
-    /// Fills the links, as of the last turn.
+    /// Sends pending frames, using the time of the last turn.
     pub fn pump_now(&mut self) {
         self.pump(self.now);
     }
 
-    /// Nothing is due before this; `None`: nothing is.
+    /// The earliest call deadline or timer, if any.
     pub fn earliest(&self) -> Option<Time> {
         [self.calls.earliest(), self.timers.next()].into_iter().flatten().min()
     }
 
-    /// Called before sleeping: how long at most (`None`: for ever). `Some(0)` if something came meanwhile.
+    /// Arms the links and returns how long the driver may sleep (`None`: indefinitely). Zero if work arrived meanwhile.
     pub fn rest(&mut self, now: Time) -> Option<std::time::Duration> {
         if self.closed && self.errands.is_empty() {
             return None;
@@ -291,7 +287,7 @@ impl Engine {
         self.earliest().map(|at| at.since(now))
     }
 
-    /// What a ready descriptor asks for; links get their turn when all that are ready are known.
+    /// Handles a readiness event. Links are only queued here, and served once all events are known.
     fn ready(&mut self, ready: Ready, now: Time) {
         let Some(entry) = self.entries.get(ready.token.0 as usize).copied() else { return };
         match entry {
@@ -326,19 +322,19 @@ impl Engine {
         }
     }
 
-    /// What a service made of a request.
+    /// Queues a service's reply to a request.
     pub fn answer(&mut self, arrived: (usize, u64, Turn), verdict: crate::frame::Verdict, message: Message) {
         let (place, life, turn) = arrived;
         let Some(guest) = self.guests.living(place, life) else { return };
         let lane = crate::session::Lane::of(turn.channel());
         guest.callee.answered(turn, verdict, message);
-        // It goes where its request came from, on whichever rail that was.
+        // The reply goes back over the request's link, which may be on any rail.
         for link in &guest.links {
             self.links.mark_lane(*link, lane);
         }
     }
 
-    /// Ends everything: all calls fail, all links close.
+    /// Fails all calls and closes all links and listeners.
     pub fn close(&mut self) {
         if std::mem::replace(&mut self.closed, true) {
             return;
@@ -359,7 +355,7 @@ impl Engine {
         }
     }
 
-    /// A number that nobody can guess, for a session or a key's token.
+    /// An unguessable number, for a session id or a key's token.
     fn random(&mut self) -> u64 {
         if let Some(simulated) = &self.simulated {
             return simulated.wire.lock().random();
@@ -382,7 +378,7 @@ impl Engine {
     }
 }
 
-/// What tells this host from others while it runs: its boot id.
+/// The boot id, which distinguishes this host from others while it runs.
 fn host_identity() -> Vec<u8> {
     std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }

@@ -1,6 +1,6 @@
-//! Calls and transfers whose caller waits.
+//! The table of pending calls and transfers, with their deadlines and wakers.
 //!
-//! Invariant: each is settled exactly once, and found by its ticket only while its caller has not taken the outcome.
+//! Invariant: each completes exactly once, and its ticket is valid only until the caller has taken the result.
 
 use crate::session::{Lane, Ticket};
 use crate::{Error, Message, Priority, ServiceId};
@@ -9,31 +9,28 @@ use slab::Slab;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// What is waited for.
+/// The kind of a pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A reply.
+    /// An RPC that waits for its reply.
     Call,
-    /// Nothing: a one-way message that is on its way.
+    /// A one-way message; no caller waits for it.
     OneWay,
-    /// The end of a one-sided transfer.
+    /// A one-sided transfer.
     Transfer,
 }
 
-/// What is known of a call besides its message.
+/// A call's metadata, without its message.
 #[derive(Clone, Copy, Debug)]
 pub struct About {
-    /// Which remote it goes to.
+    /// Index of the outbound peer.
     pub remote: usize,
-    /// What is waited for.
     pub purpose: Purpose,
-    /// The service that is asked.
     pub service: ServiceId,
-    /// The channel.
     pub channel: Priority,
-    /// The time that the caller gave.
+    /// The caller's timeout.
     pub after: Duration,
-    /// When it is over.
+    /// When the timeout expires.
     pub deadline: Time,
 }
 
@@ -48,21 +45,20 @@ struct Call {
     state: State,
 }
 
-/// All calls of an endpoint that are not over.
+/// All pending calls of an endpoint.
 pub struct Calls {
     calls: Slab<Call>,
     generation: u32,
-    /// No deadline lies before this.
+    /// A lower bound on all deadlines.
     earliest: Option<Time>,
 }
 
 impl Calls {
-    /// None.
     pub fn new() -> Calls {
         Calls { calls: Slab::new(), generation: 0, earliest: None }
     }
 
-    /// A ticket for one more.
+    /// Adds a call and returns its ticket.
     pub fn open(&mut self, about: About) -> Ticket {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
@@ -76,14 +72,14 @@ impl Calls {
         (call.generation == ticket.0 as u32).then_some(call)
     }
 
-    /// What is known of it, while it is not settled.
+    /// The call's metadata, while it is pending.
     pub fn about(&self, ticket: Ticket) -> Option<&About> {
         let call = self.calls.get((ticket.0 >> 32) as usize)?;
         let waits = call.generation == ticket.0 as u32 && matches!(call.state, State::Waiting(_));
         waits.then_some(&call.about)
     }
 
-    /// Settles it; whoever waits is to be woken. Of one that nobody knows (it was given up) nothing happens.
+    /// Stores the call's result and queues its waker. Does nothing if the call was cancelled.
     pub fn settle(&mut self, ticket: Ticket, outcome: Result<Message, Error>, wakes: &mut Vec<Waker>) {
         let Some(call) = self.call(ticket) else { return };
         if call.about.purpose == Purpose::OneWay {
@@ -96,7 +92,7 @@ impl Calls {
         }
     }
 
-    /// The outcome, once it is settled; then the ticket is worth nothing.
+    /// Takes the call's result once it is there, which invalidates the ticket.
     pub fn poll(&mut self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
         let Some(call) = self.call(ticket) else { return Poll::Ready(Err(Error::Closed)) };
         match &mut call.state {
@@ -112,7 +108,7 @@ impl Calls {
         }
     }
 
-    /// Forgets it. True if it was not settled.
+    /// Removes the call. True if it was still pending.
     pub fn give_up(&mut self, ticket: Ticket) -> bool {
         let Some(call) = self.call(ticket) else { return false };
         let waited = matches!(call.state, State::Waiting(_));
@@ -120,7 +116,7 @@ impl Calls {
         waited
     }
 
-    /// The remotes and lanes of those that have waited for so long.
+    /// The outbound peer and lane of each call that has been pending for at least the given time.
     pub fn waiting_since(&self, now: Time, patience: Duration) -> impl Iterator<Item = (usize, Lane)> {
         let is_old = move |about: &About| about.deadline + patience <= now + about.after;
         self.waiting()
@@ -128,23 +124,23 @@ impl Calls {
             .map(|(_, about)| (about.remote, Lane::of(about.channel)))
     }
 
-    /// Those of one remote that are not settled.
+    /// The pending calls to one outbound peer.
     pub fn of(&self, remote: usize) -> Vec<(Ticket, About)> {
         self.waiting().filter(|(_, about)| about.remote == remote).collect()
     }
 
-    /// How many of one remote are not settled.
+    /// The number of pending calls to one outbound peer.
     pub fn count(&self, remote: usize) -> usize {
         self.waiting().filter(|(_, about)| about.remote == remote).count()
     }
 
-    /// Those whose time is over.
+    /// The pending calls whose deadline has passed.
     pub fn due(&mut self, now: Time) -> Vec<(Ticket, About)> {
         if self.earliest.is_none_or(|earliest| now < earliest) {
             return Vec::new();
         }
         let due = self.waiting().filter(|(_, about)| about.deadline <= now).collect();
-        // Those that are due are settled by the caller of this.
+        // The caller of this function completes the expired calls.
         self.earliest =
             self.waiting().map(|(_, about)| about.deadline).filter(|deadline| *deadline > now).min();
         due

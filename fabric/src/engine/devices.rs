@@ -1,8 +1,8 @@
-//! The RDMA devices of an endpoint: one for each rail whose address a device has, and the connections that are being set up through them.
+//! An endpoint's RDMA adapters, one for each rail that has one, and the queue pairs being set up on them.
 //!
-//! `hotplug.rs` opens them. `fallback.rs` deals with peers that they do not reach.
+//! `hotplug.rs` opens the adapters. `fallback.rs` handles peers that RDMA does not reach.
 //!
-//! Invariant: a connection that is being set up belongs to a setup, and ends with it.
+//! Invariant: a pending queue pair belongs to a connection setup, and is destroyed with it.
 
 use super::links::{Linked, Links};
 use super::remote::Place;
@@ -22,7 +22,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a device may go without ending one of several operations. It sends a packet for the last time after less.
+/// How long a device may go without completing any outstanding operation. Its last retransmission comes earlier than this.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
 /// The devices of an endpoint.
@@ -31,9 +31,9 @@ pub struct Devices {
     pub rails: Vec<Rail>,
     /// Bytes read and written by the rails that were removed.
     removed_bytes: (u64, u64),
-    /// By the number of their setup.
+    /// Queue pairs being connected, by setup number.
     pending: BTreeMap<u64, Pending>,
-    /// Operations are looked after.
+    /// The timer that detects stuck operations is set.
     watched: bool,
     /// Why listening addresses have no port.
     pub problems: Vec<String>,
@@ -41,7 +41,7 @@ pub struct Devices {
 
 /// An adapter that is in use.
 pub struct Rail {
-    /// Its name in device keys.
+    /// The rail number used in device keys.
     pub number: u8,
     pub token: Token,
     pub adapter: Arc<Adapter>,
@@ -61,7 +61,7 @@ impl Devices {
         self.rails.iter().find(|rail| rail.adapter.ip() == ip.to_canonical())
     }
 
-    /// Takes a rail out, and keeps its counters.
+    /// Removes a rail, and keeps its byte counters.
     pub fn remove(&mut self, number: u8) -> Option<Rail> {
         let rail = self.rails.remove(self.rails.iter().position(|rail| rail.number == number)?);
         let mut status = RdmaStatus::default();
@@ -86,8 +86,7 @@ impl Devices {
         self.at(ip).is_some()
     }
 
-    /// This end's address for a connection to there: that of the rail in the same network, which is the one whose address has
-    /// most in common with it.
+    /// The local address to connect to `ip` from: that of the rail with the longest common prefix, and so in the same network.
     pub fn toward(&self, ip: IpAddr) -> Option<IpAddr> {
         let ip = ip.to_canonical();
         let same =
@@ -95,7 +94,7 @@ impl Devices {
         same.max_by_key(|ours| common_bits(*ours, ip))
     }
 
-    /// Where a connection that is to lead over devices begins; for any other the kernel chooses.
+    /// The source address for an RDMA connection; `None` for other providers, where the kernel chooses.
     ///
     /// # Errors
     /// There is no device any more.
@@ -108,11 +107,11 @@ impl Devices {
         }
     }
 
-    /// Lets devices reach a region for the holder of this key.
+    /// Registers a region for remote access on each adapter, and adds the device keys to `key`.
     pub fn expose(&self, key: &mut RemoteKey, memory: &Arc<Memory>) {
         for Rail { number, adapter, .. } in &self.rails {
             match adapter.expose(memory, key.length, key.rights) {
-                // What finds no place goes by frames.
+                // Rails that do not fit into the key transfer by frames.
                 Ok(at) => drop(key.add_device(DeviceKey { rail: *number, at })),
                 Err(error) => tracing::debug!(%error, "a region falls back from RDMA to message transfers"),
             }
@@ -127,16 +126,16 @@ impl Devices {
         }
     }
 
-    /// Drops what a setup had begun.
+    /// Destroys a setup's pending queue pair.
     pub fn end(&mut self, setup: u64, reactor: &mut Reactor) {
         if let Some(pending) = self.pending.remove(&setup) {
-            // It may never have been watched.
+            // It may never have been registered with the reactor.
             let _ = reactor.forget(&pending);
         }
     }
 }
 
-/// How many bits two addresses begin with in common.
+/// The length in bits of two addresses' common prefix.
 fn common_bits(ours: IpAddr, theirs: IpAddr) -> u32 {
     match (ours, theirs) {
         (IpAddr::V4(ours), IpAddr::V4(theirs)) => (ours.to_bits() ^ theirs.to_bits()).leading_zeros(),
@@ -146,7 +145,7 @@ fn common_bits(ours: IpAddr, theirs: IpAddr) -> u32 {
 }
 
 impl Engine {
-    /// The device of the rail with this number has something to tell.
+    /// Handles the asynchronous events of this rail's device.
     pub(super) fn device_tells(&mut self, number: usize, now: Time) {
         let Some(rail) = self.devices.rails.iter().find(|rail| usize::from(rail.number) == number) else {
             return;
@@ -174,21 +173,21 @@ impl Engine {
         }
     }
 
-    /// Has each link through a device look whether its connection has failed.
+    /// Polls every RDMA link, so that it notices a failed queue pair.
     pub(super) fn check_verbs_links(&mut self, now: Time) {
         for id in self.links.carried_by(Provider::Verbs) {
             self.receive(id, now);
         }
     }
 
-    /// Operations are under way: there is to be an end of them, whatever the device does.
+    /// Starts the timer that detects stuck RDMA operations, so that they end even if the device never completes them.
     pub(super) fn watch_devices(&mut self, now: Time) {
         if !std::mem::replace(&mut self.devices.watched, true) {
             self.timers.set(now + PATIENCE, Alarm::Devices);
         }
     }
 
-    /// Ends the links whose devices do not answer (Soft-RoCE does so now and then when a key has become bad).
+    /// Closes links whose operations make no progress (Soft-RoCE occasionally hangs after a key was invalidated).
     pub(super) fn look_after_devices(&mut self, now: Time) {
         let links = self.links.carried_by(Provider::Verbs);
         self.devices.watched = false;
@@ -204,7 +203,7 @@ impl Engine {
         }
     }
 
-    /// This end's half of a connection through devices, if the setup that it dialled is for one.
+    /// Dialling end: the parameters of the local queue pair, created on first use. `None` if the setup is not for RDMA.
     pub(super) fn offered(&mut self, setup: &Setup, open: &Open) -> Result<Option<QueuePair>, SetupError> {
         if open.provider != super::proving::provider_number(Provider::Verbs) {
             return Ok(None);
@@ -216,7 +215,7 @@ impl Engine {
         Ok(self.devices.pending.get(&setup.number).map(Pending::terms))
     }
 
-    /// This end's half of a connection that the other end has dialled, connected to the other half.
+    /// Accepting end: creates a queue pair, connects it to the peer's, and returns its parameters.
     pub(super) fn taken(&mut self, setup: &Setup, open: &Open) -> Result<QueuePair, io::Error> {
         if open.encrypted {
             return Err(io::Error::other("RDMA cannot be encrypted"));
@@ -241,12 +240,12 @@ impl Engine {
         Pending::new(&rail.adapter, rail.number, lane).map_err(io::Error::other)
     }
 
-    /// True if this setup leads to a link through devices.
+    /// True if this setup is for an RDMA link.
     pub(super) fn is_for_device(&self, setup: &Setup) -> bool {
         self.devices.pending.contains_key(&setup.number)
     }
 
-    /// Both ends are proved: the accepting end has its link, the dialling end tries the path first.
+    /// After authentication, the accepting end starts its link; the dialling end tests the RDMA path first.
     pub(super) fn raise_device(&mut self, mut setup: Setup, proved: Proved, now: Time) {
         let Some(pending) = self.devices.pending.get_mut(&setup.number) else { return };
         let Proved::Dialled(dialled) = &proved else { return self.link_device(setup, proved, now) };
@@ -265,7 +264,7 @@ impl Engine {
         }
     }
 
-    /// Looks whether the path carries.
+    /// Checks whether the path test has completed, and starts the link if so.
     pub(super) fn try_device(&mut self, mut setup: Setup, now: Time) {
         let Some(pending) = self.devices.pending.get_mut(&setup.number) else { return };
         let through = setup.receive().and_then(|()| pending.is_through().map_err(io::Error::other));
@@ -275,7 +274,7 @@ impl Engine {
             }
             Ok(false) => self.setups.insert(setup),
             Ok(true) => {
-                // It is watched: `raise_device` saw to it. The link watches it anew.
+                // `start_rdma_link` registered it with the reactor. The link registers it again.
                 let _ = self.reactor.forget(&*pending);
                 if let Phase::Trying(proved) = std::mem::replace(&mut setup.phase, Phase::Connecting) {
                     self.link_device(setup, *proved, now);
@@ -304,13 +303,13 @@ impl Engine {
 }
 
 impl Links {
-    /// Those that this provider carries.
+    /// The links of this provider.
     pub fn carried_by(&self, provider: Provider) -> Vec<LinkId> {
         let is_meant = |linked: &Linked| linked.link().is_some_and(|link| link.provider() == provider);
         self.links.iter().filter(|(_, linked)| is_meant(linked)).map(|(at, _)| LinkId(at as u32)).collect()
     }
 
-    /// For a link with a device: whether its operations are stuck; `None` if there are none.
+    /// Whether an RDMA link's operations are stuck; `None` if it has none outstanding.
     pub fn look_after(&mut self, id: LinkId) -> Option<bool> {
         let device = self.links.get_mut(id.0 as usize)?.link.as_mut()?.one_sided()?;
         device.is_busy().then(|| device.is_stuck())

@@ -1,4 +1,4 @@
-//! The ways to a remote: which are dialled, and what it means when one does not lead on.
+//! Chooses which paths to an outbound peer to dial, and handles failed dials with backoff.
 
 use super::outgoing::target;
 use super::remote::{LaneState, Place, Remote, Way};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub(super) const LANES: [Lane; 2] = [Lane::Urgent, Lane::Bulk];
 
 impl Engine {
-    /// Dials the lanes of a remote that should be up and are not, as far as their ways have rested.
+    /// Dials the peer's needed lanes that are down, on paths whose backoff has expired.
     pub(super) fn dial_wanted(&mut self, at: usize, now: Time) {
         for lane in LANES {
             if self.wants(at, lane) || self.is_up(at, lane) {
@@ -26,7 +26,7 @@ impl Engine {
         }
     }
 
-    /// The time for which [`Engine::redial`] has set its alarm has come.
+    /// Handles the timer set by `schedule_redial`.
     pub(super) fn dial_again(&mut self, at: usize, now: Time) {
         if let Some(remote) = self.remotes.get_mut(at) {
             remote.redial = remote.redial.filter(|time| *time > now);
@@ -34,19 +34,19 @@ impl Engine {
         self.dial_wanted(at, now);
     }
 
-    /// True if something carries this lane, and better ways may take part in it again.
+    /// True if this lane has a link and the peer is not down, so that failed paths are worth redialling.
     pub(super) fn is_up(&self, at: usize, lane: Lane) -> bool {
         let remote = self.remotes.get(at).filter(|remote| !remote.down && !self.closed);
         remote.is_some_and(|remote| remote.best_up(lane).is_some())
     }
 
-    /// Sees to it that a way to a remote that rests is dialled when it has rested, unless a better one carries its lane.
+    /// Sets a timer for the earliest backoff to expire, ignoring paths worse than the one that carries the lane.
     fn redial(&mut self, at: usize, lane: Lane, now: Time) {
         let Some(remote) = self.remotes.get_mut(at) else { return };
         let best = remote.best_up(lane);
         let worth = |way: &&Way| !way.useless && best.is_none_or(|best| way.rank() <= best);
         let next = remote.ways.iter().filter(worth).filter_map(|way| match way.lanes[lane as usize] {
-            // What has rested is dialled when no better way is under way any more.
+            // A path whose backoff has already expired is dialled once no better path is being set up.
             LaneState::Rest(until) => Some(until).filter(|until| *until > now),
             _ => None,
         });
@@ -57,7 +57,7 @@ impl Engine {
         }
     }
 
-    /// Dials the best ways to a remote that are not up in this lane; with `force` also those that should rest.
+    /// Dials the best paths that have no link in this lane; with `force` also those in backoff.
     pub(super) fn dial_lane(&mut self, at: usize, lane: Lane, force: bool, now: Time) {
         let rested = |way: &Way| match way.lanes[lane as usize] {
             LaneState::Rest(until) => force || until <= now,
@@ -73,7 +73,7 @@ impl Engine {
             if candidate.rank() == best && !candidate.is_used(lane) && usable(&candidate) {
                 self.dial(at, way, lane, now);
             }
-            // The remote may be gone: all its calls may have failed with the last way.
+            // The peer may have been removed: the last path's failure may have failed all its calls.
             if self.remotes.get(at).is_none_or(|remote| remote.ways.len() <= way) {
                 return;
             }
@@ -87,7 +87,7 @@ impl Engine {
         self.connect_setup(at, number, now);
     }
 
-    /// Connects for a setup that a lane's state names.
+    /// Opens the connection for a setup number that is already recorded in a path.
     pub(super) fn connect_setup(&mut self, at: usize, number: u64, now: Time) {
         let Some(remote) = self.remotes.get_mut(at) else { return };
         let Some((way, _)) = remote.way_of_setup(number) else { return };
@@ -137,32 +137,32 @@ impl Engine {
         let rest = way.rest.min(longest);
         way.lanes[lane as usize] = LaneState::Rest(now + rest);
         way.rest = (rest * 2).min(longest);
-        // A device that carries nothing now may do so later: its end would not offer it if it could not.
+        // An RDMA path may work later: the peer would not offer it if it had no device.
         way.useless |= matches!(error, SetupError::Useless(_)) && way.provider != Provider::Verbs;
         tracing::debug!(peer = ?remote.peer, place = %way.place, ?error, "path is unreachable");
         let (error, deserted) = judged(target(remote), error);
         remote.ways[at_way].deserted = deserted;
         let was_direct = !remote.ways[at_way].is_round();
-        // First the other ways, as far as they have rested.
+        // First try the other paths whose backoff has expired.
         if self.wants(at, lane) {
             self.dial_lane(at, lane, false, now);
         }
         self.redial(at, lane, now);
         let lives_apart = |remote: &Remote| remote.is_cut_off(lane) && !remote.is_deserted();
         if was_direct && self.wants(at, lane) && self.remotes.get(at).is_some_and(lives_apart) {
-            // Who hears at once that no way leads there would not wait long enough to be heard.
+            // A dial that fails at once never reaches the silence timeout, so try a relay now.
             self.go_round(at, lane, now);
         }
         let Some(remote) = self.remotes.get(at) else { return };
         if remote.is_cut_off(lane) {
-            // Without any link, whoever listens there now is not whom the session was with.
+            // No link is left and no path has the peer listening, so the session's other end is gone.
             let nobody = remote.links.is_empty() && remote.is_deserted();
             self.unreachable(at, lane, &error, nobody);
         }
     }
 }
 
-/// What a failed dial means to calls, and whether it shows that the former peer is not there any more.
+/// Converts a dial failure to the error for calls, and returns whether it shows that the former peer is gone.
 fn judged(target: Target, error: SetupError) -> (Error, bool) {
     match error {
         SetupError::Io(error) => {
@@ -170,7 +170,7 @@ fn judged(target: Target, error: SetupError) -> (Error, bool) {
             (Error::Unreachable { target, source: Arc::new(error) }, nobody)
         }
         SetupError::Refused(why) => {
-            // The others are how a connection fails that was disturbed, or came at a bad time.
+            // The other refusals can be transient.
             let elsewhere = matches!(
                 why,
                 Refusal::WrongKey | Refusal::WrongCluster | Refusal::Version | Refusal::WrongPeer
@@ -183,7 +183,7 @@ fn judged(target: Target, error: SetupError) -> (Error, bool) {
     }
 }
 
-/// Begins to connect to a place, from this address of this end if there is one.
+/// Starts a non-blocking connect, from `source` if given.
 fn connect(place: &Place, source: Option<IpAddr>) -> io::Result<OwnedFd> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let socket = |family| rustix::net::socket_with(family, SocketType::STREAM, flags, None);

@@ -1,6 +1,7 @@
-//! What a link is given to carry: frames of the cores, and pieces of transfers for its device.
+//! The send path: pulls frames from the sessions into links, and posts RDMA operations.
 //!
-//! Invariant: while a remote's best links are up, transfers go over these only; what a device can carry out by itself is left to it.
+//! Invariant: while a peer's best links are up, transfers use only those; pieces that a device can move itself are not sent as
+//! frames.
 
 use super::Engine;
 use super::guest::Guest;
@@ -11,7 +12,7 @@ use crate::session::{Lane, LinkId};
 use base::time::Time;
 
 impl Engine {
-    /// Fills the links that may have something to send, urgent ones first. Of bulk ones it sends a bounded amount; the others stay dirty.
+    /// Sends on all dirty links, urgent ones first. Bulk links send a bounded amount; the rest stay dirty.
     pub fn pump(&mut self, now: Time) {
         if !self.awaiting.is_empty() {
             self.tell_arrivals();
@@ -29,7 +30,7 @@ impl Engine {
         }
     }
 
-    /// Fills a link once, and hands it what it was given to send.
+    /// Pushes one batch of frames into a link and flushes it.
     fn fill(&mut self, id: LinkId, now: Time) {
         let Some((mut link, side, lane)) = self.links.take(id) else { return };
         let most = self.links.quantum();
@@ -47,10 +48,10 @@ impl Engine {
         }
         self.links.moved(id, &*link);
         if matches!(side, Side::Out(_)) && self.links.at(id).map(Linked::bytes_sent) != before {
-            // Whoever was asked is about to answer.
+            // A reply is likely to arrive on this link soon.
             self.links.recent.remember(id);
         }
-        // Where the wire took it all no readiness will come, so the cores are asked for more.
+        // If the transport took everything, no writable event will follow, so the link must be marked dirty again.
         let open = link.room() > 0;
         self.links.give_back(id, link);
         match flushed {
@@ -61,7 +62,7 @@ impl Engine {
     }
 }
 
-/// Fills a link that this end dialled, with about so many bytes at most. True if there may be more.
+/// Pushes about `most` bytes into an outbound link. True if there may be more to send.
 fn fill_out(
     link: &mut dyn Link,
     remote: &mut Remote,
@@ -88,7 +89,7 @@ fn fill_out(
     Ok(true)
 }
 
-/// Gives its device what it can take. Yields the rail that the device leads to.
+/// Posts as many RDMA operations as the link's device has room for. Returns the peer's rail number, if the link has a device.
 fn post_out(link: &mut dyn Link, remote: &mut Remote, id: LinkId) -> Result<Option<u8>, LinkError> {
     let Some(device) = link.one_sided() else { return Ok(None) };
     let rail = device.rail();
@@ -103,7 +104,7 @@ fn post_out(link: &mut dyn Link, remote: &mut Remote, id: LinkId) -> Result<Opti
     Ok(Some(rail))
 }
 
-/// Fills a link that a guest dialled, with about so many bytes at most. True if there may be more.
+/// Pushes about `most` bytes into an inbound link. True if there may be more to send.
 fn fill_in(link: &mut dyn Link, guest: &mut Guest, lane: Lane, id: LinkId, most: u64) -> bool {
     guest.target.cut_at(most);
     let mut pushed = 0;

@@ -1,8 +1,8 @@
-//! The gate: accepts connections, lets in who proves the key, counts and names the others.
+//! The acceptor: owns the listening sockets, accepts connections, and counts and logs refusals.
 //!
-//! Invariant: who has not proved the key costs one socket for at most the handshake's time; there are at most
-//! `Limits::half_open` of them, the oldest makes room for the newest; each address is logged once per cause; and a crowd of
-//! strangers gets a bounded share of the engine's time.
+//! Invariant: an unauthenticated connection costs one socket for at most the handshake timeout; there are at most
+//! `Limits::half_open` of them, and the newest evicts the oldest; each address is logged once per cause; and a connection flood
+//! gets a bounded share of the engine's time.
 
 use super::devices::Devices;
 use super::setups::{Phase, Setup, SetupError, Whose};
@@ -21,11 +21,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Addresses and causes that are remembered as logged. Beyond it the memory starts anew.
+/// Maximum of (address, cause) pairs remembered as logged. The set is cleared when it is full.
 const LOGGED_MAX: usize = 1_024;
 /// Connections that one turn accepts.
 const ACCEPTS_MAX: usize = 8;
-/// The pause after a full turn, so that the crowd before the gate does not take the time of those inside.
+/// The pause after a full batch of accepts, so that a flood does not starve established links.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(2);
 /// The pause after accept(2) failed (no descriptors left): no event tells when it would succeed.
 const FAILED_PAUSE: Duration = Duration::from_millis(20);
@@ -52,7 +52,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Where it listens first.
+    /// The primary listening address.
     pub fn address(&self) -> SocketAddr {
         let first = self.listeners.iter().find_map(|listener| match listener.at {
             At::Inet(address) => Some(address),
@@ -61,7 +61,7 @@ impl Gate {
         first.unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)))
     }
 
-    /// The socket for processes of this host; empty if there is none.
+    /// The path of the Unix socket for local processes; empty if there is none.
     pub fn shm_path(&self) -> String {
         let path = self.listeners.iter().find_map(|listener| match &listener.at {
             At::Unix(path) => path.to_str(),
@@ -70,7 +70,7 @@ impl Gate {
         path.unwrap_or_default().to_owned()
     }
 
-    /// The addresses that it listens at, except where that says nothing (any address).
+    /// The listening addresses, without wildcard ones.
     pub fn inet_addresses(&self) -> Vec<SocketAddr> {
         let inet = self.listeners.iter().filter_map(|listener| match listener.at {
             At::Inet(address) if !address.ip().is_unspecified() => Some(address),
@@ -79,12 +79,12 @@ impl Gate {
         inet.collect()
     }
 
-    /// The rails that it listens on, and which of them have a device.
+    /// The rails to advertise to peers, and which of them have RDMA.
     pub fn rails(&self, devices: &Devices) -> Vec<Rail> {
         let rail =
             |address: SocketAddr| Rail { address: address.to_string(), verbs: devices.has(address.ip()) };
         let rails: Vec<Rail> = self.inet_addresses().into_iter().map(rail).collect();
-        // One rail is where the other end is already.
+        // A single TCP rail need not be advertised: the peer is already connected to it.
         if rails.len() > 1 || rails.iter().any(|rail| rail.verbs) { rails } else { Vec::new() }
     }
 
@@ -98,7 +98,7 @@ impl Gate {
         self.refused.count(why);
     }
 
-    /// Counts a refusal, and logs the first of its kind from there.
+    /// Counts a refusal, and logs the first one for each host and cause.
     pub fn refuse(&mut self, from: &str, why: Refusal) {
         self.count(why);
         if self.logged.len() >= LOGGED_MAX {
@@ -159,7 +159,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Accepts who waits at a listener.
+    /// Accepts a batch of pending connections.
     pub(super) fn accept(&mut self, at: usize, now: Time) {
         for _ in 0..ACCEPTS_MAX {
             let Some(listener) = self.gate.listeners.get(at) else { return };
@@ -185,13 +185,13 @@ impl Engine {
     fn pause(&mut self, at: usize, until: Time) {
         let Some(listener) = self.gate.listeners.get_mut(at) else { return };
         if !std::mem::replace(&mut listener.pausing, true) {
-            // It is watched: `add_listener` saw to it.
+            // Cannot fail: `add_listener` registered it.
             let _ = self.reactor.forget(&listener.socket);
             self.timers.set(until, Alarm::Accept);
         }
     }
 
-    /// Goes on accepting after a pause.
+    /// Resumes accepting after a pause.
     pub(super) fn accept_again(&mut self, now: Time) {
         for at in 0..self.gate.listeners.len() {
             let listener = &mut self.gate.listeners[at];
@@ -234,16 +234,16 @@ impl Engine {
         }
     }
 
-    /// Listens no more.
+    /// Closes all listeners.
     pub(super) fn unlisten(&mut self) {
         for listener in std::mem::take(&mut self.gate.listeners) {
             if !listener.pausing {
-                // It is closed right after.
+                // The socket is closed right afterwards anyway.
                 let _ = self.reactor.forget(&listener.socket);
             }
             self.release(listener.token);
             if let At::Unix(path) = &listener.at {
-                // Somebody may have cleaned the directory.
+                // The file may already have been removed.
                 let _ = std::fs::remove_file(path);
             }
         }

@@ -1,6 +1,6 @@
-//! A peer that calls this endpoint: its session here.
+//! Inbound peers: the server-side sessions of peers that call this endpoint.
 //!
-//! Invariant: a session outlives its links for a while, so that what was asked once is not started twice; then it is forgotten.
+//! Invariant: a session outlives its links for a while, so that a retransmitted request does not execute twice; then it expires.
 
 use super::{Alarm, Engine};
 use crate::Peer;
@@ -11,28 +11,26 @@ use slab::Slab;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long a session stays known after its last link was lost: longer than any network's hiccup that a call may survive.
+/// How long a session is kept after its last link was lost: longer than any outage that a call may survive.
 const GUEST_STAYS: Duration = Duration::from_secs(60);
 
 /// One session of a peer with this endpoint.
 pub struct Guest {
-    /// The peer.
     pub peer: Peer,
-    /// The session's number, which the peer chose.
+    /// The session id, chosen by the peer.
     pub session: u64,
-    /// Its calls.
+    /// The session's RPC state.
     pub callee: Callee,
-    /// Its transfers.
+    /// The session's one-sided transfers.
     pub target: Target,
-    /// All its links.
     pub links: Vec<LinkId>,
-    /// Since when it has none.
+    /// When its last link was lost.
     pub alone_since: Option<Time>,
-    /// What tells it from the same session at a former endpoint, or from before it was forgotten.
+    /// Distinguishes this session from one with the same id that expired, or that a former endpoint had.
     pub life: u64,
 }
 
-/// All sessions of others here.
+/// All inbound sessions.
 #[derive(Default)]
 pub struct Guests {
     guests: Slab<Guest>,
@@ -40,7 +38,7 @@ pub struct Guests {
 }
 
 impl Guests {
-    /// The place of a session; a new one, of this life, if it is not known.
+    /// The index of a session, which is created with the given incarnation if it is unknown.
     pub fn enter(&mut self, peer: Peer, session: u64, grants: &Grants, life: u64) -> usize {
         if let Some(place) = self.by_session.get(&(peer, session)) {
             return *place;
@@ -58,36 +56,34 @@ impl Guests {
         place
     }
 
-    /// The place of a session that is known.
+    /// The index of an existing session.
     pub fn known(&self, peer: Peer, session: u64) -> Option<usize> {
         self.by_session.get(&(peer, session)).copied()
     }
 
-    /// The guest at this place.
     pub fn at(&mut self, place: usize) -> Option<&mut Guest> {
         self.guests.get_mut(place)
     }
 
-    /// The guest at this place, if it is still in this life: one that was forgotten may have come back with the same session.
+    /// The session at this index, if it still has this incarnation: an expired session may have been recreated with the same id.
     pub fn living(&mut self, place: usize, life: u64) -> Option<&mut Guest> {
         self.guests.get_mut(place).filter(|guest| guest.life == life)
     }
 
-    /// Forgets a session.
     pub fn remove(&mut self, place: usize) {
         if let Some(guest) = self.guests.try_remove(place) {
             self.by_session.remove(&(guest.peer, guest.session));
         }
     }
 
-    /// The place of a session by its number alone, for alarms.
+    /// The index of a session by its id alone, for timers.
     pub fn find(&self, session: u64) -> Option<usize> {
         self.guests.iter().find(|(_, guest)| guest.session == session).map(|(place, _)| place)
     }
 
-    /// Sessions of this peer that have no link: when it begins a new one, they are of a former life.
+    /// This peer's other sessions that have lost all links. When it opens a new session, they belong to an earlier incarnation.
     pub fn abandoned(&self, peer: Peer, but: u64) -> Vec<usize> {
-        // One that was never linked may still be on its way in: another machine that joins has the same name.
+        // A session that never had a link may still be connecting: all joining machines share one identity.
         let abandoned = |guest: &Guest| {
             guest.peer == peer
                 && guest.session != but
@@ -97,19 +93,17 @@ impl Guests {
         self.guests.iter().filter(|(_, guest)| abandoned(guest)).map(|(place, _)| place).collect()
     }
 
-    /// All of them.
     pub fn iter(&self) -> impl Iterator<Item = &Guest> {
         self.guests.iter().map(|(_, guest)| guest)
     }
 
-    /// All of them, to change.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Guest> {
         self.guests.iter_mut().map(|(_, guest)| guest)
     }
 }
 
 impl Engine {
-    /// A link of a guest is over.
+    /// Handles the loss of an inbound link.
     pub(super) fn guest_lost(&mut self, at: usize, id: LinkId, now: Time) {
         let Some(guest) = self.guests.at(at) else { return };
         guest.callee.link_lost(id);
@@ -120,11 +114,11 @@ impl Engine {
             guest.alone_since = Some(now);
             self.timers.set(now + GUEST_STAYS, Alarm::Guest(session));
         }
-        // What it was to carry goes on over those that are left.
+        // Its frames continue on the remaining links.
         links.into_iter().for_each(|link| self.links.mark(link));
     }
 
-    /// What a guest reads goes over all rails of the best provider that he has.
+    /// Spreads the data of a peer's reads over all bulk links of its best provider.
     pub(super) fn share_reads(&mut self, at: usize) {
         let Some(guest) = self.guests.at(at).filter(|guest| guest.links.len() > 1 && guest.target.has_next())
         else {
@@ -138,7 +132,7 @@ impl Engine {
         rails.into_iter().for_each(|id| self.links.mark(id));
     }
 
-    /// A guest has been without links for long: what he asked is forgotten.
+    /// Removes a session that has had no link for the session timeout.
     pub(super) fn forget_guest(&mut self, session: u64, now: Time) {
         let Some(at) = self.guests.find(session) else { return };
         let over = self.guests.at(at).is_some_and(|guest| {
@@ -150,7 +144,7 @@ impl Engine {
         }
     }
 
-    /// A guest has a link more.
+    /// Adds a link to an inbound session.
     pub(super) fn guest_linked(&mut self, at: usize, id: LinkId) {
         if let Some(guest) = self.guests.at(at) {
             guest.links.push(id);
@@ -158,7 +152,7 @@ impl Engine {
         }
     }
 
-    /// Looks after a guest that was let in: if nothing becomes of its link it is forgotten.
+    /// Sets the expiry timer of a new session, in case its link never comes up.
     pub(super) fn await_guest(&mut self, session: u64) {
         self.timers.set(self.now + GUEST_STAYS, Alarm::Guest(session));
     }

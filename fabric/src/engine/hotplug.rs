@@ -29,7 +29,7 @@ pub struct Hotplug {
     fingerprint: u64,
     attempts_left: u32,
     interval: Duration,
-    /// When the timer that counts is due.
+    /// When the current timer is due; earlier ones are stale.
     due: Option<Time>,
     /// A new adapter gets a new number, so that the keys of its predecessor never reach it.
     next_rail: u8,

@@ -1,4 +1,4 @@
-//! Where a link's frames go: into the cores of the remote or guest that the link belongs to.
+//! Dispatches a link's received frames to the state machines of its outbound or inbound peer.
 
 use crate::frame::{ACCESS_BYTES, Access, Header, Kind, WireError};
 use crate::provider::{LinkError, Place, Sink};
@@ -7,19 +7,16 @@ use crate::session::{Callee, Caller, Completed, LinkId, Start};
 use crate::transfer::{Initiator, Target};
 use bytes::Bytes;
 
-/// For a link that this end dialled: replies come in.
+/// The sink of an outbound link, which receives replies.
 pub struct Replies<'a> {
-    /// The link.
     pub link: LinkId,
-    /// The remote's calls.
     pub caller: &'a mut Caller,
-    /// The remote's transfers.
     pub initiator: &'a mut Initiator,
-    /// Calls that are answered.
+    /// Collects the completed calls.
     pub completed: &'a mut Vec<Completed>,
-    /// Something came.
+    /// Set if anything was received.
     pub spoke: &'a mut bool,
-    /// The other end says that it closes.
+    /// Set if the peer announced that it closes the link.
     pub goodbye: &'a mut bool,
 }
 
@@ -63,21 +60,18 @@ impl Sink for Replies<'_> {
     fn notified(&mut self, _region: u64) {}
 }
 
-/// For a link that the other end dialled: requests come in.
+/// The sink of an inbound link, which receives requests.
 pub struct Requests<'a> {
-    /// The link.
     pub link: LinkId,
-    /// The guest's calls.
     pub callee: &'a mut Callee,
-    /// The guest's transfers.
     pub target: &'a mut Target,
-    /// What it may reach.
+    /// The local regions, against which accesses are checked.
     pub regions: &'a mut Regions,
-    /// Requests to start.
+    /// Collects the requests to start.
     pub starts: &'a mut Vec<Start>,
-    /// Something came.
+    /// Set if anything was received.
     pub spoke: &'a mut bool,
-    /// The other end says that it closes.
+    /// Set if the peer announced that it closes the link.
     pub goodbye: &'a mut bool,
 }
 

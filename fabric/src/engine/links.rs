@@ -1,7 +1,7 @@
-//! The links of an endpoint: which of them may have something to do, arming them, losing them.
+//! The table of an endpoint's links: the send and receive queues, arming, and closing.
 //!
-//! Urgent links come first everywhere, and bulk links do a bounded amount of work before urgent ones are looked at again: so a control
-//! call waits for a part of a transfer at most, not for all that the sockets take.
+//! Urgent links are always served first, and bulk links do a bounded amount of work before urgent ones are checked again. So a
+//! control call waits for at most one quantum of a transfer, not for everything that the sockets would take.
 
 use super::Engine;
 use super::recents::Recents;
@@ -12,89 +12,86 @@ use base::time::Time;
 use slab::Slab;
 use std::collections::VecDeque;
 
-/// Bytes that bulk links move, each way, before all links are looked at again.
+/// The quantum: bytes that bulk links move in each direction before all links are checked again.
 const BULK_BYTES: u64 = 128 << 10;
-/// The same while urgent links speak: some 10 us of copying and sealing.
+/// The quantum while urgent links are active: about 10 µs of copying and encrypting.
 const BULK_BYTES_BESIDE_URGENT: u64 = 16 << 10;
-/// For so many turns an urgent link is held to speak after it spoke last.
+/// Turns for which urgent links count as active after their last traffic.
 const URGENT_TURNS: u32 = 64;
 
-/// Whose a link is.
+/// Which end dialled a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// This end dialled it, to that remote.
+    /// This end, to the outbound peer with this index.
     Out(usize),
-    /// That guest dialled it.
+    /// The inbound peer with this index.
     In(usize),
 }
 
-/// A link and what it is for.
+/// A link and its scheduling state.
 pub struct Linked {
     pub(super) link: Option<Box<dyn Link>>,
-    /// Whose it is.
     pub side: Side,
-    /// Its lane.
     pub lane: Lane,
     token: Token,
     dirty: bool,
     again: bool,
-    /// It will not make a descriptor ready before it is armed.
+    /// The link will not make a descriptor ready until it is armed.
     disarmed: bool,
-    /// What it had sent when that was counted last.
+    /// The link's sent bytes at the last accounting.
     bytes_sent: u64,
-    /// The same of what it had received.
+    /// The link's received bytes at the last accounting.
     bytes_received: u64,
 }
 
 impl Linked {
-    /// The link, except while it is being worked on.
+    /// The link, unless it is checked out by `take`.
     pub fn link(&self) -> Option<&dyn Link> {
         self.link.as_deref()
     }
 
-    /// False if it certainly has nothing to receive.
+    /// False if the link certainly has no input.
     pub fn may_have_spoken(&self) -> bool {
         self.link().is_some_and(|link| !link.is_quiet())
     }
 
-    /// What it had sent when that was counted last.
+    /// The link's sent bytes at the last accounting.
     pub fn bytes_sent(&self) -> u64 {
         self.bytes_sent
     }
 
-    /// True if nobody hears it until it is looked at or armed.
+    /// True if input on this link goes unnoticed until it is polled or armed.
     pub fn is_silent(&self) -> bool {
         self.disarmed && !self.always_rings()
     }
 
-    /// True if the system says when it has something to receive.
+    /// True if input always makes the link's descriptor ready.
     pub fn always_rings(&self) -> bool {
         self.link().is_none_or(|link| link.always_rings())
     }
 }
 
-/// All links.
+/// All links of an endpoint.
 #[derive(Default)]
 pub struct Links {
     pub(super) links: Slab<Linked>,
-    /// Those that may have something to send, by lane.
+    /// Links that may have something to send, by lane.
     dirty: [VecDeque<LinkId>; 2],
-    /// Those that may have something to receive, by lane.
+    /// Links that may have input, by lane.
     again: [VecDeque<LinkId>; 2],
-    /// Bytes that bulk links received since all links were looked at.
+    /// Bytes that bulk links received since the last full turn.
     received: u64,
-    /// Bytes that they sent.
+    /// Bytes that bulk links sent since the last full turn.
     sent: u64,
-    /// Turns for which an urgent link is still held to speak.
+    /// Remaining turns for which urgent links count as active.
     urgent_turns: u32,
-    /// Those that spoke last, or were asked something.
+    /// The links that most recently received data or sent a request.
     pub recent: Recents,
     disarmed: Vec<LinkId>,
     lost: Vec<LinkId>,
 }
 
 impl Links {
-    /// Adds one.
     pub fn insert(&mut self, link: Box<dyn Link>, side: Side, lane: Lane, token: Token) -> LinkId {
         let linked = Linked {
             link: Some(link),
@@ -108,13 +105,13 @@ impl Links {
             bytes_received: 0,
         };
         let id = LinkId(self.links.insert(linked) as u32);
-        // What came with the handshake's last bytes makes no descriptor ready.
+        // Data that arrived with the handshake's last bytes raises no further event.
         self.look_again(id);
         self.mark(id);
         id
     }
 
-    /// It may have something to receive.
+    /// Queues the link for receiving.
     pub fn look_again(&mut self, id: LinkId) {
         if let Some(linked) = self.links.get_mut(id.0 as usize)
             && !std::mem::replace(&mut linked.again, true)
@@ -123,29 +120,29 @@ impl Links {
         }
     }
 
-    /// Bytes that bulk links move at most in one turn, each way: fewer while urgent links speak, which would wait for them.
+    /// Bytes that bulk links may move per turn in each direction: fewer while urgent links are active, as those would be delayed.
     pub fn quantum(&self) -> u64 {
         if self.urgent_turns > 0 { BULK_BYTES_BESIDE_URGENT } else { BULK_BYTES }
     }
 
-    /// Of these bytes, how many bulk links may still receive.
+    /// Bytes that bulk links may still receive in this turn.
     pub fn may_receive(&self) -> u64 {
         self.quantum().saturating_sub(self.received)
     }
 
-    /// The same of what they may send.
+    /// Bytes that bulk links may still send in this turn.
     pub fn may_send(&self) -> u64 {
         self.quantum().saturating_sub(self.sent)
     }
 
-    /// All links are about to be looked at.
+    /// Resets the quantum at the start of a full turn.
     pub fn look(&mut self) {
         (self.received, self.sent) = (0, 0);
         self.recent.full_turn();
         self.urgent_turns = self.urgent_turns.saturating_sub(1);
     }
 
-    /// A link, which is being worked on, has moved bytes.
+    /// Accounts for the bytes that a checked-out link has moved.
     pub fn moved(&mut self, id: LinkId, link: &dyn Link) {
         let Some(linked) = self.links.get_mut(id.0 as usize) else { return };
         let Traffic { bytes_sent, bytes_received, .. } = link.traffic();
@@ -168,22 +165,22 @@ impl Links {
         }
     }
 
-    /// True if some may have something to send.
+    /// True if any link may have something to send.
     pub fn are_dirty(&self) -> bool {
         self.dirty.iter().any(|lane| !lane.is_empty())
     }
 
-    /// True if some have more to receive than was taken.
+    /// True if any link is queued for receiving.
     pub fn have_more(&self) -> bool {
         self.again.iter().any(|lane| !lane.is_empty())
     }
 
-    /// True if some may have something to send or to receive.
+    /// True if any link may have something to send or to receive.
     pub fn are_busy(&self) -> bool {
         self.are_dirty() || self.have_more()
     }
 
-    /// It may have something to send.
+    /// Marks the link dirty: it may have something to send.
     pub fn mark(&mut self, id: LinkId) {
         if let Some(linked) = self.links.get_mut(id.0 as usize)
             && !std::mem::replace(&mut linked.dirty, true)
@@ -192,7 +189,7 @@ impl Links {
         }
     }
 
-    /// Any of them may have something to receive, or room.
+    /// Queues all links for receiving and sending.
     pub fn all_again(&mut self) {
         for id in self.ids() {
             self.look_again(id);
@@ -200,22 +197,20 @@ impl Links {
         }
     }
 
-    /// It is to be closed at the next opportunity.
+    /// Queues the link to be closed at the next opportunity.
     pub fn lose(&mut self, id: LinkId) {
         self.lost.push(id);
     }
 
-    /// What it is for.
     pub fn at(&self, id: LinkId) -> Option<&Linked> {
         self.links.get(id.0 as usize)
     }
 
-    /// All numbers.
     pub fn ids(&self) -> Vec<LinkId> {
         self.links.iter().map(|(at, _)| LinkId(at as u32)).collect()
     }
 
-    /// No byte more of a peer goes into a region. On links that this end dialled, numbers of regions are the other end's.
+    /// Stops all inbound links from writing into a local region. On outbound links, region numbers are the peer's.
     pub fn forsake(&mut self, region: u64) {
         for (_, linked) in &mut self.links {
             if let (Side::In(_), Some(link)) = (linked.side, &mut linked.link) {
@@ -224,12 +219,12 @@ impl Links {
         }
     }
 
-    /// How many of a lane are to be looked at again.
+    /// The number of a lane's links that are queued for receiving.
     pub fn count_again(&self, lane: Lane) -> usize {
         self.again[lane as usize].len()
     }
 
-    /// The next of a lane that is to be looked at again.
+    /// Dequeues a lane's next link that may have input.
     pub fn next_again(&mut self, lane: Lane) -> Option<LinkId> {
         let id = self.again[lane as usize].pop_front()?;
         if let Some(linked) = self.links.get_mut(id.0 as usize) {
@@ -238,7 +233,7 @@ impl Links {
         Some(id)
     }
 
-    /// The next of a lane that may have something to send.
+    /// Dequeues a lane's next link that may have something to send.
     pub fn next_dirty(&mut self, lane: Lane) -> Option<LinkId> {
         let id = self.dirty[lane as usize].pop_front()?;
         if let Some(linked) = self.links.get_mut(id.0 as usize) {
@@ -247,12 +242,12 @@ impl Links {
         Some(id)
     }
 
-    /// The next that is to be closed.
+    /// Dequeues the next link to be closed.
     pub fn next_lost(&mut self) -> Option<LinkId> {
         self.lost.pop()
     }
 
-    /// It makes no descriptor ready until it is armed.
+    /// Records that the link must be armed before the driver sleeps.
     pub fn disarm(&mut self, id: LinkId) {
         if let Some(linked) = self.links.get_mut(id.0 as usize)
             && !std::mem::replace(&mut linked.disarmed, true)
@@ -261,13 +256,13 @@ impl Links {
         }
     }
 
-    /// A link, to be worked on until it is given back.
+    /// Checks a link out of the table until `put_back`.
     pub fn take(&mut self, id: LinkId) -> Option<(Box<dyn Link>, Side, Lane)> {
         let linked = self.links.get_mut(id.0 as usize)?;
         Some((linked.link.take()?, linked.side, linked.lane))
     }
 
-    /// It has been worked on.
+    /// Returns a checked-out link.
     pub fn give_back(&mut self, id: LinkId, link: Box<dyn Link>) {
         if let Some(linked) = self.links.get_mut(id.0 as usize) {
             linked.link = Some(link);
@@ -276,7 +271,7 @@ impl Links {
 }
 
 impl Engine {
-    /// Arms the links that need it. True if something came meanwhile.
+    /// Arms all disarmed links. True if work arrived meanwhile.
     pub(super) fn arm(&mut self, now: Time) -> bool {
         if self.links.are_busy() {
             return true;
@@ -288,7 +283,7 @@ impl Engine {
         came
     }
 
-    /// Arms the links that need it, save those that spoke last: who polls looks at these only.
+    /// Arms the disarmed links outside the poll set, which a fast poll does not check.
     pub(super) fn arm_quiet(&mut self, now: Time) {
         let mut at = 0;
         while let Some(id) = self.links.disarmed.get(at).copied() {
@@ -305,7 +300,7 @@ impl Engine {
         let Some((mut link, ..)) = self.links.take(id) else { return false };
         let full = link.room() == 0;
         let armed = link.arm(&mut self.reactor);
-        // What waited in it may have gone just now: then nobody else asks the cores for more.
+        // Arming may have drained the link's send buffer, and nothing else would then refill it.
         let drained = full && link.room() > 0;
         self.links.give_back(id, link);
         if drained {
@@ -322,7 +317,7 @@ impl Engine {
         true
     }
 
-    /// A link is over: whoever used it goes on without it.
+    /// Closes a failed link; its session continues without it.
     pub(super) fn link_lost(&mut self, id: LinkId, error: &LinkError, now: Time) {
         let Some(side) = self.links.at(id).map(|linked| linked.side) else { return };
         if let (LinkError::Wire(error), Some(peer)) = (error, self.peer_of(side)) {
@@ -344,14 +339,14 @@ impl Engine {
         }
     }
 
-    /// Closes a link, after a goodbye where this end closes it on purpose.
+    /// Closes a link, first sending `Goodbye` if the close is deliberate.
     pub(super) fn drop_link(&mut self, id: LinkId, goodbye: bool) {
         let Some(mut linked) = self.links.links.try_remove(id.0 as usize) else { return };
         if let Some(link) = &mut linked.link {
             if goodbye {
                 let header = crate::frame::Header::new(crate::frame::Kind::Goodbye, crate::Priority::Control);
                 link.push(crate::provider::Frame { header, body: crate::provider::Body::Empty });
-                // The other end sees the close all the same.
+                // If the flush fails, the peer still sees the close.
                 let _ = link.flush(&mut self.reactor);
             }
             link.close(&mut self.reactor);

@@ -1,11 +1,11 @@
-//! What the engine does for its links beside their frames.
+//! Tests of link scheduling.
 
 use super::*;
 use crate::provider::{Frame, Provider, Sink};
 use crate::reactor::Reactor;
 use crate::{ClusterKey, Config, Peer, Role};
 
-/// Its wire takes what waits just before the engine sleeps.
+/// A link whose send buffer drains just when it is armed.
 struct Late {
     waits: bool,
 }

@@ -1,4 +1,4 @@
-//! The engine's registered memory.
+//! The engine's operations on regions: registering, granting, revoking, and waiting for arrivals.
 
 use super::Engine;
 use super::outgoing::judge;
@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// Who waits for arrivals in a region.
+/// A task that waits for notifying writes to a region.
 pub struct Awaiting {
     region: RegionId,
     seen: u64,
@@ -17,10 +17,10 @@ pub struct Awaiting {
 }
 
 impl Engine {
-    /// Memory for a region.
+    /// Allocates memory and registers it as a region.
     ///
     /// # Errors
-    /// There is none, or there are too many regions.
+    /// Out of memory, or too many regions.
     pub fn register(&mut self, length: usize) -> io::Result<(RegionId, Arc<Memory>)> {
         let memory = self.registrations.obtain(length)?;
         Ok((self.register_memory(memory.clone(), length)?, memory))
@@ -34,7 +34,7 @@ impl Engine {
         self.regions.register(memory, length).ok_or_else(|| io::Error::other("too many regions"))
     }
 
-    /// The region is no more: nobody reaches its memory when this returns.
+    /// Removes a region. On return no peer can access its memory.
     pub fn unregister(&mut self, id: RegionId) {
         self.revoke(id);
         if let Some(memory) = self.regions.unregister(id) {
@@ -42,10 +42,10 @@ impl Engine {
         }
     }
 
-    /// A key for one peer.
+    /// Creates a key for one peer.
     ///
     /// # Errors
-    /// Too many are out.
+    /// The region has too many keys.
     pub fn grant(&mut self, id: RegionId, peer: Peer, rights: Rights) -> io::Result<RemoteKey> {
         let token = self.random();
         let mut key = self.regions.grant(id, peer, rights, token).map_err(io::Error::other)?;
@@ -55,7 +55,7 @@ impl Engine {
         Ok(key.turned(peer))
     }
 
-    /// Raises a region's epoch; no key of before is good any more, at no device either.
+    /// Increments a region's epoch, which invalidates all earlier keys, including device keys.
     pub fn revoke(&mut self, id: RegionId) {
         self.regions.revoke(id);
         if self.regions.memory(id).is_some_and(|memory| !memory.conceal()) {
@@ -75,7 +75,7 @@ impl Engine {
         self.regions.arrivals(id).unwrap_or(0)
     }
 
-    /// Ready once so many have arrived.
+    /// Ready once `count` notifying writes have arrived.
     pub fn poll_arrived(&mut self, id: RegionId, count: u64, context: &mut Context<'_>) -> Poll<()> {
         if self.arrivals(id) >= count {
             return Poll::Ready(());
@@ -90,9 +90,9 @@ impl Engine {
         Poll::Pending
     }
 
-    /// Wakes who waits for arrivals.
+    /// Wakes the tasks whose region has new arrivals.
     pub(super) fn tell_arrivals(&mut self) {
-        // Few wait at a time; who has to wait on asks again.
+        // A linear scan, as waiters are few. One whose count is not reached yet registers again.
         let regions = &self.regions;
         let changed = |awaiting: &mut Awaiting| {
             regions.arrivals(awaiting.region).is_none_or(|count| count > awaiting.seen)
@@ -101,10 +101,10 @@ impl Engine {
         self.errands.wakes.extend(woken);
     }
 
-    /// A transfer within this endpoint: the same rules, no link.
+    /// A transfer within this endpoint: the same checks, but no link.
     ///
     /// # Errors
-    /// As between two.
+    /// As for a remote transfer.
     pub fn transfer_here(
         &mut self,
         write: bool,

@@ -1,4 +1,4 @@
-//! What this endpoint asks of others: calls and transfers, their peers' links, and how they fail.
+//! Submits, cancels, times out and completes this endpoint's calls and transfers.
 
 use super::Engine;
 use super::calls::{About, Purpose};
@@ -16,53 +16,53 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// The place of no remote: this endpoint itself.
+/// The peer index of a call to this endpoint itself.
 const HERE: usize = usize::MAX;
 
-/// One request, ready to go.
+/// A request to submit.
 pub struct Request {
-    /// The service that is asked.
+    /// The service to call.
     pub service: ServiceId,
-    /// The channel.
+    /// The priority channel.
     pub channel: Priority,
-    /// What is asked.
+    /// The payload.
     pub message: Message,
-    /// The time that the caller gives.
+    /// The caller's timeout.
     pub after: Duration,
-    /// Nobody waits for the reply.
+    /// The caller does not wait for a reply.
     pub one_way: bool,
 }
 
-/// One one-sided transfer, ready to go.
+/// A one-sided transfer to submit.
 pub struct Transfer {
-    /// To the remote memory, or from it.
+    /// True for a write, false for a read.
     pub write: bool,
-    /// What allows it.
+    /// The key of the remote region.
     pub key: RemoteKey,
-    /// Where in the region.
+    /// The byte offset in the remote region.
     pub offset: u64,
-    /// The parts of this end's memory.
+    /// The local scatter/gather list.
     pub pieces: Vec<Span>,
-    /// The region's arrival counter goes up.
+    /// Whether to increment the region's arrival counter.
     pub notify: bool,
-    /// The time that the caller gives.
+    /// The caller's timeout.
     pub after: Duration,
 }
 
 impl Engine {
-    /// Sends a request. Its outcome comes by [`Engine::poll_call`].
+    /// Submits a request. [`Engine::poll_call`] returns its result.
     ///
     /// # Errors
-    /// It is not even tried.
+    /// It was rejected before anything was sent.
     pub fn call(&mut self, peer: Peer, request: Request, now: Time) -> Result<Ticket, Error> {
         let at = self.remote(peer);
         self.call_remote(at, request, now)
     }
 
-    /// Sends a request to a remote by its place.
+    /// Submits a request to the outbound peer with this index.
     ///
     /// # Errors
-    /// It is not even tried.
+    /// It was rejected before anything was sent.
     pub fn call_remote(&mut self, at: usize, request: Request, now: Time) -> Result<Ticket, Error> {
         let Request { service, channel, message, after, one_way } = request;
         let lane = Lane::of(channel);
@@ -84,23 +84,23 @@ impl Engine {
         Ok(ticket)
     }
 
-    /// Keeps time for a call of this endpoint to itself.
+    /// Tracks the deadline of a call of this endpoint to itself.
     pub fn call_here(&mut self, service: ServiceId, after: Duration, now: Time) -> Ticket {
         let (purpose, channel) = (Purpose::Call, Priority::Data);
         self.calls.open(About { remote: HERE, purpose, service, channel, after, deadline: now + after })
     }
 
-    /// It is through.
+    /// Completes a call of this endpoint to itself.
     pub fn settle_here(&mut self, ticket: Option<Ticket>, outcome: Result<Message, Error>) {
         if let Some(ticket) = ticket {
             self.calls.settle(ticket, outcome, &mut self.errands.wakes);
         }
     }
 
-    /// Begins a one-sided transfer. Its outcome comes by [`Engine::poll_call`], an empty message.
+    /// Submits a one-sided transfer. [`Engine::poll_call`] returns its result, an empty message.
     ///
     /// # Errors
-    /// It is not even tried.
+    /// It was rejected before anything was sent.
     pub fn transfer(&mut self, transfer: Transfer, now: Time) -> Result<Ticket, Error> {
         let Transfer { write, key, offset, pieces, notify, after } = transfer;
         let key = key.turned(self.identity.local);
@@ -133,7 +133,7 @@ impl Engine {
         Ok(ticket)
     }
 
-    /// Makes sure that a lane to a remote is up, or on its way up, and that its silence is noticed.
+    /// Ensures that a lane to the peer is up or being dialled, and starts the silence timer.
     fn reach(&mut self, at: usize, lane: Lane, now: Time) -> Result<(), Error> {
         let remote = &self.remotes[at];
         if self.closed {
@@ -150,7 +150,7 @@ impl Engine {
                 return Err(Error::Unreachable { target, source });
             }
             self.dial_lane(at, lane, true, now);
-            // A way that does not even begin leaves it to the next best; the last try sets an alarm.
+            // If a dial fails at once, try the next best path; the last attempt sets a timer.
             let ways = self.remotes[at].ways.len();
             for _ in 0..ways {
                 if !self.remotes[at].is_dialling(lane) {
@@ -162,7 +162,7 @@ impl Engine {
         Ok(())
     }
 
-    /// All links that may carry a lane's frames may have something to send.
+    /// Marks all active links of a peer's lane dirty.
     pub(super) fn mark_carrying(&mut self, at: usize, lane: Lane) {
         let remote = &self.remotes[at];
         for link in remote.carrying(lane) {
@@ -170,12 +170,12 @@ impl Engine {
         }
     }
 
-    /// The outcome of a call or transfer, once it is there.
+    /// Polls for the result of a call or transfer.
     pub fn poll_call(&mut self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
         self.calls.poll(ticket, context)
     }
 
-    /// Nobody waits for it any more.
+    /// Cancels a call or transfer whose future was dropped.
     pub fn give_up(&mut self, ticket: Ticket) {
         let Some(about) = self.calls.about(ticket).copied() else {
             self.calls.give_up(ticket);
@@ -188,7 +188,7 @@ impl Engine {
     pub(super) fn withdraw(&mut self, ticket: Ticket, about: &About) {
         let Some(remote) = self.remotes.get_mut(about.remote) else { return };
         if about.purpose == Purpose::Transfer {
-            // What a device was given cannot be called back but with its link.
+            // An operation posted to a device can be cancelled only by closing its link.
             let devices = self.links.carried_by(Provider::Verbs);
             let placing = if devices.is_empty() { Vec::new() } else { remote.initiator.placing(ticket) };
             remote.initiator.cancel(ticket);
@@ -197,13 +197,13 @@ impl Engine {
             return;
         }
         remote.withdraw(ticket);
-        // The word of it goes where the request went, which need not be home any more.
+        // The cancel follows the request's link, which may no longer be the primary one.
         for link in &remote.links {
             self.links.mark_lane(*link, Lane::of(about.channel));
         }
     }
 
-    /// Its time is over.
+    /// Fails a call whose deadline has passed.
     pub(super) fn expire(&mut self, ticket: Ticket, about: About) {
         let Some(remote) = self.remotes.get(about.remote) else {
             let target = Target::Peer(self.identity.local);
@@ -223,7 +223,7 @@ impl Engine {
         self.calls.settle(ticket, Err(error), &mut self.errands.wakes);
     }
 
-    /// Settles the calls and transfers of a remote that are answered.
+    /// Completes a peer's calls and transfers that have been answered.
     pub(super) fn settle_replies(&mut self, at: usize) {
         let remote = &mut self.remotes[at];
         let target = target(remote);
@@ -239,7 +239,7 @@ impl Engine {
     }
 }
 
-/// Whom it is, for errors.
+/// How errors name this peer.
 pub(super) fn target(remote: &Remote) -> Target {
     match (remote.peer, remote.ways.first().map(|way| &way.place)) {
         (Some(peer), _) => Target::Peer(peer),
@@ -248,7 +248,7 @@ pub(super) fn target(remote: &Remote) -> Target {
     }
 }
 
-/// What a verdict means to whoever asked.
+/// Converts a reply's status to the caller's result.
 pub fn judge(target: Target, verdict: Verdict, message: Message) -> Result<Message, Error> {
     match verdict {
         Verdict::Answered | Verdict::Unheard => Ok(message),

@@ -1,4 +1,4 @@
-//! The peers that this endpoint calls: their addresses, whether they are down or kept, and what becomes of calls when links are lost.
+//! Manages outbound peers: their addresses, their down and keep-connected marks, and their calls when links are lost.
 
 use super::remote::{LaneState, Place, Remote, Way};
 use super::{Alarm, Engine};
@@ -9,7 +9,7 @@ use base::time::Time;
 use std::net::SocketAddr;
 
 impl Engine {
-    /// The remote of this name; a new one if nothing is known of it.
+    /// The index of an outbound peer, which is created if it is unknown.
     pub(super) fn remote(&mut self, peer: Peer) -> usize {
         if let Some((_, at)) = self.last_found.filter(|(found, _)| *found == peer) {
             return at;
@@ -27,7 +27,7 @@ impl Engine {
         at
     }
 
-    /// A remote that is known by its address only, for one conversation. End it with [`Engine::forget_stranger`].
+    /// Creates a temporary outbound peer that is known only by its address. Remove it with `remove_anonymous`.
     pub fn stranger(&mut self, address: SocketAddr) -> usize {
         let session = self.random();
         let mut remote = Remote::new(None, session, &self.limits);
@@ -35,13 +35,13 @@ impl Engine {
         self.remotes.insert(remote)
     }
 
-    /// The conversation is over.
+    /// Closes and removes a temporary peer.
     pub fn forget_stranger(&mut self, at: usize) {
         self.end_remote(at, &Error::Closed);
         self.remotes.try_remove(at);
     }
 
-    /// A link of a remote is over.
+    /// Handles the loss of an outbound link.
     pub(super) fn remote_lost(&mut self, at: usize, id: LinkId, error: &LinkError, now: Time) {
         let remote = &mut self.remotes[at];
         tracing::debug!(peer = ?remote.peer, %error, "link lost");
@@ -49,7 +49,7 @@ impl Engine {
         remote.initiator.link_lost(id);
         remote.links.retain(|link| *link != id);
         let lane = remote.way_of_link(id).map(|(way, lane)| {
-            // What was to take its place does so now.
+            // A replacement that is being set up becomes the lane's setup.
             let renewal = remote.ways[way].renewals[lane as usize].take();
             remote.ways[way].lanes[lane as usize] = renewal.map_or(LaneState::Idle, LaneState::Setup);
             lane
@@ -60,19 +60,19 @@ impl Engine {
             self.links.mark(home);
         }
         self.mark_carrying(at, Lane::Bulk);
-        // A transfer may have waited only for this link to let go of its memory.
+        // A transfer may have been waiting only for this link to release its memory.
         self.settle_replies(at);
         self.tell(at);
         let Some(lane) = lane else { return };
         if self.wants(at, lane) {
-            // What waits goes again at once, who is only kept after a short pause.
+            // Redial at once if calls are pending; a link that is only kept connected backs off first.
             if self.calls.count(at) > 0 {
                 self.dial_lane(at, lane, true, now);
             } else {
                 self.timers.set(now + self.limits.reconnect_min, Alarm::Dial(at));
             }
         } else if self.is_up(at, lane) {
-            // It shall take part again when it is back.
+            // Redial, so that the path is used again when it recovers.
             self.timers.set(now + self.limits.reconnect_min, Alarm::Dial(at));
         }
     }
@@ -87,7 +87,7 @@ impl Engine {
         remote.kept && lane == Lane::Urgent || busy()
     }
 
-    /// Tells whether the link to a remote is up, if that has changed.
+    /// Publishes a `LinkEvent` if the peer's connectivity has changed.
     pub(super) fn tell(&mut self, at: usize) {
         let remote = &mut self.remotes[at];
         let (Some(peer), up) = (remote.peer, remote.home[Lane::Urgent as usize].is_some()) else { return };
@@ -96,8 +96,8 @@ impl Engine {
         }
     }
 
-    /// No way to a remote leads on in this lane. A session that was up once goes on when a way is up again; without one, what waits fails;
-    /// and all, if nobody is there any more.
+    /// Handles the failure of all paths in a lane. Calls of an established session wait for a path to return; without a session
+    /// the lane's calls fail. If the peer is gone, all calls fail.
     pub(super) fn unreachable(&mut self, at: usize, lane: Lane, error: &Error, nobody: bool) {
         for (ticket, about) in self.calls.of(at) {
             let waits = Lane::of(about.channel) != lane || self.remotes[at].caller.is_granted();
@@ -112,7 +112,7 @@ impl Engine {
         }
     }
 
-    /// Forgets the session with a remote: whoever had its other end is gone.
+    /// Starts a new session with a peer, because the other end of the old one is gone.
     pub(super) fn new_session(&mut self, at: usize) {
         let session = self.random();
         let remote = &mut self.remotes[at];
@@ -121,7 +121,7 @@ impl Engine {
         remote.initiator.drain();
     }
 
-    /// Fails everything that waits for a remote.
+    /// Fails all pending calls and transfers to a peer.
     pub(super) fn fail_all(&mut self, at: usize, error: &Error) {
         for (ticket, _) in self.calls.of(at) {
             self.calls.settle(ticket, Err(error.clone()), &mut self.errands.wakes);
@@ -130,7 +130,7 @@ impl Engine {
         self.new_session(at);
     }
 
-    /// Closes all links of a remote and fails what waits for it.
+    /// Closes all links to a peer and fails its pending calls.
     fn end_remote(&mut self, at: usize, error: &Error) {
         self.fail_all(at, error);
         for id in std::mem::take(&mut self.remotes[at].links) {
@@ -146,7 +146,7 @@ impl Engine {
         self.tell(at);
     }
 
-    /// Says where a peer is dialled.
+    /// Sets the addresses at which a peer is dialled.
     pub fn set_addresses(&mut self, peer: Peer, addresses: &[SocketAddr], now: Time) {
         let provider = self.inet_provider();
         let at = self.remote(peer);
@@ -173,7 +173,7 @@ impl Engine {
         self.dial_wanted(at, now);
     }
 
-    /// The peer is elsewhere now: its links end, calls go on to where it is.
+    /// Closes the links to a peer whose address has changed. Its calls continue at the new address.
     fn leave(&mut self, at: usize) {
         let links = std::mem::take(&mut self.remotes[at].links);
         for id in links {
@@ -191,7 +191,7 @@ impl Engine {
         self.tell(at);
     }
 
-    /// Declares a peer down, or no longer.
+    /// Marks a peer as down or up.
     pub fn set_down(&mut self, peer: Peer, down: bool, now: Time) {
         let at = self.remote(peer);
         if std::mem::replace(&mut self.remotes[at].down, down) == down {
@@ -204,7 +204,7 @@ impl Engine {
         }
     }
 
-    /// Holds the links to a peer up.
+    /// Keeps the link to a peer connected.
     pub fn keep(&mut self, peer: Peer, now: Time) {
         let at = self.remote(peer);
         self.remotes[at].kept = true;

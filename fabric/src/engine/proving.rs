@@ -1,4 +1,4 @@
-//! The steps of a setup: both ends prove themselves and agree on terms.
+//! Runs the handshake of a connection setup: mutual authentication and negotiation of link parameters.
 
 use super::remote::Way;
 use super::setups::{Phase, Proved, Setup, SetupError, Whose};
@@ -12,7 +12,7 @@ use base::time::Time;
 use std::io;
 
 impl Engine {
-    /// Goes on with a setup as far as it goes.
+    /// Advances a setup as far as possible without blocking.
     pub(super) fn step(&mut self, number: u64, now: Time) {
         let Some(mut setup) = self.setups.take(number) else { return };
         if matches!(setup.phase, Phase::Passing(..)) {
@@ -40,13 +40,13 @@ impl Engine {
             setup.output = self.direction(setup);
             setup.output.extend(first);
             setup.phase = Phase::Dialling(Box::new(dialling));
-            // Now the accepting end has its time to prove itself.
+            // The connect timeout is replaced by the handshake timeout.
             setup.late = now + self.limits.handshake;
             self.timers.set(setup.late, Alarm::Setup(setup.number));
         }
         loop {
             let sent = setup.send()?;
-            // What comes behind the welcome is the link's: on a socket of this host it carries descriptors.
+            // Bytes after the welcome belong to the link: on a Unix socket they carry descriptors.
             if !matches!(setup.phase, Phase::Welcoming(..)) {
                 setup.receive()?;
             }
@@ -69,7 +69,7 @@ impl Engine {
         }
     }
 
-    /// What stands in front of a connection: nothing if it is dialled directly.
+    /// The relay header to send first; empty for a direct connection.
     fn direction(&mut self, setup: &Setup) -> Vec<u8> {
         let Identity { keys, cluster, .. } = &self.identity;
         let Whose::Ours { remote } = setup.whose else { return Vec::new() };
@@ -79,7 +79,7 @@ impl Engine {
         remote.peer.filter(|_| is_round).map_or(Vec::new(), |peer| onward(peer, &keys.current, cluster))
     }
 
-    /// `None`: it waits. `Some(None)`: a step is done. `Some(Some)`: all of them.
+    /// One step of the dialling end. `None`: needs input. `Some(None)`: made progress. `Some(Some)`: finished.
     fn dialling(&mut self, setup: &mut Setup) -> Result<Option<Option<Proved>>, SetupError> {
         let Whose::Ours { remote } = setup.whose else { return Ok(None) };
         let mut terms = self.terms(remote, setup.number)?;
@@ -132,7 +132,7 @@ impl Engine {
                 let welcome = self.welcome(&opened, setup)?;
                 setup.output.extend(opened.welcome(&welcome));
                 if !welcome.refused.is_empty() {
-                    // It is told why; what the socket does not take of it is not worth waiting for.
+                    // Best effort: the reason for the refusal is not worth waiting for the socket.
                     let _ = setup.send();
                     return Err(SetupError::Useless(welcome.refused));
                 }
@@ -144,7 +144,7 @@ impl Engine {
         }
     }
 
-    /// What this end grants to who has proved himself.
+    /// Builds the welcome for an authenticated peer.
     fn welcome(&mut self, opened: &Opened, setup: &Setup) -> Result<Welcome, SetupError> {
         let open = &opened.open;
         if open.lane > 1 {
@@ -169,7 +169,7 @@ impl Engine {
         Ok(Welcome { refused, queue_pair, ..self.granted(opened.peer, open) })
     }
 
-    /// What is granted to a session, which is remembered from here on.
+    /// Creates or resumes the inbound session, and returns its grants.
     pub(super) fn granted(&mut self, peer: Peer, open: &Open) -> Welcome {
         for former in self.guests.abandoned(peer, open.session) {
             self.guests.remove(former);
@@ -194,10 +194,10 @@ impl Engine {
         }
     }
 
-    /// A setup takes too long.
+    /// Handles a setup's timeout.
     pub(super) fn setup_is_late(&mut self, number: u64, now: Time) {
         let Some(setup) = self.setups.take(number) else { return self.simulated_is_late(number, now) };
-        // The alarm of its connecting rings while it already proves itself: the later one counts.
+        // The connect timer has fired during a later phase, whose own deadline applies.
         if matches!(setup.phase, Phase::Dialling(_) | Phase::Trying(_)) && now < setup.late {
             self.setups.insert(setup);
             return;
@@ -218,7 +218,7 @@ impl Engine {
             (&setup.phase, &error, &setup.stream)
             && !accepting.has_answered()
         {
-            // A stranger that cannot be told is refused all the same.
+            // Best effort: the connection is refused even if the reason cannot be sent.
             let _ = rustix::net::send(stream, &refusal(*why), rustix::net::SendFlags::NOSIGNAL);
         }
         let has_left = matches!(error, SetupError::Refused(Refusal::Stranger) | SetupError::Io(_));
@@ -231,7 +231,8 @@ impl Engine {
         self.close_setup(setup);
         match whose {
             Whose::Ours { remote } => self.dial_failed(remote, number, error, now),
-            // A member changes its mind while it dials, when another way or its end comes first. Of who has said nothing there is nothing to tell.
+            // A member abandons a dial when another path wins or it shuts down. Neither that nor a connection that sent nothing
+            // deserves a warning.
             Whose::Theirs { from, .. } if has_left && (is_known || is_silent) => {
                 if is_silent {
                     self.gate.count(Refusal::Stranger);
@@ -246,7 +247,7 @@ impl Engine {
         }
     }
 
-    /// Drops a setup that nobody wants any more.
+    /// Closes a setup that is no longer needed.
     pub(super) fn drop_setup(&mut self, number: u64) {
         if let Some(setup) = self.setups.take(number) {
             self.close_setup(setup);
@@ -257,7 +258,7 @@ impl Engine {
         self.release(setup.token);
         self.devices.end(setup.number, &mut self.reactor);
         if let Some(stream) = &setup.stream {
-            // It may never have been watched.
+            // It may never have been registered with the reactor.
             let _ = self.reactor.forget(stream);
         }
         if let Phase::Passing(passing, _) = setup.phase {
@@ -276,7 +277,7 @@ pub(super) fn provider_number(provider: Provider) -> u32 {
     }
 }
 
-/// The welcome is out.
+/// Ends the handshake once the welcome has been sent.
 fn welcomed(setup: &mut Setup) -> Option<Proved> {
     match std::mem::replace(&mut setup.phase, Phase::Connecting) {
         Phase::Welcoming(opened, guest) => Some(Proved::Opened(*opened, guest)),
@@ -284,11 +285,11 @@ fn welcomed(setup: &mut Setup) -> Option<Proved> {
     }
 }
 
-/// The other end closed before it was through.
+/// The error for a connection that the other end closed during the handshake.
 fn left(whose: &Whose) -> SetupError {
     match whose {
         Whose::Ours { .. } => io::Error::from(io::ErrorKind::ConnectionReset).into(),
-        // Who closes before it has proved anything is a stranger, not a broken connection.
+        // A client that closes before authenticating counts as a foreign protocol, not as an I/O error.
         Whose::Theirs { .. } => Refusal::Stranger.into(),
     }
 }

@@ -1,4 +1,4 @@
-//! From a proved connection to a link, and what the first link of a session tells.
+//! Turns an authenticated connection into a link, and applies the grants and rails in the peer's welcome.
 
 use super::calls::Purpose;
 use super::links::Side;
@@ -20,11 +20,11 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// Ways to one peer.
+/// Maximum of paths to one peer.
 const WAYS_MAX: usize = 16;
 
 impl Engine {
-    /// Both ends are proved: the connection becomes a link.
+    /// Starts the link of an authenticated connection.
     pub(super) fn raise(&mut self, mut setup: Setup, proved: Proved, now: Time) {
         if let Err(error) = self.check(&setup, &proved) {
             return self.setup_failed(setup, error, now);
@@ -33,7 +33,7 @@ impl Engine {
             return self.raise_device(setup, proved, now);
         }
         let Some(stream) = setup.stream.take() else { return };
-        // From here on the link, or shared memory's set-up, watches it in its own way.
+        // From here on the link, or the shared memory setup, registers the socket itself.
         if let Err(error) = self.reactor.forget(&stream) {
             return self.setup_failed(setup, error.into(), now);
         }
@@ -72,7 +72,7 @@ impl Engine {
         }
     }
 
-    /// Goes on with passing shared memory.
+    /// Advances the exchange of shared memory descriptors.
     pub(super) fn pass(&mut self, mut setup: Setup, now: Time) {
         let phase = std::mem::replace(&mut setup.phase, Phase::Connecting);
         let Phase::Passing(passing, proved) = phase else { return };
@@ -89,7 +89,7 @@ impl Engine {
         }
     }
 
-    /// Refuses what must not become a link, now that it is known who is there.
+    /// Rejects the wrong peer, missing encryption, or a welcome that refuses the link.
     pub(super) fn check(&mut self, setup: &Setup, proved: &Proved) -> Result<(), SetupError> {
         let (Proved::Dialled(dialled), Whose::Ours { remote }) = (proved, &setup.whose) else {
             return Ok(());
@@ -154,12 +154,12 @@ impl Engine {
         }
     }
 
-    /// A remote's link is up: what it grants, and what is learned about it.
+    /// Applies the welcome of a new outbound link: incarnation, grants and further paths.
     fn welcomed(&mut self, at: usize, id: LinkId, dialled: &Dialled, now: Time) {
         let Welcome { resumed, life, slots, window_kib, host, shm, rails, .. } = &dialled.welcome;
         let remote = &mut self.remotes[at];
         remote.version = dialled.version;
-        // Welcomes may come in another order than they were given: a life says more than whether the session was resumed.
+        // Welcomes may arrive out of order, so the incarnation is more reliable than the `resumed` flag.
         let other = if *life == 0 { !resumed } else { *life != remote.life };
         remote.life = *life;
         if remote.caller.is_granted() && other {
@@ -196,7 +196,7 @@ impl Engine {
         }
         self.mark_carrying(at, Lane::Bulk);
         self.tell(at);
-        // A better way may have become known.
+        // A better path may have become known.
         for lane in [Lane::Urgent, Lane::Bulk] {
             let remote = &self.remotes[at];
             if remote.best_up(lane).is_some() || self.wants(at, lane) {
@@ -205,8 +205,8 @@ impl Engine {
         }
     }
 
-    /// The endpoint that had this end's session is gone, another life answers: what was sent may have been done or not. If that one knows the session it may
-    /// have had calls that this end has forgotten since, when a late word of a former life came between: then a new session is begun with it.
+    /// Handles a peer restart: calls already sent fail, as their outcome is unknown. If the new incarnation already knows the
+    /// session id, it may hold calls that this end forgot after a late welcome from an older incarnation, so a new id is used.
     fn other_life(&mut self, at: usize, id: LinkId, resumed: bool, now: Time) {
         let target = target(&self.remotes[at]);
         let source = Arc::new(io::Error::new(io::ErrorKind::ConnectionReset, "the peer restarted"));
@@ -227,7 +227,7 @@ impl Engine {
             remote.queue.push_front(request);
         }
         remote.refill();
-        // What still comes over links to the former life is about the former calls.
+        // Frames on links to the old incarnation refer to the old calls.
         let former: Vec<LinkId> =
             remote.links.iter().copied().filter(|link| resumed || *link != id).collect();
         for link in former {

@@ -1,7 +1,6 @@
-//! What links receive: urgent ones whenever they are looked at, bulk ones a bounded amount in one turn.
+//! The receive path: urgent links are read whenever they are ready, bulk links up to a quantum per turn.
 //!
-//! Invariant: a link whose descriptor was reported as ready is either received from until it has no more, or stands in the list of those
-//! to be looked at again.
+//! Invariant: a link that was reported ready is either read until it is empty, or stays in the receive queue.
 
 use super::inlet::{Replies, Requests};
 use super::links::{Linked, Side};
@@ -12,7 +11,7 @@ use crate::session::{Lane, LinkId, Start};
 use base::time::Time;
 
 impl Engine {
-    /// Takes in what a link has received.
+    /// Reads from a link into its session. True if anything arrived.
     pub(super) fn receive(&mut self, id: LinkId, now: Time) -> bool {
         let Some((mut link, side, lane)) = self.links.take(id) else { return false };
         let full = link.room() == 0;
@@ -72,12 +71,13 @@ impl Engine {
         spoke
     }
 
-    /// Carries out what the cores made of it.
+    /// Acts on the completions and requests that the received frames produced.
     fn heard(&mut self, id: LinkId, side: Side, lane: Lane) {
         match side {
             Side::Out(at) => {
                 self.settle_replies(at);
-                // What a reply made room for goes on the home link, or on any that carries, not on the one the reply came by.
+                // Requests unblocked by a reply go on the primary link, and transfers on any active link, not only on the
+                // reply's link.
                 let remote = &self.remotes[at];
                 if let Some(home) = remote.home[lane as usize].filter(|home| *home != id) {
                     self.links.mark(home);
@@ -101,8 +101,7 @@ impl Engine {
         self.links.mark(id);
     }
 
-    /// Receives from the links that are ready or had more than one receive takes: once from every urgent one, then from bulk ones while
-    /// the turn's amount lasts. True if some still have more.
+    /// Reads the queued links: every urgent one once, then bulk ones while the quantum lasts. True if work remains.
     pub(super) fn receive_ready(&mut self, now: Time) -> bool {
         for _ in 0..self.links.count_again(Lane::Urgent) {
             let Some(id) = self.links.next_again(Lane::Urgent) else { break };
@@ -118,7 +117,7 @@ impl Engine {
         self.links.are_busy()
     }
 
-    /// Looks at the links that spoke last, urgent ones first. True if one of them speaks again.
+    /// Reads the links of the poll set, urgent ones first. True if any had input.
     pub(super) fn receive_recent(&mut self, now: Time) -> bool {
         let mut spoke = false;
         let beside = self.links.recent.glance();
@@ -126,7 +125,7 @@ impl Engine {
             for at in 0..Recents::MAX {
                 let Some(id) = self.links.recent.at(at) else { break };
                 if lane == Lane::Bulk && self.links.may_receive() == 0 {
-                    // A full turn comes next; it looks at all.
+                    // The next turn is a full one, which checks all links.
                     return true;
                 }
                 let is_asked = at == 0 || at == beside;
@@ -140,7 +139,7 @@ impl Engine {
         spoke
     }
 
-    /// Has the links that spoke last looked at again in this turn, if what comes on them makes no descriptor ready.
+    /// Queues the links of the poll set whose input would not make a descriptor ready.
     pub(super) fn note_silent(&mut self) {
         for at in 0..Recents::MAX {
             let Some(id) = self.links.recent.at(at) else { break };

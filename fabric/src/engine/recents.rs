@@ -1,43 +1,45 @@
-//! The links that spoke last, or were asked something last: who polls looks at these, without asking the system which descriptors are ready.
+//! The poll set: the links that most recently received data or sent a request. A spinning driver polls these without calling
+//! epoll.
 //!
-//! (If only those that spoke were here, whoever asks more peers in turn than the list has places for would never look where an answer comes from.)
-//! To look at a socket is a system call, so a glance asks two of them: the latest, and the others in turn. Where links speak that are not in the list, as the
-//! nodes of a large cluster do that pass a request on, the system is asked more often.
-//! Invariant: no link stands in the list twice, and the list has a bounded length.
+//! Links that sent a request are included because a client that calls more peers in rotation than the set holds would otherwise
+//! never poll the link on which its reply arrives. Polling a socket is a system call, so a fast poll checks two: the latest, and
+//! one of the others in rotation. While links outside the set have input, as when many nodes forward requests, epoll is called
+//! more often.
+//! Invariant: the set is bounded and has no duplicates.
 
 use crate::session::LinkId;
 
-/// So often a link is looked at in vain before it is left to its descriptor.
+/// Fruitless polls after which a link leaves the set.
 const QUIET_MAX: u32 = 256;
-/// So many full turns without a stranger, and there are held to be none.
+/// Full turns without input from outside the set, after which none is expected any more.
 const STRANGE_TURNS: u32 = 64;
-/// Glances between two full turns while there are.
+/// Fast polls between two full turns while input from outside the set is expected.
 const STRANGE_GLANCES: u32 = 3;
 
-/// A link that spoke lately.
+/// A recently active link.
 struct Recent {
     id: LinkId,
-    /// How often it has been looked at in vain since.
+    /// Fruitless polls since its last activity.
     quiet: u32,
 }
 
-/// Those that spoke or were asked last, the latest first.
+/// The recently active links, the latest first.
 #[derive(Default)]
 pub struct Recents {
     list: Vec<Recent>,
-    /// Which of the others is asked beside the latest.
+    /// Index of the link that is polled in addition to the latest.
     beside: usize,
-    /// Full turns for which strangers are still expected.
+    /// Remaining full turns for which input from outside the set is expected.
     strange_turns: u32,
-    /// Glances since the last full turn.
+    /// Fast polls since the last full turn.
     glances: u32,
 }
 
 impl Recents {
-    /// As many at most.
+    /// The capacity of the set.
     pub const MAX: usize = 8;
 
-    /// It spoke, or was asked something: it may speak soon.
+    /// Moves a link to the front, because it may soon have input.
     pub fn remember(&mut self, id: LinkId) {
         if let Some(first) = self.list.first_mut().filter(|first| first.id == id) {
             first.quiet = 0;
@@ -48,47 +50,44 @@ impl Recents {
         self.list.insert(0, Recent { id, quiet: 0 });
     }
 
-    /// It has spoken, and was found by asking the system.
+    /// Records that a link had input, noting a miss if it is outside the set.
     pub fn found(&mut self, id: LinkId) {
         if !self.has(id) {
             self.strange_turns = STRANGE_TURNS;
         }
     }
 
-    /// True if strangers may have spoken since the last full turn.
+    /// True if links outside the set may have had input since the last full turn.
     pub fn may_miss_some(&self) -> bool {
         self.strange_turns > 0 && self.glances >= STRANGE_GLANCES
     }
 
-    /// All links are looked at.
+    /// Records a full turn.
     pub fn full_turn(&mut self) {
         self.glances = 0;
         self.strange_turns = self.strange_turns.saturating_sub(1);
     }
 
-    /// Begins a glance: the place of the one that is asked beside the latest.
+    /// Begins a fast poll, and returns the index of the link to poll in addition to the latest.
     pub fn glance(&mut self) -> usize {
         self.glances = self.glances.saturating_add(1);
         self.beside = if self.beside + 1 < self.list.len() { self.beside + 1 } else { 1 };
         self.beside
     }
 
-    /// It is no more.
     pub fn forget(&mut self, id: LinkId) {
         self.list.retain(|recent| recent.id != id);
     }
 
-    /// True if it is one of them.
     pub fn has(&self, id: LinkId) -> bool {
         self.list.iter().any(|recent| recent.id == id)
     }
 
-    /// The one at this place.
     pub fn at(&self, place: usize) -> Option<LinkId> {
         self.list.get(place).map(|recent| recent.id)
     }
 
-    /// All have been looked at. Those that stay silent are looked at no more, but for the last that spoke.
+    /// Ends a poll: evicts the links that have stayed idle, except the latest.
     pub fn looked(&mut self) {
         if self.list.len() < 2 {
             return;

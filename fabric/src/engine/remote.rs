@@ -1,12 +1,13 @@
-//! A peer that this endpoint calls: its session there, and the ways to it.
+//! An outbound peer: the client-side session with a peer that this endpoint calls, and the paths to it.
 //!
 //! ```text
-//!  way, for each lane:  idle -> setting up -> up
-//!                        ^         |          |
-//!                        +- rest <-+----------+      rest: 20, 40, .. 250 ms, while somebody wants the lane
+//!  each lane of a path:  idle -> setting up -> up
+//!                         ^         |          |
+//!                         +-backoff<+----------+      backoff: 20, 40, .. 250 ms, while the lane is needed
 //! ```
 //!
-//! Invariant: calls of a lane go over one link at a time (its home), the best that is up; transfers over all links as good as it.
+//! Invariant: a lane's calls use one link at a time, its primary link, which is of the best rank that is up. Transfers use all
+//! links of that rank (the active links).
 
 use crate::provider::{Provider, Traffic};
 use crate::session::{Caller, Lane, LinkId, Outgoing, Ticket};
@@ -18,14 +19,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Where a way leads.
+/// The address that a path dials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// To an address, over the network.
+    /// The peer's network address.
     Inet(SocketAddr),
-    /// To a socket of this host.
+    /// The peer's Unix socket on this host.
     Unix(PathBuf),
-    /// To the gate of another node, which passes it on.
+    /// The address of another node, which relays the connection.
     Round(SocketAddr),
 }
 
@@ -39,42 +40,38 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// How far one lane of a way is.
+/// The state of one lane of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LaneState {
-    /// Nobody wanted it yet.
+    /// Not dialled.
     Idle,
-    /// It is being set up, by the setup of this number.
+    /// Being connected by the setup with this number.
     Setup(u64),
-    /// It carries.
+    /// Connected.
     Up(LinkId),
-    /// It failed: not again before this time.
+    /// Failed; not redialled before this time.
     Rest(Time),
 }
 
-/// One way to a peer: a rail and a provider.
+/// One path to a peer: a rail and a provider.
 #[derive(Debug)]
 pub struct Way {
-    /// What carries it.
     pub provider: Provider,
-    /// Where it leads.
     pub place: Place,
-    /// Its two lanes.
     pub lanes: [LaneState; 2],
-    /// For each lane that is up: the setup of the link that is to take its link's place.
+    /// For each lane that is up, the setup of the link that will replace its link.
     pub renewals: [Option<u64>; 2],
-    /// The next rest after a failure.
+    /// The backoff after the next failure.
     pub rest: Duration,
-    /// The other end cannot or will not: not again until it is another life.
+    /// The peer cannot or will not use this path, so it is not dialled again until the peer is a new incarnation.
     pub useless: bool,
-    /// When it was tried last, nobody listened there.
+    /// The last dial found no listener, or a different endpoint.
     pub deserted: bool,
     /// Why RDMA fails on this path while the peer is reachable.
     pub fallback: Option<String>,
 }
 
 impl Way {
-    /// A way that nobody has tried.
     pub fn new(provider: Provider, place: Place, limits: &Limits) -> Way {
         let (lanes, renewals) = ([LaneState::Idle; 2], [None; 2]);
         Way {
@@ -89,7 +86,7 @@ impl Way {
         }
     }
 
-    /// How good it is: of the ways that are up the lowest carry. None is worse than one by way of another node.
+    /// The path's rank: of the paths that are up, the lowest are used. A relayed path ranks last.
     pub fn rank(&self) -> (bool, Provider) {
         (self.is_round(), self.provider)
     }
@@ -107,7 +104,7 @@ impl Way {
         matches!(self.lanes[lane as usize], LaneState::Up(_) | LaneState::Setup(_))
     }
 
-    /// True if another node passes on what goes this way.
+    /// True if this path goes through a relay node.
     pub fn is_round(&self) -> bool {
         matches!(self.place, Place::Round(_))
     }
@@ -115,44 +112,42 @@ impl Way {
 
 /// A peer that this endpoint calls.
 pub struct Remote {
-    /// Its name; of one that is known by its address only, once it has told it.
+    /// `None` for a peer that is known only by its address.
     pub peer: Option<Peer>,
-    /// The number of this end's session with it.
+    /// The id of this end's session with the peer.
     pub session: u64,
-    /// Calls.
+    /// The session's RPC state.
     pub caller: Caller,
-    /// One-sided transfers.
+    /// The session's one-sided transfers.
     pub initiator: Initiator,
-    /// Requests that wait for a place among its calls.
+    /// Requests that did not fit into the queues of `caller`.
     pub queue: VecDeque<Outgoing>,
-    /// The addresses that were given for it.
+    /// The addresses set through the API.
     pub given: Vec<SocketAddr>,
-    /// The ways to it, the given addresses first.
+    /// The paths to the peer, those with configured addresses first.
     pub ways: Vec<Way>,
-    /// The link that carries the calls of each lane.
+    /// The link that carries each lane's calls.
     pub home: [Option<LinkId>; 2],
-    /// All its links.
     pub links: Vec<LinkId>,
-    /// Declared down.
+    /// The peer is marked down.
     pub down: bool,
-    /// Its links are held up.
+    /// The link is redialled even when no call is pending.
     pub kept: bool,
-    /// `Connected` was told last.
+    /// The last published event was `Connected`.
     pub told_connected: bool,
-    /// Calls so far.
+    /// Total of submitted calls.
     pub calls: u64,
-    /// What its links that are over have carried.
+    /// Total traffic of the peer's closed links.
     pub carried: Traffic,
-    /// Which life of the session it told last.
+    /// The session incarnation in the peer's last welcome.
     pub life: u64,
-    /// The version that it speaks.
+    /// The negotiated protocol version.
     pub version: u16,
-    /// When a way that rests is dialled again.
+    /// When the redial timer is due.
     pub redial: Option<Time>,
 }
 
 impl Remote {
-    /// One that nothing is known of yet.
     pub fn new(peer: Option<Peer>, session: u64, limits: &Limits) -> Remote {
         Remote {
             peer,
@@ -175,7 +170,7 @@ impl Remote {
         }
     }
 
-    /// Submits a request, or lets it wait until others are answered.
+    /// Submits a request to the session, or appends it to the overflow queue.
     pub fn submit(&mut self, request: Outgoing) {
         if self.queue.is_empty() {
             if let Err(request) = self.caller.submit(request) {
@@ -186,12 +181,12 @@ impl Remote {
         }
     }
 
-    /// True if more wait than have a place already.
+    /// True if requests are in the overflow queue.
     pub fn is_full(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// Submits what waits, as far as there is place.
+    /// Moves requests from the overflow queue into the session while it has room.
     pub fn refill(&mut self) {
         while let Some(request) = self.queue.pop_front() {
             if let Err(request) = self.caller.submit(request) {
@@ -201,7 +196,7 @@ impl Remote {
         }
     }
 
-    /// Nobody waits for this call any more.
+    /// Cancels a call.
     pub fn withdraw(&mut self, ticket: Ticket) {
         if self.queue.is_empty() {
             self.caller.cancel(ticket);
@@ -214,33 +209,33 @@ impl Remote {
         }
     }
 
-    /// The rank of the best ways that have a link up in this lane.
+    /// The rank of the best paths that have a link up in this lane.
     pub fn best_up(&self, lane: Lane) -> Option<(bool, Provider)> {
         self.ways.iter().filter(|way| way.link(lane).is_some()).map(Way::rank).min()
     }
 
-    /// The links of a lane that carry now: those of the best ways.
+    /// A lane's active links: those of the best paths that are up.
     pub fn carrying(&self, lane: Lane) -> impl Iterator<Item = LinkId> + '_ {
         let best = self.best_up(lane);
         self.ways.iter().filter(move |way| Some(way.rank()) == best).filter_map(move |way| way.link(lane))
     }
 
-    /// True if nobody listens where any of its ways leads.
+    /// True if no usable path has the peer listening.
     pub fn is_deserted(&self) -> bool {
         self.ways.iter().any(|way| way.deserted) && self.ways.iter().all(|way| way.useless || way.deserted)
     }
 
-    /// True if some way's lane is being set up.
+    /// True if this lane is being set up on any path.
     pub fn is_dialling(&self, lane: Lane) -> bool {
         self.ways.iter().any(|way| matches!(way.lanes[lane as usize], LaneState::Setup(_)))
     }
 
-    /// True if a lane has neither a link nor the prospect of one.
+    /// True if a lane has no link and none is being set up.
     pub fn is_cut_off(&self, lane: Lane) -> bool {
         self.home[lane as usize].is_none() && !self.is_dialling(lane)
     }
 
-    /// Chooses the lanes' homes anew. Rails share the work: the session's number says which of equally good ones it is.
+    /// Chooses each lane's primary link. The session id picks among equal links, which spreads the load over the rails.
     pub fn settle_homes(&mut self) {
         for lane in [Lane::Urgent, Lane::Bulk] {
             let carrying: Vec<LinkId> = self.carrying(lane).collect();
@@ -250,7 +245,7 @@ impl Remote {
         }
     }
 
-    /// The way and lane that this setup serves.
+    /// The path and lane of a setup.
     pub fn way_of_setup(&mut self, setup: u64) -> Option<(usize, Lane)> {
         self.find(LaneState::Setup(setup)).or_else(|| {
             self.ways.iter().enumerate().find_map(|(at, way)| {
@@ -262,7 +257,7 @@ impl Remote {
         })
     }
 
-    /// The way and lane that this link carries.
+    /// The path and lane of a link.
     pub fn way_of_link(&mut self, link: LinkId) -> Option<(usize, Lane)> {
         self.find(LaneState::Up(link))
     }

@@ -1,11 +1,11 @@
-//! Links are made anew, one for each that is up: so that after a change of the key none stands that the old one opened.
+//! Reconnects all outbound links after a key change, so that none remains that was authenticated with the old key.
 //!
 //! ```text
-//!  lane up over the old link --renew--> setup beside it --linked--> lane up over the new link; what was under way on the old one goes again
-//!                                            \--failed--> the old link stays
+//!  lane up on the old link --renew--> second setup --linked--> lane up on the new link; frames in flight are resent
+//!                                                  \--failed--> the old link stays
 //! ```
 //!
-//! Invariant: a lane that is up stays up; no call is lost, for its session goes on.
+//! Invariant: a lane that is up stays up, and no call is lost, because the session continues.
 
 use super::Engine;
 use super::remote::{LaneState, Remote};
@@ -15,8 +15,8 @@ use crate::setup::Keys;
 use base::time::Time;
 
 impl Engine {
-    /// Changes the keys: links that are up stay, new ones use them. What is being dialled begins again, so that the former key is proved
-    /// to nobody after this.
+    /// Replaces the keys. Established links stay. Outbound handshakes in progress restart, so that the old key is not used after
+    /// this.
     pub fn set_keys(&mut self, keys: Keys, now: Time) {
         let changed = keys.current != self.identity.keys.current;
         self.identity.keys = keys;
@@ -36,7 +36,7 @@ impl Engine {
         }
     }
 
-    /// Begins to make every link of this end anew.
+    /// Starts to reconnect every outbound link.
     pub fn renew_links(&mut self, now: Time) {
         let remotes: Vec<usize> = self.remotes.iter().map(|(at, _)| at).collect();
         for at in remotes {
@@ -57,14 +57,14 @@ impl Engine {
         }
     }
 
-    /// True if links are being made anew.
+    /// True while links are being reconnected.
     pub fn is_renewing(&self) -> bool {
         self.remotes
             .iter()
             .any(|(_, remote)| remote.ways.iter().any(|way| way.renewals.iter().any(Option::is_some)))
     }
 
-    /// A lane's new link is up: its old one has done its work.
+    /// Closes an old link whose replacement is up.
     pub(super) fn retire(&mut self, at: usize, old: LinkId) {
         let remote = &mut self.remotes[at];
         remote.caller.link_lost(old);
@@ -76,7 +76,7 @@ impl Engine {
 }
 
 impl Remote {
-    /// A setup that was to renew a lane has failed: true if it was one, and the lane is as it was.
+    /// Handles a failed setup if it was a renewal, which leaves the lane unchanged. Returns whether it was one.
     pub(super) fn renewal_failed(&mut self, setup: u64) -> bool {
         let renewals = self.ways.iter_mut().flat_map(|way| &mut way.renewals);
         let mut found = false;
@@ -86,7 +86,7 @@ impl Remote {
         found
     }
 
-    /// The setups under way to it.
+    /// The numbers of the peer's setups in progress.
     pub(super) fn setups(&self) -> Vec<u64> {
         let lanes = self.ways.iter().flat_map(|way| way.lanes).filter_map(|lane| match lane {
             LaneState::Setup(number) => Some(number),
@@ -111,7 +111,7 @@ mod tests {
     const SERVICE: ServiceId = ServiceId(77);
     const DEADLINE: Duration = Duration::from_secs(20);
 
-    /// Counts what it is asked, and answers after a while.
+    /// Counts requests, and replies after yielding once.
     #[derive(Default)]
     struct Counting(AtomicU64);
 
@@ -176,7 +176,7 @@ mod tests {
                 server.set_keys(Keys::one(key(round)));
                 tokio::task::yield_now().await;
             }
-            // The work has to end before this does.
+            // Never finish, so that `select!` ends with `work`.
             std::future::pending::<()>().await
         };
         tokio::select! {

@@ -1,4 +1,4 @@
-//! What operators are told.
+//! Builds the status report for operators.
 
 use super::Engine;
 use super::remote::{LaneState, Remote};
@@ -9,7 +9,7 @@ use crate::{Priority, Status};
 const CHANNELS: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];
 
 impl Engine {
-    /// A snapshot.
+    /// A snapshot of peers, links and counters.
     pub fn status(&self) -> Status {
         let mut peers: Vec<PeerStatus> =
             self.remotes.iter().filter_map(|(at, remote)| self.peer(at, remote)).collect();

@@ -1,14 +1,14 @@
-//! The way round: where nothing comes back on the direct ways to a peer, another node passes its connections on.
+//! Relaying: when the direct paths to a peer are unresponsive, its connections go through another node.
 //!
 //! ```text
-//!  A ==x== C      a call of A's waits, and C's system has acknowledged nothing for 250 ms
-//!  A ---- B ---- C    A dials B's gate, names C ([`crate::setup::onward`]); from there on B copies bytes, which A and C seal between themselves
+//!  A ==x== C          a call of A is pending, and C's kernel has acknowledged nothing for 250 ms
+//!  A ---- B ---- C    A dials B with a relay header that names C; B then copies bytes, protected end to end by A and C
 //! ```
 //!
-//! What waits goes over the new link, as after any loss. The direct ways are dialled again all the time; as soon as one is up the way round ends. A node
-//! that is there but slow acknowledges what its system gets: nobody is troubled for it.
+//! Pending calls move to the new link, as after any link loss. The direct paths are redialled continuously, and the relayed link
+//! closes once one is up. A node that is merely slow still acknowledges at the transport level, so it is not relayed.
 //!
-//! Invariant: who passes a connection on does so to a member's gate that it dials itself: nothing goes over two nodes, or in circles.
+//! Invariant: a relay dials the destination directly, so a connection never crosses two relays or loops.
 
 use super::dialling::LANES;
 use super::remote::{LaneState, Place, Way};
@@ -23,36 +23,37 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-/// For so long a call waits before it is asked whether its link is heard.
+/// How long a call is pending before its link is checked for acknowledgements.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// How often that is asked while recent calls wait, or no link is heard. Older calls, such as long polls, are checked every `PATIENCE`.
+/// The check interval while recent calls are pending or no link responds. Older calls, such as long polls, are checked every
+/// `SILENCE_TIMEOUT`.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// A connection that this endpoint passes on.
+/// A connection that this endpoint is to relay.
 pub struct Passed {
-    /// From who has dialled.
+    /// The accepted connection.
     pub stream: OwnedFd,
-    /// What has come already, for the other end.
+    /// Bytes already read, to be forwarded first.
     pub early: Vec<u8>,
-    /// The gate that it is for.
+    /// The destination's listening address.
     pub to: SocketAddr,
-    /// Time in which that must accept.
+    /// Timeout for connecting to the destination.
     pub connect: Duration,
-    /// Time after which it is given up if one of its ends has fallen silent.
+    /// Timeout after which the connection is closed if either end is unresponsive.
     pub silence: Duration,
 }
 
-/// What an engine knows of ways round.
+/// State of the silence check and of the choice of relays.
 #[derive(Default)]
 pub struct Rounds {
     /// When the next check is due.
     due: Option<Time>,
-    /// Each time another node is asked.
+    /// Round-robin counter over the candidate relays.
     turn: usize,
 }
 
 impl Engine {
-    /// A call is on its way: there is to be an answer, whatever becomes of the link.
+    /// Schedules a silence check for a call that was just submitted.
     pub(super) fn mind_silence(&mut self, now: Time) {
         self.check_silence_by(now + PATIENCE);
     }
@@ -64,9 +65,9 @@ impl Engine {
         }
     }
 
-    /// Looks for a way round wherever calls wait and nothing comes back.
+    /// For each lane with old pending calls, drops unresponsive links or, if no link responds, dials a relay.
     pub(super) fn look_for_unheard(&mut self, now: Time) {
-        // An alarm that an earlier one has replaced.
+        // A stale timer, which an earlier one has replaced.
         if self.rounds.due.take_if(|due| *due <= now).is_none() {
             return;
         }
@@ -92,7 +93,7 @@ impl Engine {
                 self.check_silence_by(now + INTERVAL);
                 self.go_round(at, lane, now);
             } else {
-                // Another rail is there.
+                // Another rail still works.
                 unheard.into_iter().for_each(|link| self.give_up_on(link, now));
             }
         }
@@ -106,7 +107,7 @@ impl Engine {
         self.link_lost(link, &io::Error::from(io::ErrorKind::TimedOut).into(), now);
     }
 
-    /// Dials a lane of a remote by way of another node, unless that is done already.
+    /// Dials a lane through a relay, unless that is already up or in progress.
     pub(super) fn go_round(&mut self, at: usize, lane: Lane, now: Time) {
         let remote = &self.remotes[at];
         let known = remote.ways.iter().position(Way::is_round);
@@ -127,7 +128,7 @@ impl Engine {
         self.dial(at, way, lane, now);
     }
 
-    /// The gate of a node that is to pass on what is for `peer`: each time another one, of those that are reached if there are any.
+    /// The address of a relay for `peer`, chosen round-robin and preferring directly connected nodes.
     fn passer(&mut self, peer: Peer) -> Option<SocketAddr> {
         let local = self.identity.local.node;
         let others = self.remotes.iter().filter_map(|(_, remote)| {
@@ -148,7 +149,8 @@ impl Engine {
         gates.get(self.rounds.turn % gates.len().max(1)).copied()
     }
 
-    /// A way to a remote is up in this lane: a direct one ends the way round, and that one those on which still nothing comes back.
+    /// Called when a path comes up in this lane. A direct path closes the relayed link; a relayed path closes the direct links
+    /// that are still unresponsive.
     pub(super) fn settle_ways(&mut self, at: usize, way: usize, lane: Lane, now: Time) {
         let ways = &self.remotes[at].ways;
         let direct: Vec<LinkId> =
@@ -164,20 +166,20 @@ impl Engine {
         let Some(round) = self.remotes[at].ways.iter_mut().find(|way| way.is_round()) else { return };
         let Some(link) = round.link(lane) else { return };
         round.lanes[lane as usize] = LaneState::Idle;
-        // Not before it is looked for again.
+        // Not redialled until a relay is needed again.
         round.useless = true;
         self.retire(at, link);
     }
 
-    /// Somebody has dialled this endpoint for another one.
+    /// Hands a connection with a relay header to the endpoint for forwarding.
     pub(super) fn pass_on(&mut self, mut setup: Setup, to: Peer, now: Time) {
-        // Also to one that is DOWN in the view here: it may be on its way back.
+        // Relay also to a peer that is marked down here: it may be rejoining.
         let remote = self.by_peer.get(&to).and_then(|at| self.remotes.get(*at));
         let gate = remote.and_then(|remote| remote.given.first().copied());
         let (Some(to), Some(stream)) = (gate, setup.stream.take()) else {
             return self.setup_failed(setup, SetupError::Refused(Refusal::Crowded), now);
         };
-        // It is watched: who accepted it saw to that.
+        // Cannot fail: the acceptor registered it.
         let _ = self.reactor.forget(&stream);
         self.release(setup.token);
         let Limits { connect, silence, .. } = self.limits;

@@ -1,11 +1,11 @@
-//! Connections that are not links yet: dialled or accepted, and proving themselves.
+//! Connection setups: dialled or accepted connections that are not links yet.
 //!
 //! ```text
-//!  dialled:   connecting -> proving -> (shm: passing memory; verbs: trying the path) -> link
-//!  accepted:              proving -> welcoming -> (shm: passing memory) -> link
+//!  dialled:   connecting -> handshake -> (shm: passing memory; verbs: path test) -> link
+//!  accepted:                handshake -> sending the welcome -> (shm: passing memory) -> link
 //! ```
 //!
-//! Invariant: whoever has proved nothing costs one socket for at most the handshake's time.
+//! Invariant: an unauthenticated connection costs one socket for at most the handshake timeout.
 
 use crate::reactor::Token;
 use crate::setup::{Accepting, Dialled, Dialling, Opened};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// How far a setup is.
+/// The phase of a setup.
 pub enum Phase {
     /// connect(2) is under way.
     Connecting,
@@ -24,35 +24,35 @@ pub enum Phase {
     Dialling(Box<Dialling>),
     /// The accepting end's handshake.
     Accepting(Box<Accepting>),
-    /// The welcome is on its way out; then the link begins.
+    /// The welcome is being sent to the inbound peer with this index; then the link starts.
     Welcoming(Box<Opened>, usize),
-    /// The dialling end looks whether the devices' path carries.
+    /// The dialling end tests the RDMA path.
     Trying(Box<Proved>),
-    /// It is for another endpoint, to which this one passes it on.
+    /// The connection is to be relayed to this peer.
     Onward(Peer),
-    /// Shared memory is passed.
+    /// The ends exchange shared memory descriptors.
     Passing(Box<shm::Setup>, Box<Proved>),
 }
 
-/// What the two ends know when both have proved themselves.
+/// The result of a successful handshake.
 pub enum Proved {
     /// At the dialling end.
     Dialled(Dialled),
-    /// At the accepting end: and which guest.
+    /// At the accepting end, with the inbound peer's index.
     Opened(Opened, usize),
 }
 
-/// Whose connection it is.
+/// Which end dialled a connection.
 #[derive(Clone, Debug)]
 pub enum Whose {
-    /// This end's, for this remote.
+    /// This end.
     Ours {
-        /// The remote.
+        /// Index of the outbound peer.
         remote: usize,
     },
-    /// Somebody's, from there.
+    /// The other end.
     Theirs {
-        /// His address, for the log.
+        /// Its address, for the log.
         from: String,
         /// It came over the Unix socket.
         local: bool,
@@ -61,21 +61,21 @@ pub enum Whose {
 
 /// A connection that is not a link yet.
 pub struct Setup {
-    /// Its number, never used twice.
+    /// A number that is never reused.
     pub number: u64,
-    /// Under which it is watched.
+    /// The connection's reactor token.
     pub token: Token,
-    /// The connection; none once it is given away.
+    /// The socket; `None` once it is handed over.
     pub stream: Option<OwnedFd>,
-    /// When its present phase takes too long.
+    /// The deadline of the current phase.
     pub late: Time,
-    /// How far it is.
+    /// The current phase.
     pub phase: Phase,
-    /// Whose it is.
+    /// Which end dialled.
     pub whose: Whose,
-    /// What came and has not been looked at.
+    /// Received bytes that are not parsed yet.
     pub input: Vec<u8>,
-    /// What is to be sent.
+    /// Bytes waiting to be sent.
     pub output: Vec<u8>,
     /// The other end has closed its side.
     pub ended: bool,
@@ -88,7 +88,7 @@ pub enum SetupError {
     Io(io::Error),
     /// One of the ends refuses the other.
     Refused(Refusal),
-    /// The other end cannot carry the link in this way.
+    /// The other end cannot carry a link on this path.
     Useless(String),
 }
 
@@ -118,7 +118,7 @@ impl Setup {
         Ok(rustix::net::getpeername(stream).is_ok())
     }
 
-    /// Sends what is to be sent, as far as the socket takes it. True if all is sent.
+    /// Sends as much of `output` as the socket takes. True if all is sent.
     ///
     /// # Errors
     /// The connection is broken.
@@ -135,10 +135,10 @@ impl Setup {
         Ok(true)
     }
 
-    /// Reads what is there.
+    /// Appends the available bytes to `input`, up to the read-ahead limit.
     ///
     /// # Errors
-    /// The connection is broken, or floods.
+    /// The connection is broken.
     pub fn receive(&mut self) -> io::Result<()> {
         let Some(stream) = &self.stream else { return Ok(()) };
         let mut chunk = [0; 4096];
@@ -163,28 +163,26 @@ pub struct Setups {
 }
 
 impl Setups {
-    /// The number for the next one.
+    /// Allocates a setup number.
     pub fn number(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    /// Keeps it.
     pub fn insert(&mut self, setup: Setup) {
         self.setups.insert(setup.number, setup);
     }
 
-    /// Takes it out.
     pub fn take(&mut self, number: u64) -> Option<Setup> {
         self.setups.remove(&number)
     }
 
-    /// Accepted connections that have not proved themselves.
+    /// The number of accepted connections that are not authenticated yet.
     pub fn half_open(&self) -> usize {
         self.setups.values().filter(|setup| matches!(setup.phase, Phase::Accepting(_))).count()
     }
 
-    /// The oldest of them.
+    /// The oldest accepted connection that is not authenticated yet.
     pub fn oldest_half_open(&self) -> Option<u64> {
         self.setups
             .values()
@@ -192,7 +190,6 @@ impl Setups {
             .map(|setup| setup.number)
     }
 
-    /// The numbers of all.
     pub fn numbers(&self) -> Vec<u64> {
         self.setups.keys().copied().collect()
     }

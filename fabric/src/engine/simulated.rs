@@ -1,4 +1,4 @@
-//! An engine on a simulated network: it dials and is dialled there instead of over sockets. All else is as on a real one.
+//! Dialling and accepting on a simulated network instead of sockets. The rest of the engine is unchanged.
 
 use super::links::Side;
 use super::remote::Place;
@@ -15,16 +15,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Where an engine is in a simulated network.
+/// An engine's attachment to a simulated network.
 pub struct Simulated {
-    /// The network.
     pub wire: Arc<Mutex<Wire>>,
-    /// Its address there.
     pub address: SocketAddr,
 }
 
 impl Engine {
-    /// An engine in a simulated network, at the address where it is told to listen.
+    /// Creates an engine on a simulated network, at its configured listening address.
     ///
     /// # Errors
     /// The system gives no descriptors.
@@ -36,12 +34,12 @@ impl Engine {
         Ok(engine)
     }
 
-    /// What carries a link to an address.
+    /// The provider of paths to network addresses.
     pub(super) fn inet_provider(&self) -> Provider {
         if self.simulated.is_some() { Provider::Sim } else { Provider::Tcp }
     }
 
-    /// Dials in the simulated network. False if it is not there.
+    /// Dials on the simulated network. False if the engine is not simulated or the setup is gone.
     pub(super) fn dial_simulated(&mut self, at: usize, number: u64, now: Time) -> bool {
         let Ok(terms) = self.terms(at, number) else { return false };
         let Some(Simulated { wire, address }) = &self.simulated else { return false };
@@ -59,7 +57,7 @@ impl Engine {
         true
     }
 
-    /// A dialled setup of the simulated network has had its time.
+    /// Handles the timeout of a simulated dial.
     pub(super) fn simulated_is_late(&mut self, number: u64, now: Time) {
         if let Some(at) = self.remote_of_setup(number) {
             self.dial_failed(at, number, SetupError::Io(io::Error::from(io::ErrorKind::TimedOut)), now);
@@ -70,7 +68,7 @@ impl Engine {
         self.remotes.iter_mut().find_map(|(at, remote)| remote.way_of_setup(number).map(|_| at))
     }
 
-    /// Something arrives from the simulated network.
+    /// Handles an event of the simulated network.
     pub fn arrive(&mut self, arrival: Arrival, now: Time) {
         match arrival {
             Arrival::Dialled { path, peer, setup, open } if path.to != self.address() => {
@@ -107,7 +105,7 @@ impl Engine {
     fn welcomed_by(&mut self, number: u64, peer: Peer, welcome: Welcome, end: End, now: Time) {
         let Some(wire) = self.simulated.as_ref().map(|simulated| simulated.wire.clone()) else { return };
         let link = SimLink::new(wire, end);
-        // Otherwise it was late, and given up: the link is dropped.
+        // If the setup has already timed out, the link is dropped.
         let Some(at) = self.remote_of_setup(number) else { return };
         let Some((_, lane)) = self.remotes[at].way_of_setup(number) else { return };
         let token = self.token(Entry::Setup(number));

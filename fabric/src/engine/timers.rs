@@ -1,41 +1,41 @@
-//! The few things that happen after some time, besides the deadlines of calls.
+//! The engine's timers, apart from call deadlines.
 
 use base::time::Time;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// What is to happen.
+/// What to do when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
-    /// A path to a remote may be dialled again.
+    /// Redial the outbound peer with this index.
     Dial(usize),
-    /// A link's setting up takes too long.
+    /// Time out the setup with this number.
     Setup(u64),
-    /// A guest without links may be forgotten.
+    /// Expire the inbound session with this id, if it has no links.
     Guest(u64),
-    /// Connections are accepted again.
+    /// Resume accepting connections.
     Accept,
-    /// Operations of devices are looked after.
+    /// Check for stuck RDMA operations.
     Devices,
-    /// RDMA ports are looked for.
+    /// Search for RDMA ports.
     Hotplug,
-    /// Ways on which nothing comes back are looked for.
+    /// Check for unresponsive links.
     Unheard,
 }
 
-/// Alarms by time.
+/// Timers ordered by due time.
 #[derive(Debug, Default)]
 pub struct Timers {
     alarms: BinaryHeap<Reverse<(Time, Alarm)>>,
 }
 
 impl Timers {
-    /// Sets an alarm. Whoever hears it looks whether it still means anything.
+    /// Sets a timer. Timers cannot be cancelled, so each handler checks whether its event still applies.
     pub fn set(&mut self, at: Time, alarm: Alarm) {
         self.alarms.push(Reverse((at, alarm)));
     }
 
-    /// The next alarm that is due.
+    /// Removes and returns the next timer that is due.
     pub fn due(&mut self, now: Time) -> Option<Alarm> {
         let Reverse((at, _)) = self.alarms.peek()?;
         if *at > now {
@@ -44,7 +44,7 @@ impl Timers {
         self.alarms.pop().map(|Reverse((_, alarm))| alarm)
     }
 
-    /// When the next one is due.
+    /// When the next timer is due.
     pub fn next(&self) -> Option<Time> {
         self.alarms.peek().map(|Reverse((at, _))| *at)
     }
