@@ -1,12 +1,12 @@
-//! Registered memory: what other ends may be allowed to reach.
+//! Registered memory, to which peers can be granted access.
 //!
-//! Owns the memory of regions, who may reach it, and how long (epochs). Invariant: memory that a link or a device may still touch is
-//! never given back to the system nor handed out for another use; a key is good for one peer, one region and one epoch.
+//! Owns the regions' memory, their grants and their epochs. Invariant: memory that a link or a device may still touch is neither
+//! unmapped nor reused; a key is valid for one peer, one region and one epoch.
 //!
 //! ```text
-//!  Registrations --obtain--> Memory --register--> Regions --grant--> RemoteKey ==call==> the other end
-//!       ^                                            |                                       |
-//!       +------------- give (region dropped) --------+ <--check (each piece)-- Access <------+
+//!  RegistrationCache --obtain--> Memory --register--> Regions --grant--> RemoteKey ==call==> the peer
+//!       ^                                                |                                       |
+//!       +--------------- give (region dropped) ----------+ <--check (each piece)-- Access <------+
 //! ```
 
 mod attachment;

@@ -1,20 +1,19 @@
-//! Sessions: calls that outlive the links they travel on. Pure: no clock, no socket, no thread.
+//! Sessions: exactly-once RPC across link failures. Pure state machines, without clock, socket or thread.
 //!
-//! Owns what one end knows of its calls to a peer ([`Caller`]) and of the peer's calls to it ([`Callee`]): slots, sequences, credits,
-//! stored replies, half-sent and half-received messages. The engine pulls frames out of a core while a link has room, and
-//! hands in what links received.
+//! [`Caller`] is the client side and [`Callee`] the server side. They own slots, sequence numbers, credit, cached replies, and
+//! partly sent or received messages. The engine pulls frames from them while a link has room, and feeds them received frames.
 //!
 //! ```text
-//!  submit -> waiting -> slot (sequence) -> next() ==link==> received() -> its turn -> Start -> the service
-//!                        ^ link lost: again                   ^ a copy by any link        |
-//!  Completed <- received() <==link== next() <- ready (link lost: ready again) <- answered +
+//!  submit -> waiting -> slot (sequence) -> next() ==link==> received() -> in order -> ReadyRequest -> the service
+//!                        ^ link lost: resend                  ^ duplicate on any link              |
+//!  Completed <- received() <==link== next() <- ready (link lost: ready again) <- answered ---------+
 //! ```
 //!
-//! Who sent a frame sends it again when its link is lost: requests the caller, replies the callee. Who receives takes the first
-//! copy that is whole. So a frame may come twice and by several links; a slot's sequence tells the copies from what is new.
+//! The sender retransmits when a link is lost: the caller its requests, the callee its replies. The receiver takes the first
+//! complete copy. So a frame may arrive twice and on several links; a slot's sequence number tells duplicates from new messages.
 //!
-//! Invariant: each sequence of a channel is started once and in order, and completes once at the caller; at no time does either end hold more
-//! than was granted. Every frame of the callee carries its credit, so that none is lost for long.
+//! Invariant: each sequence number of a channel is started once and in order, and completes once at the caller; neither end ever
+//! holds more than was granted. Every frame of the callee carries its credit, so a lost update is soon repeated.
 
 mod assembly;
 mod callee;
@@ -29,16 +28,16 @@ pub use caller::{Caller, Completed, Outgoing};
 
 use crate::Priority;
 
-/// One link of a session, as the engine numbers them; no two that live at the same time share a number, and none is used again
-/// before both cores were told that it is lost.
+/// The engine's id for a link. It is unique among live links, and is not reused before the session has been told of the link's
+/// loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LinkId(pub u32);
 
-/// A call, as the engine numbers them. It means nothing to a core.
+/// The engine's id for a call; opaque to the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64);
 
-/// Channels that share links. Two lanes, so that an urgent frame does not even wait for the bulk that is in a socket already.
+/// A group of channels that share links. There are two, so that an urgent frame never waits behind bulk data in a socket buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Control and Lock.
@@ -56,7 +55,7 @@ impl Lane {
         }
     }
 
-    /// Its channels, the more urgent one first.
+    /// The lane's channels, the more urgent one first.
     pub fn channels(self) -> [Priority; 2] {
         match self {
             Lane::Urgent => [Priority::Control, Priority::Lock],
@@ -68,12 +67,12 @@ impl Lane {
 /// What the callee grants a session: for each channel, in the order of [`Priority`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grants {
-    /// Calls at once.
+    /// Concurrent calls.
     pub slots: [u16; 4],
-    /// KiB of requests that the callee holds at once. A request weighs 1 KiB and its length, but at most the window, so that one
-    /// that is longer than the window goes alone.
+    /// KiB of requests that the callee holds at once. A request costs 1 KiB plus its length, but at most the window, so one that
+    /// is longer than the window is sent alone.
     pub window_kib: [u32; 4],
 }
 
-/// All channels, the most urgent first; `channel as usize` is a channel's place here.
+/// All channels, the most urgent first, indexed by `channel as usize`.
 const CHANNELS: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];

@@ -1,28 +1,28 @@
-//! What a device knows of a memory.
+//! The RDMA registrations attached to a `Memory`.
 //!
-//! Owns the registrations that hang on one memory, so that a memory which is handed out again need not be registered again.
-//! Invariant: the memory is unmapped only after every attachment has ended; one that could not be ended keeps the mapping for ever.
+//! They stay with the memory, so that reusing it needs no new registration.
+//! Invariant: the memory is unmapped only after every registration has ended; if one cannot be ended, the mapping is leaked.
 
 use parking_lot::Mutex;
 use std::any::Any;
 use std::sync::Arc;
 
-/// The most registrations of one memory: of eight devices, each for both uses.
+/// The most registrations of one memory: eight devices, each for local and for remote access.
 pub const ATTACHMENTS_MAX: usize = 16;
 
 /// A device's registration of a memory. It must not hold the memory itself (an `Arc<Memory>` or a `Span`): the memory holds it.
 pub trait Attachment: Any + Send + Sync {
-    /// Takes the memory away from the device. True once the device certainly touches it no more. Called again it says the same.
+    /// Deregisters the memory. True once the device certainly no longer touches it. Idempotent.
     fn end(&self) -> bool;
 }
 
-/// Which registration: whose, and for whom.
+/// Identifies a registration by its device and its kind of access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceUse {
     /// The device's number in this process.
     pub device: u32,
-    /// True if peers can reach the memory through it: it ends when the region is revoked or dropped. False if it serves this
-    /// end's own transfers only: it stays with the memory.
+    /// True for remote access: the registration ends when the region is revoked or dropped. False if it serves only this end's
+    /// own transfers: it stays with the memory.
     pub exposed: bool,
 }
 
@@ -35,7 +35,7 @@ impl Attachments {
         self.0.lock().iter().find(|(known, _)| *known == which).map(|(_, attachment)| attachment.clone())
     }
 
-    /// False if there is one for this use already, or too many.
+    /// Adds a registration. False if this device and use already have one, or there are too many.
     pub(super) fn add(&self, which: DeviceUse, attachment: Arc<dyn Attachment>) -> bool {
         let mut all = self.0.lock();
         if all.len() >= ATTACHMENTS_MAX || all.iter().any(|(known, _)| *known == which) {
@@ -45,7 +45,7 @@ impl Attachments {
         true
     }
 
-    /// Ends those through which peers reach the memory. Those that would not end stay.
+    /// Ends the registrations for remote access. False if one could not be ended; it then stays.
     pub(super) fn conceal(&self) -> bool {
         self.end(|which| which.exposed)
     }

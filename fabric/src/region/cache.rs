@@ -1,10 +1,10 @@
-//! Memory between two uses: what a dropped region leaves is kept for the next, because registering is what costs.
+//! The registration cache: keeps the memory of dropped regions for reuse, because registering is expensive.
 //!
-//! Owns memory that no region uses, by size classes (powers of two from 4 KiB). Invariant: it keeps at most `bytes_max`, and hands out only
-//! memory that nobody else holds: no span in a link, no transfer, no device of a peer.
+//! Memory is kept in size classes (powers of two from 4 KiB). Invariant: the cache holds at most `bytes_max`, and hands out only
+//! memory that no link, transfer or peer's device still references.
 //!
-//! Memory comes back with the bytes of its former use in it. That stays inside this process, which could read them anyway; whoever grants
-//! a region to a peer overwrites it first, or asks for less than it holds.
+//! Reused memory is not cleared. That is harmless within this process, but before granting a region to a peer, overwrite it, or
+//! request no more than you will fill.
 
 use super::memory::Memory;
 use std::collections::VecDeque;
@@ -13,16 +13,16 @@ use std::sync::Arc;
 
 /// The smallest class.
 const CLASS_BYTES_MIN: usize = 4 << 10;
-/// The largest class is 2^CLASSES_MAX times as long: 1 GiB. What is longer is never kept.
+/// The number of size classes; the largest is 1 GiB. Longer memory is never cached.
 const CLASSES_MAX: usize = 19;
 
 struct Kept {
     memory: Arc<Memory>,
-    /// When it came, in comings.
+    /// The insertion count when it was cached, for evicting the oldest.
     since: u64,
 }
 
-/// Memory that waits for its next use.
+/// A cache of unused memory with its registrations.
 pub struct Registrations {
     /// The oldest of each class first.
     classes: [VecDeque<Kept>; CLASSES_MAX],
@@ -32,15 +32,15 @@ pub struct Registrations {
 }
 
 impl Registrations {
-    /// Keeps at most so many bytes.
+    /// A cache of at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Registrations {
         Registrations { classes: Default::default(), bytes: 0, bytes_max, comings: 0 }
     }
 
-    /// Memory of at least `length` bytes: kept one, registrations and old bytes included, or else new.
+    /// Memory of at least `length` bytes: from the cache, with its registrations and old contents, or else new.
     ///
     /// # Errors
-    /// The system gives none.
+    /// The allocation failed.
     pub fn obtain(&mut self, length: usize) -> io::Result<Arc<Memory>> {
         let Some(class) = class(length) else { return Memory::new(length) };
         match self.unused(class) {
@@ -49,8 +49,8 @@ impl Registrations {
         }
     }
 
-    /// Takes back the memory of a region that was dropped. Peers' devices lose it at once; if one does not confirm that, the memory
-    /// serves no other use. Spans of it may still be about: it is handed out again when the last is gone.
+    /// Caches the memory of a dropped region. Remote access ends at once; if a device does not confirm that, the memory is not
+    /// reused. Spans of it may still exist: it is handed out again only after the last is dropped.
     pub fn give(&mut self, memory: Arc<Memory>) {
         let length = memory.length();
         let class = class(length).filter(|class| CLASS_BYTES_MIN << class == length);
@@ -66,15 +66,15 @@ impl Registrations {
         }
     }
 
-    /// Bytes that are kept.
+    /// The cached bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The latest of a class that nobody else holds: it is the warmest.
+    /// Takes the newest unreferenced memory of a class, which is the most likely to be in the CPU cache.
     fn unused(&mut self, class: usize) -> Option<Arc<Memory>> {
         let kept = &mut self.classes[class];
-        // `get_mut` and not `strong_count`: it orders our next use after the last one of whoever let go.
+        // `get_mut`, not `strong_count`: it orders our next access after the previous holder's last one.
         let at = kept.iter_mut().rposition(|kept| Arc::get_mut(&mut kept.memory).is_some())?;
         let found = kept.remove(at)?;
         self.bytes -= found.memory.length();
@@ -91,7 +91,7 @@ impl Registrations {
     }
 }
 
-/// The class that holds `length` bytes: the power of two above 4 KiB.
+/// The smallest size class that holds `length` bytes.
 fn class(length: usize) -> Option<usize> {
     let whole = length.max(CLASS_BYTES_MIN).checked_next_power_of_two()?;
     let class = (whole / CLASS_BYTES_MIN).trailing_zeros() as usize;

@@ -1,4 +1,4 @@
-//! What the owner of a region gives to one peer, byte by byte. All numbers are little-endian.
+//! The remote key that a region's owner gives to one peer, and its encoding. Numbers are little-endian.
 //!
 //! ```text
 //!  0      4      5        6        7        8       12       16       24      32       40          48          56     60    64
@@ -16,10 +16,10 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 /// Bytes of a [`RemoteKey`].
 pub const KEY_BYTES: usize = 64;
-/// For so many rails a key says how a device reaches the region; on others it goes by frames.
+/// The most rails for which a key holds RDMA addresses; on other rails transfers use frames.
 pub const KEY_DEVICES_MAX: usize = 2;
 
-/// Bytes that are no key.
+/// A malformed remote key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid remote key: {0}")]
 pub struct KeyError(&'static str);
@@ -29,46 +29,46 @@ pub struct KeyError(&'static str);
 pub struct Rights {
     /// Read the region.
     pub read: bool,
-    /// Write into it.
+    /// Write the region.
     pub write: bool,
 }
 
 impl Rights {
-    /// Both.
+    /// Read and write.
     pub const ALL: Rights = Rights { read: true, write: true };
 
-    /// True if they reach for a write (or else a read).
+    /// True if the rights permit a write or, if `write` is false, a read.
     pub fn allow(self, write: bool) -> bool {
         if write { self.write } else { self.read }
     }
 }
 
-/// How a device at the other end of one rail reaches the region by itself.
+/// The RDMA address and rkey of a region on one rail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceKey {
-    /// The rail whose device knows the region (0..=254).
+    /// The owner's rail on which the region is registered (0..=254).
     pub rail: u8,
     /// Where the region begins, for that device.
     pub at: DeviceAddress,
 }
 
-/// One peer's right to reach one region, until the region's epoch changes. Holding it proves nothing by itself: the owner checks
-/// who speaks. Whoever holds the device keys as well can reach the region through those devices until they forget it.
+/// One peer's right to access one region, until the region's epoch changes. Possession alone is not enough: the owner checks the
+/// peer's identity. A holder of the device keys, however, can access the region by RDMA until it is deregistered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteKey {
-    /// Whose memory it is.
+    /// The region's owner.
     pub owner: Peer,
     /// The region's number at its owner.
     pub region: u64,
     /// The secret for this peer, region and epoch.
     pub token: u64,
-    /// The epoch for which it is good.
+    /// The epoch in which the key is valid.
     pub epoch: u32,
     /// Bytes of the region.
     pub length: u64,
-    /// What it allows.
+    /// The permitted accesses.
     pub rights: Rights,
-    /// How devices reach the region; each rail at most once.
+    /// The region's RDMA addresses; each rail at most once.
     pub devices: [Option<DeviceKey>; KEY_DEVICES_MAX],
 }
 
@@ -97,7 +97,7 @@ impl RemoteKey {
         self.devices.iter().flatten().find(|device| device.rail == rail).map(|device| device.at)
     }
 
-    /// With one device key more; false (and unchanged) if there is no place for it, or one for this rail already.
+    /// Adds a device key. False, with no change, if the key is full or already has this rail.
     pub fn add_device(&mut self, device: DeviceKey) -> bool {
         if device.rail == NO_RAIL || self.device(device.rail).is_some() {
             return false;
@@ -107,9 +107,9 @@ impl RemoteKey {
         true
     }
 
-    /// Closes the device keys for everybody but the holder of this token with this name, or opens them again: what a device checks is
-    /// the device key alone, so who changes the token or is another peer has none. It is no secret from a peer that pretends: whoever
-    /// may speak under any name is a member of the cluster, as everywhere.
+    /// Masks or unmasks the device keys with the token and the holder's identity. A device checks only the device key, so this
+    /// makes RDMA fail for a wrong token or another peer. It does not stop impersonation, which any holder of the cluster key is
+    /// capable of.
     #[must_use]
     pub fn turned(mut self, holder: Peer) -> RemoteKey {
         let name = u64::from(holder.node.0) << 8 | holder.role as u64;
@@ -121,7 +121,7 @@ impl RemoteKey {
         self
     }
 
-    /// As bytes.
+    /// The wire encoding.
     pub fn encode(&self) -> [u8; KEY_BYTES] {
         let rail = |device: Option<DeviceKey>| device.map_or(NO_RAIL, |device| device.rail);
         let address = |device: Option<DeviceKey>| U64::new(device.map_or(0, |device| device.at.address));
@@ -147,10 +147,10 @@ impl RemoteKey {
         zerocopy::transmute!(raw)
     }
 
-    /// From bytes.
+    /// Decodes the wire encoding.
     ///
     /// # Errors
-    /// A role or right that does not exist, a rail named twice, numbers where there must be none.
+    /// An unknown role or right, a duplicate rail, or a non-zero unused field.
     pub fn decode(bytes: &[u8; KEY_BYTES]) -> Result<RemoteKey, KeyError> {
         let raw: Raw = zerocopy::transmute!(*bytes);
         let role = match raw.role {
@@ -178,7 +178,7 @@ impl RemoteKey {
     }
 }
 
-/// A number in which every bit depends on all bits of the given one (the end of splitmix64).
+/// The splitmix64 finaliser: every output bit depends on all input bits.
 fn mixed(number: u64) -> u64 {
     let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

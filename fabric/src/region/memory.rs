@@ -42,7 +42,7 @@ impl Memory {
         let file = memfd_create("ssi-region", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
         ftruncate(&file, length as u64)?;
         let memory = Memory::map(file, None, length)?;
-        // Another process that maps the file relies on its length, and shall only read it.
+        // Another process that maps the file relies on its length, and must only read it.
         fcntl_add_seals(&memory.file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::FUTURE_WRITE)?;
         Ok(memory)
     }
@@ -79,7 +79,7 @@ impl Memory {
         Ok(Arc::new(Memory { start, length, file, file_offset, attachments: Attachments::default() }))
     }
 
-    /// Its length in bytes.
+    /// The length in bytes.
     pub fn length(&self) -> usize {
         self.length
     }
@@ -89,7 +89,7 @@ impl Memory {
         self.file.as_fd()
     }
 
-    /// Where it begins, for devices and system calls.
+    /// The start address, for devices and system calls.
     pub fn address(&self) -> *mut u8 {
         self.start.as_ptr()
     }
@@ -105,8 +105,8 @@ impl Memory {
         self.attachments.add(which, attachment)
     }
 
-    /// Takes the memory away from all devices through which peers could reach it. When it returns true, no peer's device
-    /// touches it any more; when false, that is not known, and the memory must serve no other use.
+    /// Ends all registrations for remote access. If this returns true, no peer's device touches the memory any more; if false,
+    /// that is unknown, and the memory must not be reused.
     pub fn conceal(&self) -> bool {
         self.attachments.conceal()
     }
@@ -115,11 +115,11 @@ impl Memory {
 impl Drop for Memory {
     fn drop(&mut self) {
         if !self.attachments.end_all() {
-            // A device may still write there: the mapping stays, so nothing else can ever lie at its address.
+            // A device may still write here: leak the mapping, so that its address is never reused.
             return;
         }
-        // SAFETY: mapped in `map` with this length; nobody holds a Span any more, for each holds an Arc of this; no device
-        // knows it any more, for all attachments have ended.
+        // SAFETY: mapped in `map` with this length; no Span exists any more, since each holds an Arc of this; no device uses it
+        // any more, since all attachments have ended.
         let unmapped = unsafe { munmap(self.start.as_ptr().cast(), self.length) };
         debug_assert!(unmapped.is_ok(), "a mapping of ours can be unmapped");
     }
@@ -140,42 +140,42 @@ impl fmt::Debug for Span {
 }
 
 impl Span {
-    /// This part of the memory; `None` if it reaches beyond the end.
+    /// A subrange of the memory; `None` if it is out of bounds.
     pub fn of(memory: &Arc<Memory>, offset: usize, length: usize) -> Option<Span> {
         let fits = offset.checked_add(length).is_some_and(|end| end <= memory.length);
         fits.then(|| Span { memory: memory.clone(), offset, length })
     }
 
-    /// A part of this part; `None` if it reaches beyond the end.
+    /// A subrange of this span; `None` if it is out of bounds.
     pub fn part(&self, offset: usize, length: usize) -> Option<Span> {
         let fits = offset.checked_add(length).is_some_and(|end| end <= self.length);
         fits.then(|| Span { memory: self.memory.clone(), offset: self.offset + offset, length })
     }
 
-    /// Bytes.
+    /// The length in bytes.
     pub fn length(&self) -> usize {
         self.length
     }
 
-    /// The memory that it is a part of, and where.
+    /// The underlying memory, and the span's offset in it.
     pub fn memory(&self) -> (&Arc<Memory>, usize) {
         (&self.memory, self.offset)
     }
 
-    /// Where it begins, for devices and system calls; valid while the span lives.
+    /// The start address, for devices and system calls; valid while the span lives.
     pub fn address(&self) -> *mut u8 {
         // SAFETY: offset <= length of the mapping (checked when the span was made).
         unsafe { self.memory.start.as_ptr().add(self.offset) }
     }
 
-    /// Copies `bytes`, which must be as long, into it.
+    /// Copies `bytes`, which must have the span's length, into the span.
     pub fn fill(&self, bytes: &[u8]) {
         assert_eq!(bytes.len(), self.length, "a span is filled whole");
         // SAFETY: both are valid for `length` bytes; a Rust slice never lies inside a Memory, so they do not overlap.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.address(), self.length) };
     }
 
-    /// Copies it out into `bytes`, which must be as long.
+    /// Copies the span into `bytes`, which must have the span's length.
     pub fn copy_to(&self, bytes: &mut [u8]) {
         assert_eq!(bytes.len(), self.length, "a span is copied whole");
         // SAFETY: as in `fill`.

@@ -1,7 +1,7 @@
-//! The owner's table: which regions there are, and whom it has given which key.
+//! The owner's table of regions and of the keys granted for them.
 //!
 //! Owns regions, their grants, epochs and arrival counters. Invariant: [`Regions::check`] yields a part of a region only to the
-//! peer to whom the key was granted, within its rights, within the region, and in the epoch of the grant.
+//! peer to which the key was granted, within its rights, within the region, and in the epoch of the grant.
 
 use super::key::{KEY_DEVICES_MAX, RemoteKey, Rights};
 use super::memory::{Memory, Span};
@@ -10,9 +10,9 @@ use crate::frame::{Access, Verdict};
 use std::fmt;
 use std::sync::Arc;
 
-/// Regions of one endpoint.
+/// Maximum of regions per endpoint.
 pub const REGIONS_MAX: usize = 1 << 16;
-/// Keys of one region that are good at once.
+/// Maximum of valid keys per region.
 pub const GRANTS_MAX: usize = 1_024;
 
 /// A region's number at its owner; never used again for another one.
@@ -25,13 +25,13 @@ impl fmt::Display for RegionId {
     }
 }
 
-/// Why there is no key.
+/// Why a key could not be granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotGranted {
     /// No such region, or it was dropped.
     #[error("the region is gone")]
     Gone,
-    /// [`GRANTS_MAX`] keys are good already.
+    /// The region already has [`GRANTS_MAX`] valid keys.
     #[error("{GRANTS_MAX} keys of this region are in use; revoke it first")]
     TooMany,
     /// The token is in use for this region. Draw another.
@@ -51,14 +51,14 @@ struct Region {
     memory: Arc<Memory>,
     length: usize,
     epoch: u32,
-    /// In order of their tokens.
+    /// Sorted by token.
     grants: Vec<Grant>,
     arrivals: u64,
 }
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// How many regions had this slot before.
+    /// The slot's generation: how many regions used it before.
     former: u64,
     region: Option<Region>,
 }
@@ -74,7 +74,7 @@ pub struct Regions {
 const SLOT_BITS: u32 = REGIONS_MAX.trailing_zeros();
 
 impl Regions {
-    /// No regions yet.
+    /// An empty table.
     pub fn new(owner: Peer) -> Regions {
         Regions { owner, slots: Vec::new(), free: Vec::new() }
     }
@@ -97,8 +97,8 @@ impl Regions {
         Some(RegionId(slot.former << SLOT_BITS | at as u64))
     }
 
-    /// Forgets a region: all its keys are dead, and its memory is given back. As after [`Regions::revoke`], transfers under way must
-    /// be ended before the memory serves another use.
+    /// Removes a region, which invalidates its keys, and returns its memory. As after [`Regions::revoke`], transfers in flight
+    /// must be ended before the memory is reused.
     pub fn unregister(&mut self, id: RegionId) -> Option<Arc<Memory>> {
         let at = self.index(id)?;
         let slot = &mut self.slots[at];
@@ -107,11 +107,11 @@ impl Regions {
         slot.region.take().map(|region| region.memory)
     }
 
-    /// A key for this peer. `token` comes from a source that peers cannot guess. If the peer has a key with the same rights, it gets
-    /// that key again, so asking often costs nothing. Device keys are the caller's to add.
+    /// Grants a key to this peer. `token` must be unguessable. A peer that already has a key with the same rights gets that key
+    /// again, so repeated grants cost nothing. The caller adds the device keys.
     ///
     /// # Errors
-    /// See [`NotGranted`].
+    /// See `GrantError`.
     pub fn grant(
         &mut self,
         id: RegionId,
@@ -137,12 +137,12 @@ impl Regions {
         })
     }
 
-    /// The part of a region that this peer names, if it may. Who asks is known to be `peer`: the link is authenticated. Tokens are
-    /// compared as numbers, not in constant time: a guess costs a trip over the network, whose jitter is far above what
-    /// one comparison could betray, and the holder of a foreign token is still not the peer it was given to.
+    /// Checks an access of `peer`, which the link has authenticated, and returns its span. Tokens are not compared in constant
+    /// time: a guess costs a network round trip, whose jitter far exceeds one comparison, and a stolen token is useless to
+    /// another peer.
     ///
     /// # Errors
-    /// The verdict that the initiator gets: `Denied`, `Revoked`, `OutOfBounds`.
+    /// The status that the initiator gets: `Denied`, `Revoked`, `OutOfBounds`.
     pub fn check(&self, peer: Peer, access: &Access, write: bool) -> Result<Span, Verdict> {
         let Some(region) = self.region(RegionId(access.region)) else {
             let slot = self.slots.get(access.region as usize % REGIONS_MAX);
@@ -162,22 +162,22 @@ impl Regions {
         if end > region.length as u64 {
             return Err(Verdict::OutOfBounds);
         }
-        // Both fit: they are not beyond the length of memory of this process.
+        // Both fit into `usize`: they are within the region's length.
         let (offset, length) = (access.offset as usize, access.length as usize);
         Span::of(&region.memory, offset, length).ok_or(Verdict::OutOfBounds)
     }
 
-    /// Ends the region's epoch: every key handed out so far is dead. Yields the new epoch; `None` if there is no such region.
-    /// What is under way is not stopped by this: see [`crate::transfer::Target::forsake`].
+    /// Starts a new epoch, which invalidates all keys, and returns it; `None` if there is no such region. Transfers in flight are
+    /// not stopped: see [`crate::transfer::Target::forsake`].
     pub fn revoke(&mut self, id: RegionId) -> Option<u32> {
         let region = self.region_mut(id)?;
-        // After four thousand million epochs an old key would be `Denied` in place of `Revoked`; its token is gone all the same.
+        // After 2^32 epochs an old key would get `Denied` instead of `Revoked`; its token is invalid either way.
         region.epoch = region.epoch.wrapping_add(1);
         region.grants.clear();
         Some(region.epoch)
     }
 
-    /// One write with a notification is complete. False if there is no such region (any more).
+    /// Counts one completed notifying write. False if there is no such region.
     pub fn notify(&mut self, id: RegionId) -> bool {
         self.region_mut(id).map(|region| region.arrivals += 1).is_some()
     }
@@ -220,7 +220,7 @@ impl Regions {
 }
 
 impl Region {
-    /// Adds a grant; yields its token.
+    /// Adds a grant and returns its token.
     fn add(&mut self, grant: Grant) -> Result<u64, NotGranted> {
         if self.grants.len() >= GRANTS_MAX {
             return Err(NotGranted::TooMany);

@@ -1,14 +1,14 @@
-//! Putting messages together from the frames they came in.
+//! Reassembly of chunked messages.
 //!
-//! Owns the half-received messages of a channel, one a link at most. Invariant: a message holds exactly the bytes that its first frame announced,
-//! or it is not handed out.
+//! Owns a channel's partly received messages, at most one per link. Invariant: a message is delivered only with exactly the
+//! length that its first frame announced.
 
 use super::LinkId;
 use crate::Message;
 use crate::frame::{CHUNK_BYTES, Flags, Header, WireError};
 use bytes::Bytes;
 
-/// The message of a frame that carries all of it.
+/// Splits the payload of a single-frame message into head and bulk.
 #[inline]
 pub(super) fn whole(header: &Header, mut body: Bytes) -> Result<Message, WireError> {
     let head = header.head as usize;
@@ -21,7 +21,7 @@ pub(super) fn whole(header: &Header, mut body: Bytes) -> Result<Message, WireErr
 
 struct Assembly {
     link: LinkId,
-    /// Of the first frame.
+    /// The header of the first frame.
     header: Header,
     head: Vec<u8>,
     bulk: Vec<u8>,
@@ -30,7 +30,7 @@ struct Assembly {
 impl Assembly {
     fn new(link: LinkId, header: Header) -> Assembly {
         let (head, bulk) = (header.head as usize, header.bulk as usize);
-        // What never comes is never touched, so the kernel gives no page for it.
+        // The capacity is only reserved: the kernel allocates no pages for bytes that never arrive.
         Assembly { link, header, head: Vec::with_capacity(head), bulk: Vec::with_capacity(bulk) }
     }
 
@@ -49,14 +49,14 @@ impl Assembly {
     }
 }
 
-/// The half-received messages of a channel.
+/// A channel's partly received messages.
 #[derive(Default)]
 pub(super) struct Assemblies {
     under_way: Vec<Assembly>,
 }
 
 impl Assemblies {
-    /// The first frame of a long message. What was begun on this link before has been given up by the other end.
+    /// Starts a chunked message. The sender has abandoned any unfinished one on this link.
     pub(super) fn begin(&mut self, link: LinkId, header: &Header, body: &Bytes) -> Result<(), WireError> {
         let announced = header.head as usize + header.bulk as usize;
         if body.len() != CHUNK_BYTES || announced <= CHUNK_BYTES {
@@ -69,8 +69,8 @@ impl Assemblies {
         Ok(())
     }
 
-    /// The next bytes. Gives the message, under the header of its first frame, if these are the last. A chunk of what nobody puts together (any
-    /// more) is passed over: another copy was whole before.
+    /// Appends a chunk. After the last one, returns the message with the header of its first frame. A chunk of an unknown message
+    /// is ignored, since another copy has already completed.
     pub(super) fn chunk(
         &mut self,
         link: LinkId,
@@ -98,7 +98,7 @@ impl Assemblies {
         Ok(Some((header, Message { head: head.into(), bulk: bulk.into() })))
     }
 
-    /// Nobody needs this message any more.
+    /// Discards all partial copies of this message.
     #[inline]
     pub(super) fn forget(&mut self, slot: u16, sequence: u64) {
         if !self.under_way.is_empty() {
@@ -106,12 +106,12 @@ impl Assemblies {
         }
     }
 
-    /// The rest of what came by this link will not come.
+    /// Discards the partial message of a lost link.
     pub(super) fn link_lost(&mut self, link: LinkId) {
         self.under_way.retain(|assembly| assembly.link != link);
     }
 
-    /// Bytes that have come.
+    /// The buffered bytes.
     pub(super) fn bytes(&self) -> usize {
         self.under_way.iter().map(|assembly| assembly.head.len() + assembly.bulk.len()).sum()
     }

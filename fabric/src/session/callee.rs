@@ -1,7 +1,7 @@
-//! The callee's end of a session: the calls of one peer to this end.
+//! The server side of a session: one peer's calls to this end.
 //!
-//! Owns requests until it is their turn, and replies until the caller has them. Invariant: each sequence of a channel is started once, in order; what
-//! is held for the peer is within what it was granted.
+//! Buffers requests until they are next in sequence, and replies until the caller has them. Invariant: each sequence number of a
+//! channel is started once, in order; the memory held for the peer is within its grants.
 
 mod channel;
 mod slot;
@@ -13,12 +13,12 @@ use crate::{Message, Priority, ServiceId};
 use bytes::Bytes;
 use channel::Channel;
 
-/// Which request of a session was started; goes back with its answer.
+/// Identifies a started request within its session; passed back with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Turn {
     channel: Priority,
     slot: u16,
-    /// KiB that the peer gets back when it is served.
+    /// KiB of credit returned to the peer when the request is served.
     price: u32,
     sequence: u64,
 }
@@ -35,33 +35,33 @@ impl Turn {
     }
 }
 
-/// A request whose turn it is.
+/// A request that is next in sequence and must be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// What [`Callee::answered`] must be told.
+    /// The handle to pass to [`Callee::answered`].
     pub turn: Turn,
-    /// Who is asked.
+    /// The service to call.
     pub service: ServiceId,
-    /// What is asked.
+    /// The request's payload.
     pub message: Message,
-    /// Milliseconds that the caller waits, counted from when it submitted the request.
+    /// The caller's timeout in milliseconds, counted from when it submitted the request.
     pub deadline_ms: u32,
-    /// True if nobody wants to know the answer.
+    /// True if the caller wants no reply.
     pub one_way: bool,
 }
 
-/// The calls of one peer to this end.
+/// One peer's calls to this end.
 ///
-/// Commands: `answered`, once for each [`Start`]. What happened: `received`, `link_lost`. What is to be sent: `next`, as long as a link of
-/// the lane has room. Each link by which anything came must be asked until it is lost: a reply goes back by the link by which its request
-/// came last, and by any other only once that is lost.
+/// Command: `answered`, once for each `ReadyRequest`. Events: `received`, `link_lost`. Output: `next`, as long as a link of the
+/// lane has room. Call `next` for every link that delivered anything until it is lost: a reply goes on the link on which its
+/// request last arrived, and on another only once that link is lost.
 pub struct Callee {
     channels: [Channel; 4],
     in_service: usize,
 }
 
 impl Callee {
-    /// A session in which nothing was asked yet.
+    /// A session without requests.
     pub fn new(grants: &Grants) -> Callee {
         let channel = |name: Priority| {
             Channel::new(name, grants.slots[name as usize], grants.window_kib[name as usize])
@@ -69,11 +69,11 @@ impl Callee {
         Callee { channels: CHANNELS.map(channel), in_service: 0 }
     }
 
-    /// A frame of the caller came by this link: a request, a chunk of one, a cancel or a confirmation. Adds the requests whose turn it is now,
-    /// in their order.
+    /// Handles a frame of the caller: a request, chunk, cancel or acknowledgement. Appends the requests that can now start, in
+    /// order.
     ///
     /// # Errors
-    /// The caller broke the protocol; its links must end.
+    /// The caller violated the protocol; its links must be closed.
     #[inline]
     pub fn received(
         &mut self,
@@ -88,7 +88,8 @@ impl Callee {
         outcome
     }
 
-    /// A request that was started is served; called once for each. The message is dropped if nobody waits for it.
+    /// Stores the reply to a started request; call it once for each. The message is dropped if the request was one-way or
+    /// cancelled.
     #[inline]
     pub fn answered(&mut self, turn: Turn, verdict: Verdict, message: Message) {
         self.in_service -= 1;
@@ -108,8 +109,8 @@ impl Callee {
         lane.channels().iter().any(|channel| self.channels[*channel as usize].has_next())
     }
 
-    /// The link is gone. Replies that went on it go again, by any link; requests that came half by it are forgotten, for the caller sends them
-    /// again.
+    /// Handles a link's loss. Replies sent on it are resent on any link; partly received requests are dropped, as the caller
+    /// resends them.
     pub fn link_lost(&mut self, link: LinkId) {
         self.channels.iter_mut().for_each(|channel| channel.link_lost(link));
     }
@@ -119,7 +120,7 @@ impl Callee {
         self.in_service
     }
 
-    /// Bytes of messages held here: requests before their turn, replies that the caller may not have.
+    /// Bytes buffered here: requests that cannot start yet, and replies that the caller may not have received.
     pub fn stored_bytes(&self) -> usize {
         self.channels.iter().map(Channel::stored_bytes).sum()
     }

@@ -1,7 +1,7 @@
-//! The caller's end of a session: the calls of this end to one peer.
+//! The client side of a session: this end's calls to one peer.
 //!
-//! Owns each call from its submission until its reply is there. Invariant: a call completes once or is given back by [`Caller::drain`] once; what
-//! was cancelled neither; and what waits is bounded by `waiting_max` a channel.
+//! Owns each call from submission until its reply. Invariant: a call either completes once, is returned once by
+//! [`Caller::drain`], or is cancelled; at most `waiting_max` calls are queued per channel.
 
 mod call;
 mod channel;
@@ -16,39 +16,39 @@ use channel::Channel;
 /// The first version whose callees know `Taken`.
 const CONFIRMED_FROM: u16 = 3;
 
-/// A request on its way to the peer.
+/// A request to send to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outgoing {
-    /// The engine's name for it.
+    /// The engine's id for the call.
     pub ticket: Ticket,
-    /// Who answers it.
+    /// The service to call.
     pub service: ServiceId,
-    /// Its channel.
+    /// The priority channel.
     pub channel: Priority,
-    /// What is asked, within the limits of a message.
+    /// The payload, within the message size limits.
     pub message: Message,
-    /// What the callee is told, also when it is sent late or again: milliseconds that somebody waits.
+    /// The timeout in milliseconds that is sent to the callee; not reduced when the request is delayed or resent.
     pub deadline_ms: u32,
-    /// True if nobody wants to know the answer: the call completes, without a body, when the service has started.
+    /// True if no reply is wanted: the call completes, without a body, when the service has started.
     pub one_way: bool,
 }
 
-/// A call that is over.
+/// A completed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Completed {
-    /// The engine's name for it.
+    /// The engine's id for the call.
     pub ticket: Ticket,
-    /// How it went; `Unheard` for what was one-way.
+    /// The status; `Unheard` for a one-way request.
     pub verdict: Verdict,
     /// The reply.
     pub message: Message,
 }
 
-/// The calls of this end to one peer.
+/// This end's calls to one peer.
 ///
-/// Commands: `grant`, `submit`, `cancel`, `drain`. What happened: `received`, `link_lost`. What is to be sent: `next`, as long as
-/// a link of the lane has room. Each link on which anything was sent must be asked for more until it is lost: the rest of a long message, and its
-/// cancel, go where its beginning went.
+/// Commands: `grant`, `submit`, `cancel`, `drain`. Events: `received`, `link_lost`. Output: `next`, as long as a link of the lane
+/// has room. Keep pulling frames for every link that was used until it is lost: the remaining chunks of a message, and its
+/// cancel, go on the link of its first frame.
 pub struct Caller {
     channels: [Channel; 4],
     waiting_max: usize,
@@ -56,12 +56,12 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// No calls. Nothing is sent before [`Caller::grant`]. On each channel at most `waiting_max` requests wait to be sent.
+    /// An empty session. Nothing is sent before [`Caller::grant`]. Each channel queues at most `waiting_max` unsent requests.
     pub fn new(waiting_max: usize) -> Caller {
         Caller { channels: CHANNELS.map(Channel::new), waiting_max, granted: false }
     }
 
-    /// The callee has the session and grants this much; said once in a session's life, later calls change nothing.
+    /// Applies the callee's grants. Only the first call in a session has an effect.
     pub fn grant(&mut self, grants: &Grants) {
         if !std::mem::replace(&mut self.granted, true) {
             let granted = grants.slots.iter().zip(grants.window_kib);
@@ -71,7 +71,7 @@ impl Caller {
         }
     }
 
-    /// The version that the callee speaks; said before each [`Caller::grant`].
+    /// Sets the callee's protocol version; call it before each [`Caller::grant`].
     pub fn speak(&mut self, version: u16) {
         self.channels.iter_mut().for_each(|channel| channel.confirm(version >= CONFIRMED_FROM));
     }
@@ -81,10 +81,10 @@ impl Caller {
         self.granted
     }
 
-    /// Takes a request, which is sent after those of its channel that were submitted before.
+    /// Queues a request behind the earlier ones of its channel.
     ///
     /// # Errors
-    /// As many as may wait on its channel do: the request comes back.
+    /// The channel's queue is full: the request is returned.
     #[inline]
     pub fn submit(&mut self, request: Outgoing) -> Result<(), Outgoing> {
         let channel = &mut self.channels[request.channel as usize];
@@ -108,8 +108,8 @@ impl Caller {
         self.channels[urgent].next_request(link).or_else(|| self.channels[other].next_request(link))
     }
 
-    /// As [`Caller::next`], but only what must go on this link because its beginning did; nothing new, and nothing again. For a
-    /// link that is not the lane's home any more.
+    /// As [`Caller::next`], but only continuations and control frames, no new or retransmitted requests. For a link that is no
+    /// longer the lane's primary link.
     pub fn next_rest(&mut self, lane: Lane, link: LinkId) -> Option<Frame> {
         let [urgent, other] = lane.channels().map(|channel| channel as usize);
         for channel in [urgent, other] {
@@ -131,10 +131,10 @@ impl Caller {
         lane.channels().iter().any(|channel| self.channels[*channel as usize].has_next())
     }
 
-    /// A frame of the callee came by this link: a reply, a chunk of one, or credit. Adds the call that is complete now, if one is.
+    /// Handles a frame of the callee: a reply, a chunk of one, or credit. Appends the call that it completes, if any.
     ///
     /// # Errors
-    /// The callee broke the protocol; its links must end.
+    /// The callee violated the protocol; its links must be closed.
     #[inline]
     pub fn received(
         &mut self,
@@ -146,14 +146,14 @@ impl Caller {
         self.channels[header.channel as usize].received(link, header, body, out)
     }
 
-    /// The link is gone. What was sent on it without being answered is sent again, before anything new.
+    /// Handles a link's loss. Its unanswered requests are resent, before any new ones.
     pub fn link_lost(&mut self, link: LinkId) {
         self.channels.iter_mut().for_each(|channel| channel.link_lost(link));
     }
 
-    /// Nobody waits for this call any more: it will not complete. Nothing happens if there is no such call.
+    /// Cancels a call, which then never completes. Does nothing if there is no such call.
     pub fn cancel(&mut self, ticket: Ticket) {
-        // One channel has it; the others do not know it.
+        // At most one channel has the call.
         let _ = self.channels.iter_mut().any(|channel| channel.cancel(ticket));
     }
 
@@ -162,29 +162,29 @@ impl Caller {
         self.channels.iter().any(|channel| channel.sent(ticket))
     }
 
-    /// Gives up the session: all calls that have neither completed nor been cancelled, each with whether any byte of it was handed to a
-    /// link. This end is then as new, and the session's links must carry nothing more to it.
+    /// Ends the session. Returns all calls that have neither completed nor been cancelled, each with whether any byte of it was
+    /// handed to a link. The caller is reset, and must get no more frames from the old links.
     pub fn drain(&mut self) -> Vec<(Ticket, bool)> {
         let old = std::mem::replace(self, Caller::new(self.waiting_max));
         old.channels.into_iter().flat_map(Channel::drain).collect()
     }
 
-    /// Calls that hold a slot.
+    /// The number of calls that hold a slot.
     pub fn in_flight(&self) -> usize {
         self.channels.iter().map(Channel::in_flight).sum()
     }
 
-    /// Calls that wait for a slot, for credit, or for the session.
+    /// The number of calls that wait for a slot, for credit, or for the session.
     pub fn waiting(&self) -> usize {
         self.channels.iter().map(Channel::waiting).sum()
     }
 
-    /// What is left of a channel's window, in KiB.
+    /// A channel's remaining credit in KiB.
     pub fn credit_left(&self, channel: Priority) -> u32 {
         self.channels[channel as usize].credit_left()
     }
 
-    /// What is left of a channel's slots.
+    /// A channel's free slots.
     pub fn slots_left(&self, channel: Priority) -> u16 {
         self.channels[channel as usize].slots_left()
     }

@@ -1,7 +1,7 @@
-//! Credits: how much of requests one end may send, and the other has to hold. One [`Purse`] or [`Till`] a channel.
+//! Credit-based flow control of requests. Each channel has a `SenderCredit` at the caller and a `ReceiverCredit` at the callee.
 //!
-//! Credits are counted in KiB since the session began and wrap; a difference of two of them is what counts. Invariant: what the
-//! caller has spent is at most what it was allowed, and what it was allowed at most a window above what it has spent.
+//! Credit is a wrapping count of KiB since the session began; only differences matter. Invariant: the caller has spent at most
+//! what it was allowed, and was allowed at most one window more than it has spent.
 
 use crate::Message;
 use crate::frame::{Header, WireError};
@@ -22,7 +22,7 @@ fn weight(bytes: u64, window: u32) -> u32 {
     u32::try_from(1 + (bytes >> 10)).unwrap_or(u32::MAX).min(window)
 }
 
-/// What the caller has left.
+/// The caller's credit account.
 pub(super) struct Purse {
     window: u32,
     spent: u32,
@@ -35,25 +35,25 @@ impl Purse {
         Purse { window, spent: 0, allowed: window }
     }
 
-    /// KiB.
+    /// The remaining credit in KiB.
     pub(super) fn left(&self) -> u32 {
         self.allowed.wrapping_sub(self.spent)
     }
 
-    /// What sending this costs.
+    /// The cost of sending this message, in KiB.
     #[inline]
     pub(super) fn price(&self, message: &Message) -> u32 {
         weight((message.head.len() + message.bulk.len()) as u64, self.window)
     }
 
-    /// Pays; it must not be more than is left.
+    /// Spends credit; `price` must not exceed what is left.
     #[inline]
     pub(super) fn pay(&mut self, price: u32) {
         debug_assert!(price <= self.left(), "who pays has looked into the purse");
         self.spent = self.spent.wrapping_add(price);
     }
 
-    /// The callee said how much is allowed in all. What it said earlier may come later.
+    /// Applies the callee's cumulative credit limit. Updates may arrive out of order.
     #[inline]
     pub(super) fn told(&mut self, credit: u32) -> Result<(), WireError> {
         if ahead(credit, self.allowed) <= 0 {
@@ -67,12 +67,12 @@ impl Purse {
     }
 }
 
-/// What the callee has been paid and given back.
+/// The callee's account of the credit used and returned.
 pub(super) struct Till {
     window: u32,
     charged: u32,
     allowed: u32,
-    /// The caller has not been told of `allowed` on a link that lives.
+    /// The current `allowed` has not been sent on a live link.
     due: bool,
 }
 
@@ -82,13 +82,13 @@ impl Till {
         Till { window, charged: 0, allowed: window, due: false }
     }
 
-    /// What this request costs.
+    /// The cost of this request, in KiB.
     #[inline]
     pub(super) fn price(&self, request: &Header) -> u32 {
         weight(u64::from(request.head) + u64::from(request.bulk), self.window)
     }
 
-    /// Takes the price of a request that is new.
+    /// Charges a new request against the credit.
     #[inline]
     pub(super) fn charge(&mut self, price: u32) -> Result<(), WireError> {
         let charged = self.charged.wrapping_add(price);
@@ -99,27 +99,27 @@ impl Till {
         Ok(())
     }
 
-    /// A request is served; its price may be spent again.
+    /// Returns the credit of a request that has been served.
     #[inline]
     pub(super) fn refund(&mut self, price: u32) {
         self.allowed = self.allowed.wrapping_add(price);
         self.due = true;
     }
 
-    /// True if the caller waits to be told.
+    /// True if a credit update must be sent.
     #[inline]
     pub(super) fn is_due(&self) -> bool {
         self.due
     }
 
-    /// What a frame that goes out now says.
+    /// The credit limit for an outgoing frame; marks it as sent.
     #[inline]
     pub(super) fn tell(&mut self) -> u32 {
         self.due = false;
         self.allowed
     }
 
-    /// What was told may be lost.
+    /// Schedules another credit update, because the last may have been lost.
     pub(super) fn tell_again(&mut self) {
         self.due |= self.allowed != self.window;
     }

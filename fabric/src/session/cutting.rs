@@ -1,6 +1,6 @@
-//! Cutting long messages into frames: what of a message goes next, and which messages are half-sent on which link.
+//! Splits long messages into chunks, and tracks which message is partly sent on which link.
 //!
-//! Invariant: on one link at most one message of a channel is half-sent, so that the other end puts together at most one.
+//! Invariant: at most one message per channel is partly sent on a link, so the receiver reassembles at most one.
 
 use super::LinkId;
 use crate::Message;
@@ -13,7 +13,8 @@ pub(super) fn length(message: &Message) -> usize {
     message.head.len() + message.bulk.len()
 }
 
-/// The first frame of a message under this header, whose lengths and flag it fills in; and how much is sent with it if more follows.
+/// Builds a message's first frame, filling in the header's lengths and `MORE` flag. Also returns the bytes sent, if chunks must
+/// follow.
 #[inline]
 pub(super) fn first(mut header: Header, message: &Message) -> (Frame, Option<usize>) {
     header.head = message.head.len() as u32;
@@ -39,7 +40,7 @@ struct Sending {
     sent: usize,
 }
 
-/// The half-sent messages of a channel.
+/// A channel's partly sent messages.
 #[derive(Default)]
 pub(super) struct Sendings {
     under_way: Vec<Sending>,
@@ -51,20 +52,20 @@ impl Sendings {
         self.under_way.is_empty()
     }
 
-    /// The slot whose message is half-sent on this link.
+    /// The slot whose message is partly sent on this link.
     #[inline]
     pub(super) fn on(&self, link: LinkId) -> Option<u16> {
         self.under_way.iter().find(|sending| sending.link == link).map(|sending| sending.slot)
     }
 
-    /// The first `sent` bytes of this slot's message went on this link.
+    /// Records that the first `sent` bytes of this slot's message went on this link.
     pub(super) fn begin(&mut self, link: LinkId, slot: u16, sent: usize) {
         debug_assert!(self.on(link).is_none(), "one message at a time");
         self.under_way.push(Sending { link, slot, sent });
     }
 
-    /// The next chunk of the message that is half-sent on this link. The header names its channel, slot and sequence.
-    /// True if it is the last one.
+    /// The next chunk of the message that is partly sent on this link, and whether it is the last. The header names its channel,
+    /// slot and sequence.
     pub(super) fn chunk(
         &mut self,
         link: LinkId,
@@ -85,7 +86,7 @@ impl Sendings {
         Some((Frame { header, body: part(message, from, to) }, to == whole))
     }
 
-    /// The rest of this slot's message is not sent.
+    /// Abandons the rest of this slot's message.
     #[inline]
     pub(super) fn give_up(&mut self, slot: u16) {
         if !self.under_way.is_empty() {
@@ -93,7 +94,7 @@ impl Sendings {
         }
     }
 
-    /// The link is gone, and what was half-sent on it.
+    /// Abandons the message that is partly sent on a lost link.
     pub(super) fn link_lost(&mut self, link: LinkId) {
         self.under_way.retain(|sending| sending.link != link);
     }

@@ -1,4 +1,5 @@
-//! Tests of both ends together: a simulated world with its checker, canaries that the checker must catch, lists of commands, garbage.
+//! Tests of caller and callee together: a seeded simulation with a checker, injected bugs that it must catch, scripted cases, and
+//! fuzzing.
 
 mod commands;
 mod ends;
@@ -11,7 +12,7 @@ mod world;
 use scene::{Sabotage, Scene};
 use world::World;
 
-/// Seeds of the ordinary run; `SSI_TEST_LONG` asks for more.
+/// Seeds of the default run; `SSI_TEST_LONG` selects more.
 const SEEDS: u64 = 2_000;
 const SEEDS_LONG: u64 = 40_000;
 
@@ -33,7 +34,7 @@ fn every_call_is_carried_out_and_answered_once_whatever_happens_to_links() {
     assert!(seen.is_rich(seeds()), "the world is too quiet to prove anything: {seen:?}");
 }
 
-/// A world that is broken in this way must be caught, and soon, with a complaint that says so.
+/// Asserts that the checker catches this injected bug within a few seeds, with the expected message.
 fn is_caught(sabotage: Sabotage, complaint: &str) {
     let caught: Vec<String> = (0..200).filter_map(|seed| run(seed, sabotage).err()).collect();
     assert!(caught.len() >= 3, "{sabotage:?} was noticed {} times only", caught.len());

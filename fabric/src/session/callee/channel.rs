@@ -1,7 +1,7 @@
-//! One channel of the callee.
+//! One priority channel of the callee.
 //!
-//! Invariant: `turn` is the sequence that is started next; `early` holds whole requests above it, in order; a slot is in `ready` if and only if
-//! its state says so; a reply that is not in `ready` was sent on a link that is not lost.
+//! Invariant: `next_sequence` is the sequence number to start next; `early` holds complete requests above it, in order; a slot is
+//! in `ready` if and only if its state is `Ready`; a reply that is not in `ready` was sent on a live link.
 
 use super::slot::{Slot, State};
 use super::{Start, Turn};
@@ -15,7 +15,7 @@ use crate::{Message, Priority, ServiceId};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// A request that is whole.
+/// A completely received request.
 struct Request {
     slot: u16,
     sequence: u64,
@@ -23,7 +23,7 @@ struct Request {
     message: Message,
     deadline_ms: u32,
     one_way: bool,
-    /// It was cancelled before its turn: it is passed over.
+    /// The request was cancelled before it could start, and is skipped.
     void: bool,
 }
 
@@ -127,7 +127,7 @@ impl Channel {
         self.whole(Request::new(header, message), out)
     }
 
-    /// A request that was never seen.
+    /// Checks a new request against the grants, and assigns its slot.
     #[inline]
     fn admit(&mut self, link: LinkId, header: &Header) -> Result<(), WireError> {
         let slot = &mut self.slots[usize::from(header.slot)];
@@ -146,7 +146,7 @@ impl Channel {
         Ok(())
     }
 
-    /// A copy of a request that was seen before. True if it may be needed.
+    /// Handles a duplicate request. True if its payload may still be needed.
     fn repeat(&mut self, link: LinkId, header: &Header) -> Result<bool, WireError> {
         let slot = &mut self.slots[usize::from(header.slot)];
         if header.sequence < slot.sequence {
@@ -171,7 +171,7 @@ impl Channel {
         Ok(false)
     }
 
-    /// All of a request is here.
+    /// Starts a complete request and any that waited for it, or buffers it if it is out of order.
     #[inline]
     fn whole(&mut self, request: Request, out: &mut Vec<Start>) -> Result<(), WireError> {
         self.assemblies.forget(request.slot, request.sequence);
@@ -186,7 +186,7 @@ impl Channel {
         Ok(())
     }
 
-    /// It came before its turn.
+    /// Buffers a request that arrived out of order.
     fn keep(&mut self, request: Request) -> Result<(), WireError> {
         let at = self.early.partition_point(|early| early.sequence < request.sequence);
         let twice = self.early.get(at).is_some_and(|early| early.sequence == request.sequence);
@@ -198,7 +198,7 @@ impl Channel {
         Ok(())
     }
 
-    /// It is its turn.
+    /// Starts the request that is next in sequence.
     #[inline]
     fn start(&mut self, request: Request, out: &mut Vec<Start>) {
         let Request { slot: at, sequence, service, message, deadline_ms, one_way, void } = request;
@@ -218,7 +218,7 @@ impl Channel {
         out.push(Start { turn, service, message, deadline_ms, one_way });
     }
 
-    /// Nobody waits for the reply.
+    /// Handles a `Cancel` frame.
     fn cancel(&mut self, header: &Header, out: &mut Vec<Start>) -> Result<(), WireError> {
         let Some(slot) = self.seen(header)? else {
             return Ok(());
@@ -242,7 +242,7 @@ impl Channel {
         Ok(())
     }
 
-    /// The reply has come; it need not be kept.
+    /// Handles a `Taken` frame: drops the cached reply.
     fn taken(&mut self, header: &Header) -> Result<(), WireError> {
         let Some(slot) = self.seen(header)? else {
             return Ok(());
@@ -259,7 +259,7 @@ impl Channel {
         Ok(())
     }
 
-    /// The slot of a request that this frame is about; none if the slot has gone on.
+    /// The slot of the request that this frame refers to; `None` if the slot has been reused.
     fn seen(&mut self, header: &Header) -> Result<Option<&mut Slot>, WireError> {
         match self.slots.get_mut(usize::from(header.slot)) {
             Some(slot) if header.sequence == slot.sequence => Ok(Some(slot)),
@@ -288,7 +288,7 @@ impl Channel {
         if let Some(at) = self.pick(link) {
             return Some(self.first(at, link));
         }
-        // A reply that waits for another link will tell it.
+        // A reply that waits for another link will carry the credit.
         if !self.till.is_due() || !self.ready.is_empty() {
             return None;
         }
@@ -344,7 +344,7 @@ impl Channel {
     }
 }
 
-/// The reply of this slot is not sent, or not to its end.
+/// Stops sending this slot's reply.
 fn withdraw(ready: &mut VecDeque<u16>, sendings: &mut Sendings, at: u16) {
     ready.retain(|other| *other != at);
     sendings.give_up(at);

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!   Vacant -> Arriving -> Early -> Serving -> Ready <-> Sending(link) -> Sent(link) -> Taken
-//!     whole:     '-----------------^           ^ link lost: ready again '
-//!     one-way, cancelled: ready as soon as it is started (or passed over)
-//!   any of Ready.. that was sent -> Arriving: a higher sequence says that the reply has come
+//!     in order:  '-----------------^           ^ link lost: ready again '
+//!     one-way, cancelled: ready as soon as it is started (or skipped)
+//!   any state after a reply was sent -> Arriving: a higher sequence number acknowledges the reply
 //! ```
 
 use crate::Message;
@@ -13,36 +13,36 @@ use crate::frame::{Header, Kind, Verdict};
 use crate::session::LinkId;
 use crate::session::cutting::length;
 
-/// Where a request is.
+/// The progress of a slot's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// The slot was never used.
     Vacant,
-    /// Not all of it is here.
+    /// Partly received.
     Arriving,
-    /// It is here; an earlier one is not.
+    /// Complete, but an earlier request is missing.
     Early,
-    /// The service has it.
+    /// The handler is running.
     Serving,
-    /// Its reply waits for a link.
+    /// The reply waits for a link.
     Ready,
-    /// Its reply is half-sent on this link.
+    /// The reply is partly sent on this link.
     Sending(LinkId),
-    /// Its reply was sent on this link.
+    /// The reply was sent on this link.
     Sent(LinkId),
-    /// The caller has said that the reply is there.
+    /// The caller has acknowledged the reply.
     Taken,
 }
 
 /// The last request that used a slot, and its reply.
 pub(super) struct Slot {
     pub(super) sequence: u64,
-    /// KiB.
+    /// The request's cost in KiB of credit.
     pub(super) price: u32,
     pub(super) state: State,
-    /// The link by which it came last, if that lives.
+    /// The link on which the request last arrived, unless it is lost.
     pub(super) link: Option<LinkId>,
-    /// A first frame of its reply was handed to some link, so the caller may know how it went.
+    /// The reply's first frame was handed to a link, so the caller may know the outcome.
     pub(super) replied: bool,
     verdict: Verdict,
     reply: Message,
@@ -61,7 +61,7 @@ impl Slot {
         }
     }
 
-    /// A new request uses the slot.
+    /// Assigns the slot to a new request.
     #[inline]
     pub(super) fn begin(&mut self, sequence: u64, price: u32, link: LinkId) {
         self.drop_reply(Verdict::Answered);
@@ -69,7 +69,7 @@ impl Slot {
         (self.state, self.replied) = (State::Arriving, false);
     }
 
-    /// True if the caller may use it for something new.
+    /// True if the caller may reuse the slot.
     #[inline]
     pub(super) fn is_over(&self) -> bool {
         self.replied || self.state == State::Vacant
@@ -81,7 +81,7 @@ impl Slot {
         self.state = State::Ready;
     }
 
-    /// Nobody needs the body of its reply.
+    /// Frees the reply's body.
     #[inline]
     pub(super) fn drop_reply(&mut self, verdict: Verdict) {
         (self.verdict, self.reply) = (verdict, Message::default());
@@ -95,7 +95,7 @@ impl Slot {
         length(&self.reply)
     }
 
-    /// The header of its reply.
+    /// The header of the reply.
     #[inline]
     pub(super) fn header(&self, channel: Priority, slot: u16, credit: u32) -> Header {
         Header {

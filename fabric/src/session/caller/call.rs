@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!          first frame              link lost
-//!   Free ------------> Sent(link) <-----------> Again
+//!   Free ------------> Sent(link) <-----------> Resend
 //!    ^                   |       first frame      |
 //!    +------ reply ------+---------- reply -------+
 //! ```
@@ -12,14 +12,14 @@ use crate::Message;
 use crate::frame::{Flags, Header, Kind};
 use crate::session::{LinkId, Ticket};
 
-/// Where a call is.
+/// The progress of a slot's call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// Over. The link is the one on which its `Taken` went, if that was sent.
+    /// Completed. Holds the link on which its `Taken` was sent, if any.
     Free(Option<LinkId>),
-    /// It went, at least in part, on this link.
+    /// Sent, at least in part, on this link.
     Sent(LinkId),
-    /// It goes again.
+    /// Waiting to be retransmitted.
     Again,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Call {
     pub(super) sequence: u64,
     pub(super) state: State,
     pub(super) cancelled: bool,
-    /// Without its message once it is over.
+    /// Its message is dropped on completion.
     pub(super) request: Outgoing,
 }
 
@@ -38,19 +38,19 @@ impl Call {
         matches!(self.state, State::Free(_))
     }
 
-    /// True if it is this call that is under way.
+    /// True if the slot holds this call, in flight and not cancelled.
     pub(super) fn is(&self, ticket: Ticket) -> bool {
         !self.is_free() && !self.cancelled && self.request.ticket == ticket
     }
 
-    /// It is over.
+    /// Frees the slot and the request's payload.
     #[inline]
     pub(super) fn end(&mut self) {
         self.state = State::Free(None);
         self.request.message = Message::default();
     }
 
-    /// The header of its request.
+    /// The header of the request.
     #[inline]
     pub(super) fn header(&self, slot: u16, again: bool) -> Header {
         Header {

@@ -1,7 +1,7 @@
-//! One channel of the caller.
+//! One priority channel of the caller.
 //!
-//! Invariant: a slot is in `free`, or in `again`, or was sent on a link that is not lost. Sequences are given when the first byte is sent, so
-//! that what is cancelled before leaves no gap.
+//! Invariant: a slot is in `free`, or in `resend`, or was sent on a live link. A sequence number is assigned when the first byte
+//! is sent, so that cancelling an unsent request leaves no gap.
 
 use super::call::{Call, State};
 use super::{Completed, Outgoing};
@@ -15,12 +15,12 @@ use crate::{Message, Priority};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// A reply with more bytes than this is confirmed by `Taken`, so that the callee need not keep it until its slot is used again.
+/// A longer reply is acknowledged with `Taken`, so that the callee need not cache it until its slot is reused.
 pub(in crate::session) const KEPT_BYTES_MAX: usize = 1024;
-/// Room for so many waiting requests is kept when there are none.
+/// The capacity to which the empty request queue shrinks.
 const WAITING_KEPT: usize = 64;
 
-/// A frame without a body about a call.
+/// A control frame about a call: `Cancel` or `Taken`.
 struct Notice {
     kind: Kind,
     slot: u16,
@@ -37,12 +37,12 @@ pub(super) struct Channel {
     calls: Vec<Call>,
     free: Vec<u16>,
     waiting: VecDeque<Outgoing>,
-    /// Slots, in the order of their sequences.
+    /// Slots to retransmit, in sequence order.
     again: VecDeque<u16>,
     notices: VecDeque<Notice>,
     sendings: Sendings,
     assemblies: Assemblies,
-    /// The callee is told that a long reply has come.
+    /// The callee's protocol version supports `Taken`.
     confirms: bool,
 }
 
@@ -102,7 +102,7 @@ impl Channel {
             || self.price_of_next().is_some()
     }
 
-    /// What the next request that was never sent costs, if it can be sent.
+    /// The credit cost of the next queued request, if it has both a slot and enough credit.
     #[inline]
     fn price_of_next(&self) -> Option<u32> {
         let request = self.waiting.front()?;
@@ -111,7 +111,7 @@ impl Channel {
         (slot && price <= self.purse.left()).then_some(price)
     }
 
-    /// The next frame about a call that may go on this link.
+    /// The next control frame that may go on this link.
     #[inline]
     pub(super) fn next_notice(&mut self, link: LinkId) -> Option<Frame> {
         if self.notices.is_empty() {
@@ -128,7 +128,7 @@ impl Channel {
         Some(Frame { header, body: Body::Empty })
     }
 
-    /// The rest of what is half-sent on this link.
+    /// The next chunk of the request that is partly sent on this link.
     #[inline]
     pub(super) fn next_rest(&mut self, link: LinkId) -> Option<Frame> {
         let slot = self.sendings.on(link)?;
@@ -137,7 +137,7 @@ impl Channel {
         self.sendings.chunk(link, header, &call.request.message).map(|(frame, _)| frame)
     }
 
-    /// The next frame of a request: the rest of what is half-sent here, what goes again, what is new.
+    /// The next request frame: a continuation on this link, else a retransmission, else a new request.
     #[inline]
     pub(super) fn next_request(&mut self, link: LinkId) -> Option<Frame> {
         if let Some(rest) = self.next_rest(link) {
@@ -161,7 +161,7 @@ impl Channel {
         request
     }
 
-    /// Gives the request a sequence and a slot, the one that was free for the shortest time: few slots are ever touched.
+    /// Assigns a sequence number and the most recently freed slot, which keeps the working set small.
     fn occupy(&mut self, request: Outgoing) -> u16 {
         self.sequence += 1;
         let call = Call { sequence: self.sequence, state: State::Again, cancelled: false, request };
@@ -179,7 +179,7 @@ impl Channel {
         call.state = State::Sent(link);
         let (frame, sent) = cutting::first(call.header(slot, again), &call.request.message);
         if call.cancelled {
-            // The callee must see the sequence. Of a long request this is enough.
+            // The callee must see every sequence number. The first frame of a chunked request is enough for that.
             let sequence = call.sequence;
             self.notices.push_back(Notice { kind: Kind::Cancel, slot, sequence, link: Some(link) });
         } else if let Some(sent) = sent {
@@ -229,7 +229,7 @@ impl Channel {
                 self.complete(header, message, out);
             }
         } else if awaited && call.cancelled {
-            // Nobody wants the rest.
+            // The call is cancelled, so the remaining chunks are not needed.
             self.complete(header, Message::default(), out);
         } else if awaited {
             self.assemblies.begin(link, header, &body)?;
@@ -237,7 +237,7 @@ impl Channel {
         Ok(())
     }
 
-    /// The awaited reply is here.
+    /// Completes a call with its reply, and frees the slot.
     fn complete(&mut self, header: &Header, message: Message, out: &mut Vec<Completed>) {
         let (slot, sequence) = (header.slot, header.sequence);
         let call = &mut self.calls[usize::from(slot)];
@@ -276,7 +276,7 @@ impl Channel {
         self.again.make_contiguous().sort_unstable_by_key(|slot| calls[usize::from(*slot)].sequence);
     }
 
-    /// True if the call was here.
+    /// Cancels a call. True if this channel had it.
     pub(super) fn cancel(&mut self, ticket: Ticket) -> bool {
         if let Some(at) = self.waiting.iter().position(|request| request.ticket == ticket) {
             self.waiting.remove(at);
@@ -299,7 +299,7 @@ impl Channel {
         self.calls.iter().any(|call| call.is(ticket))
     }
 
-    /// Takes out what was not sent.
+    /// Removes and returns the unsent requests.
     pub(super) fn take_unsent(&mut self) -> std::collections::VecDeque<Outgoing> {
         std::mem::take(&mut self.waiting)
     }

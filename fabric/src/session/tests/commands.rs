@@ -1,4 +1,4 @@
-//! Both ends by lists of commands: what goes over the wire, drawn, after each.
+//! Scripted tests that check the frames exchanged after each step.
 
 use super::ends::{A, B, C, Ends, drawn};
 use crate::frame::{CHUNK_BYTES, Header, Kind, Verdict, WireError};
@@ -144,8 +144,8 @@ fn a_reply_keeps_to_the_link_of_its_request_while_that_lives() {
     assert_eq!(ends.tickets(), [1]);
 }
 
-/// The caller has lost B and asks again on C; what it sent on B comes only then, so that the reply goes by B. The caller will not learn that
-/// it is lost: the callee must see to it.
+/// The caller has lost B and retransmits on C. Its copy on B arrives only afterwards, so the reply goes on B. The caller will not
+/// notice that loss, so the callee must resend.
 #[test]
 fn a_reply_that_a_late_copy_drew_to_a_dead_link_goes_again() {
     for (bytes, lines) in [(4, 1), (2 * CHUNK_BYTES, 2)] {
@@ -214,7 +214,7 @@ fn the_first_whole_copy_of_a_long_request_counts_and_late_chunks_of_another_do_n
     let on_b = ends.asks(B);
     assert!(!ends.caller.has_next(Lane::Bulk));
     ends.reach_callee(B, &on_b[..2]);
-    // Still in the socket of the link that the caller has given up.
+    // Still in the socket of the link that the caller has abandoned.
     ends.reach_callee(A, &on_a[1..2]);
     ends.reach_callee(B, &on_b[2..]);
     ends.reach_callee(A, &on_a[2..]);

@@ -1,4 +1,4 @@
-//! Both ends of a session, side by side, and what has come out of them.
+//! A caller and a callee that a test connects by hand.
 
 use crate::frame::{Flags, Header, Verdict};
 use crate::provider::{Body, Frame};
@@ -10,7 +10,7 @@ pub const A: LinkId = LinkId(1);
 pub const B: LinkId = LinkId(2);
 pub const C: LinkId = LinkId(3);
 
-/// `request 0/1 64 more` is a request in slot 0, sequence 1, whose frame carries 64 bytes, and more follows.
+/// Describes a frame: `request 0/1 64 more` is a request in slot 0, sequence 1, that carries 64 bytes and has chunks following.
 pub fn drawn(frame: &Frame) -> String {
     let Header { kind, slot, sequence, flags, channel, .. } = frame.header;
     let mut line = format!("{kind:?} {channel:?} {slot}/{sequence} {}", body(frame).len()).to_lowercase();
@@ -27,7 +27,7 @@ pub fn body(frame: &Frame) -> Bytes {
     }
 }
 
-/// Both ends, and what has come out of them.
+/// Both ends of a session, and their outputs.
 pub struct Ends {
     pub caller: Caller,
     pub callee: Callee,
@@ -54,7 +54,7 @@ impl Ends {
         self.caller.submit(request).unwrap();
     }
 
-    /// All that the caller has to send on this link.
+    /// Takes all frames that the caller has for this link.
     pub fn asks(&mut self, link: LinkId) -> Vec<Frame> {
         let lanes = [Lane::Urgent, Lane::Bulk];
         lanes
@@ -83,7 +83,7 @@ impl Ends {
         }
     }
 
-    /// What goes to the callee and is there.
+    /// Delivers the caller's frames to the callee, and returns their descriptions.
     pub fn ask(&mut self, link: LinkId) -> Vec<String> {
         let frames = self.asks(link);
         self.reach_callee(link, &frames);
@@ -96,7 +96,7 @@ impl Ends {
         frames.iter().map(drawn).collect()
     }
 
-    /// The service answers the oldest start.
+    /// Replies to the oldest started request.
     pub fn serve(&mut self, bytes: usize) {
         let start = self.started.remove(0);
         let reply = Message { head: start.message.bulk.slice(..0), bulk: vec![5; bytes].into() };

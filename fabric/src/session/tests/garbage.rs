@@ -1,4 +1,4 @@
-//! Frames of a peer that follows no rules: nothing panics, and no more is held than was granted.
+//! Fuzzing with arbitrary frames: nothing panics, and no more is buffered than was granted.
 
 use crate::frame::{CHUNK_BYTES, Flags, Header, Kind, Verdict};
 use crate::session::{CHANNELS, Callee, Caller, Grants, Lane, LinkId, Outgoing, Ticket};
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 const GRANTS: Grants = Grants { slots: [1, 2, 3, 4], window_kib: [1, 100, 300, 1000] };
 const KINDS: [Kind; 6] = [Kind::Request, Kind::Reply, Kind::Chunk, Kind::Cancel, Kind::Taken, Kind::Credit];
 
-/// A frame that a provider would hand over, with likely numbers.
+/// A well-formed frame with plausible field values.
 fn frame() -> impl Strategy<Value = (LinkId, Header, bool)> {
     let numbers = (0..3u32, 0..6usize, 0..4usize, 0..5u16, 0..7u64, 0..8u8);
     let lengths = prop_oneof![Just(0u32), 1..2000u32, (1u32 << 17)..(1 << 20)];
@@ -39,7 +39,8 @@ fn zeroes(length: usize) -> Bytes {
     Bytes::from_static(&ZEROES[..length])
 }
 
-/// What a callee may hold: the windows; in each, one request longer than it; on each link and channel a copy of a request; replies of `reply` bytes.
+/// The most that a callee may buffer: the windows, one oversized request in each, a duplicate per link and channel, and replies
+/// of `reply` bytes.
 fn bound(links: usize, reply: usize) -> usize {
     let longest = 2 << 20;
     let windows: usize = GRANTS.window_kib.iter().map(|kib| *kib as usize * 1024).sum();
@@ -56,7 +57,7 @@ proptest! {
         let mut started = [0; 4];
         for ((link, header, cut), serve) in frames {
             prop_assert!(Header::decode(&header.encode()).is_ok());
-            // The engine would end the link at an error; going on must do no harm either.
+            // The engine would close the link on an error; continuing must do no harm either.
             let _ = callee.received(link, &header, zeroes(header.carried()), &mut starts);
             if cut {
                 callee.link_lost(link);

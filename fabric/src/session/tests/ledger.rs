@@ -1,4 +1,4 @@
-//! The checker: what was asked, started and answered, and whether that may be.
+//! The simulation's checker: records calls, starts and replies, and verifies the session's guarantees.
 
 use crate::frame::Verdict;
 use crate::session::{CHANNELS, Completed, Start};
@@ -7,12 +7,12 @@ use base::Prng;
 use bytes::Bytes;
 use std::sync::LazyLock;
 
-/// Bytes that look like nothing else; messages are parts of it.
+/// Random bytes, of which all messages are slices.
 static PATTERN: LazyLock<Bytes> = LazyLock::new(|| {
     let mut prng = Prng::new(0);
     (0..(1 << 17)).flat_map(|_| prng.next_u64().to_le_bytes()).collect()
 });
-/// Where parts begin.
+/// The range of the slices' start offsets.
 const STARTS: usize = 4 << 10;
 
 fn part(id: u64, length: usize) -> Bytes {
@@ -20,7 +20,7 @@ fn part(id: u64, length: usize) -> Bytes {
     PATTERN.slice(from..from + length)
 }
 
-/// A call of the simulated world.
+/// A call of the simulation.
 #[derive(Clone, Copy)]
 pub struct Call {
     pub channel: Priority,
@@ -44,7 +44,7 @@ impl Call {
     }
 }
 
-/// All calls of a world; a call's ticket is its place.
+/// All calls of a simulation, indexed by ticket.
 pub struct Ledger {
     pub calls: Vec<Call>,
     window_kib: [u32; 4],
@@ -87,7 +87,7 @@ impl Ledger {
         id.and_then(|id| self.calls.get(id as usize)).is_some_and(|call| call.started)
     }
 
-    /// Says which call was started.
+    /// Checks a started request, and returns its call's id.
     pub fn started(&mut self, start: &Start) -> Result<u64, String> {
         let mark = start.message.head.first_chunk().ok_or("a request without a number was started")?;
         let id = u64::from_le_bytes(*mark);
@@ -152,7 +152,7 @@ impl Ledger {
         (0..).zip(&self.calls).filter(|(_, call)| open(call)).map(|(id, _)| id).collect()
     }
 
-    /// At the end all that was not cancelled is over.
+    /// Checks that every call has completed or been cancelled.
     pub fn is_over(&self) -> Verdicted {
         match self.open().first() {
             Some(id) => {
@@ -163,7 +163,7 @@ impl Ledger {
         }
     }
 
-    /// The session was given up: what came back is what was open, and whether it was sent is right.
+    /// Checks the result of `drain`: exactly the open calls, none of them started but reported as unsent.
     pub fn is_given_back(&self, drained: &[(u64, bool)]) -> Verdicted {
         let mut ids: Vec<u64> = drained.iter().map(|(id, _)| *id).collect();
         ids.sort_unstable();

@@ -1,4 +1,4 @@
-//! Simulated links: they delay, and they are cut, which each end learns at another time.
+//! Simulated links, with delays and with failures that each end detects at a different time.
 
 use crate::frame::Header;
 use crate::provider::{Body, Frame};
@@ -7,21 +7,21 @@ use base::Prng;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// The two ends, as places in arrays.
+/// Array indices of the two ends.
 pub const CALLER: usize = 0;
 pub const CALLEE: usize = 1;
 
-/// How links behave in a world.
+/// The links' parameters in one simulation.
 pub struct Weather {
     /// Frames that one direction holds.
     pub room: usize,
     pub delay_max: u64,
-    /// How long an end may not know that a link is cut.
+    /// The longest time until an end detects a cut.
     pub ignorance_max: u64,
     pub comes_back_max: u64,
 }
 
-/// Frames under way to one end.
+/// Frames in flight to one end.
 #[derive(Default)]
 struct Pipe {
     frames: VecDeque<(u64, Header, Bytes)>,
@@ -33,7 +33,7 @@ struct Pipe {
 #[derive(Clone, Copy)]
 struct End {
     up_at: u64,
-    /// When it learns that the link is cut.
+    /// When this end detects the cut.
     down_at: Option<u64>,
     lost: bool,
 }
@@ -43,15 +43,15 @@ pub struct Link {
     pub rail: u64,
     ids: [LinkId; 2],
     ends: [End; 2],
-    /// By where they go.
+    /// Indexed by the receiving end.
     pipes: [Pipe; 2],
 }
 
 impl Link {
-    /// The callee is there before the caller knows.
+    /// A link that is up at the callee `wait` steps before it is up at the caller.
     pub fn new(lane: Lane, rail: u64, number: u32, now: u64, wait: u64) -> Link {
         let end = |up_at| End { up_at, down_at: None, lost: false };
-        // Each end has numbers of its own.
+        // Each end has its own link ids.
         let ids = [LinkId(number), LinkId(u32::MAX - 3 * number)];
         Link { lane, rail, ids, ends: [end(now + wait), end(now)], pipes: Default::default() }
     }
@@ -68,7 +68,7 @@ impl Link {
         self.ends[CALLER].down_at.is_some()
     }
 
-    /// True if both ends know that it is gone.
+    /// True if both ends have detected the cut.
     pub fn is_gone(&self) -> bool {
         self.ends.iter().all(|end| end.lost)
     }
@@ -98,7 +98,7 @@ impl Link {
         pipe.frames.push_back((now + prng.below(weather.delay_max + 1), frame.header, body));
     }
 
-    /// The next frame for this end, if it is there already.
+    /// The next frame for this end, if it has arrived.
     pub fn pop(&mut self, to: usize, now: u64) -> Option<(Header, Bytes)> {
         if !self.is_up(to, now) {
             return None;
@@ -109,7 +109,7 @@ impl Link {
         Some((header, body))
     }
 
-    /// The end of each direction is lost; the ends learn of it some time.
+    /// Cuts the link: a random tail of each direction is lost, and each end detects that after a random delay.
     pub fn cut(&mut self, now: u64, weather: &Weather, prng: &mut Prng) {
         for (end, pipe) in self.ends.iter_mut().zip(&mut self.pipes) {
             let kept = prng.below(pipe.frames.len() as u64 + 1) as usize;
@@ -118,7 +118,7 @@ impl Link {
         }
     }
 
-    /// True once: this end has just learnt that the link is cut.
+    /// True once, when this end detects the cut.
     pub fn learns(&mut self, end: usize, now: u64) -> bool {
         let learns = !self.ends[end].lost && self.ends[end].down_at.is_some_and(|at| at <= now);
         if learns {

@@ -1,8 +1,8 @@
-//! What may happen in a simulated world, and what has happened.
+//! Parameters and coverage counters of the session simulation.
 
 use base::Prng;
 
-/// A world that is broken on purpose.
+/// A bug that is injected to test the checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
     None,
@@ -14,7 +14,7 @@ pub enum Sabotage {
     NeverServed,
 }
 
-/// What has happened, to see that enough did.
+/// Event counts, to verify that the simulation covers enough.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Scene {
     pub calls: u64,
@@ -43,14 +43,14 @@ impl std::ops::AddAssign for Scene {
 }
 
 impl Scene {
-    /// True if every kind of thing happened often in so many worlds.
+    /// True if every kind of event occurred often enough for this many runs.
     pub fn is_rich(&self, worlds: u64) -> bool {
         let often = [self.completed / 10, self.cancelled, self.cuts, self.chunks, self.again];
         often.iter().all(|count| *count >= worlds) && self.refused > 0 && self.drained > 0
     }
 }
 
-/// How likely things are in a world: once in so many steps.
+/// The parameters of one run; probabilities are given as one in N.
 pub struct Habits {
     pub cut: u64,
     pub cancel: u64,

@@ -1,4 +1,5 @@
-//! The simulated world: a caller and a callee between which links come and go, with calls, cancels and a slow service. The seed is all its chance.
+//! Deterministic simulation of a caller and a callee, with failing links, cancels and a slow service. All randomness comes from
+//! the seed.
 
 use super::ledger::{Call, Ledger, channel};
 use super::network::{CALLEE, CALLER, Link, Weather};
@@ -11,9 +12,9 @@ use base::Prng;
 use bytes::Bytes;
 
 const LANES: [Lane; 2] = [Lane::Urgent, Lane::Bulk];
-/// Steps until nothing new happens.
+/// Steps during which new calls and faults occur.
 const STEPS: u64 = 900;
-/// Steps in which all must come to rest.
+/// Steps within which the simulation must then quiesce.
 const REST_STEPS: u64 = 20_000;
 
 pub struct World {
@@ -133,7 +134,7 @@ impl World {
         (count > 0).then(|| self.prng.below(count) as usize)
     }
 
-    /// A few frames of one end go out by some link: the more urgent ones first.
+    /// Sends a few frames of one end on a random link, checking that the more urgent come first.
     fn pump(&mut self, from: usize) -> Result<(), String> {
         let Some(at) = self.any_link() else {
             return Ok(());
@@ -205,7 +206,7 @@ impl World {
         let link = self.links[at].id(CALLEE);
         self.callee.received(link, header, body, &mut starts).map_err(|e| e.to_string())?;
         if self.sabotage == Sabotage::StartedAgain && starts.is_empty() && header.kind == Kind::Request {
-            // As if nobody had remembered this sequence.
+            // Inject the bug of a callee that has forgotten this sequence number.
             let mut oblivious = Callee::new(&self.grants);
             let header = Header { sequence: 1, ..*header };
             oblivious.received(link, &header, sabotaged, &mut starts).map_err(|e| e.to_string())?;
@@ -251,7 +252,7 @@ impl World {
         }
     }
 
-    /// Links are lost and come back.
+    /// Reports cut links to the ends, and redials them.
     fn life_of_links(&mut self) {
         let now = self.now;
         for link in &mut self.links {
@@ -278,7 +279,8 @@ impl World {
     fn is_within_bounds(&self) -> Result<(), String> {
         let windows: usize = self.grants.window_kib.iter().map(|kib| *kib as usize * 1024).sum();
         let slots: usize = self.grants.slots.iter().map(|slots| usize::from(*slots)).sum();
-        // The longest message of this world; one may be half-received by each link and channel, one longer than its window on each channel.
+        // The longest message of the simulation. One may be partly received per link and channel, and one may exceed each
+        // channel's window.
         let longest = 4 * CHUNK_BYTES;
         let bound = windows + longest * (4 + 2 * self.links.len() + slots);
         match () {
@@ -292,7 +294,7 @@ impl World {
         }
     }
 
-    /// Nothing new happens; what is under way ends.
+    /// Runs without new calls or faults until nothing is in flight.
     fn comes_to_rest(&mut self) -> Result<(), String> {
         for _ in 0..REST_STEPS {
             self.now += 1;
@@ -311,7 +313,7 @@ impl World {
         Err("it does not come to rest".to_owned())
     }
 
-    /// True if anything went by this link.
+    /// Moves frames both ways on a link. True if any moved.
     fn exchange(&mut self, at: usize) -> Result<bool, String> {
         let mut moved = !self.links[at].is_up(CALLER, self.now);
         for end in [CALLER, CALLEE] {
@@ -330,7 +332,7 @@ impl World {
         Ok(moved)
     }
 
-    /// All credits and slots are back, and nothing is kept that need not be.
+    /// Checks that all credit and slots are returned, and that nothing is buffered needlessly.
     fn is_at_rest(&self) -> Result<(), String> {
         let (caller, callee) = (&self.caller, &self.callee);
         if LANES.iter().any(|lane| caller.has_next(*lane) || callee.has_next(*lane)) {
@@ -353,7 +355,7 @@ impl World {
         Ok(())
     }
 
-    /// The session is given up: every open call comes back, and the caller is as new.
+    /// Drains the session, and checks that every open call is returned and the caller is reset.
     fn gives_all_back(mut self) -> Result<Scene, String> {
         let drained: Vec<_> = self.caller.drain().iter().map(|(ticket, sent)| (ticket.0, *sent)).collect();
         self.ledger.is_given_back(&drained)?;
@@ -365,7 +367,7 @@ impl World {
     }
 }
 
-/// The frame is what its header says, and on its lane.
+/// Checks that a frame matches its header and its lane.
 fn is_sound(frame: &Frame, lane: Lane) -> Result<(), String> {
     let header = &frame.header;
     let carried = match &frame.body {
