@@ -1,12 +1,12 @@
-//! What somebody sees of a TCP connection who hears both its directions and holds no key: for reading captures.
+//! Decodes a captured TCP connection without the cluster key, one direction at a time.
 //!
 //! ```text
-//!  from the end that dials   preamble, sealed hello, sealed terms, records
-//!  from the one that accepts   answer, sealed hello, sealed terms, records
+//!  from the dialling end    preamble, sealed hello, sealed terms, records
+//!  from the accepting end   answer, sealed hello, sealed terms, records
 //! ```
 //!
-//! Records of a connection that is authenticated only are read frame by frame; of an encrypted one no more than their length can be seen.
-//! Pure: bytes in, [`Seen`] out. Invariant: it holds at most one record, whatever comes.
+//! Unencrypted records are decoded frame by frame; of encrypted ones only the length is visible.
+//! No I/O: bytes in, `Decoded` items out. Invariant: at most one record is buffered, whatever the input.
 
 use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header, Kind, WireError};
 use crate::setup::{
@@ -18,28 +18,28 @@ use zerocopy::FromBytes;
 
 const TAG_BYTES: usize = 16;
 
-/// Something that passed.
+/// One protocol element found in the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// The dialling end's first words.
+    /// The dialling end's first message.
     Preamble(Preamble),
-    /// The accepting end's first words.
+    /// The accepting end's first message.
     Answer(Answer),
-    /// Who the speaker is, sealed: so many bytes.
+    /// The sender's encrypted identity; its length in bytes.
     Hello(usize),
-    /// What the link is to be, sealed: so many bytes.
+    /// The encrypted link parameters; their length in bytes.
     Terms(usize),
-    /// A record, sealed: so many bytes, the tag not counted.
+    /// An encrypted record; its length in bytes, without the tag.
     Sealed(usize),
-    /// A frame; of a one-sided one also what it touches.
+    /// A frame header, with the access header if the frame is one-sided.
     Frame(Header, Option<Access>),
-    /// Bytes of the one-sided piece that the last such frame announced.
+    /// This many payload bytes of the preceding one-sided frame.
     Piece(usize),
-    /// It is none of this protocol, or breaks it. Nothing more is seen of this direction.
+    /// A foreign protocol or a protocol violation. Decoding of this direction stops.
     Broken(WireError),
 }
 
-/// Which end speaks.
+/// The end of the connection that sent the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Speaker {
     /// The end that dialled.
@@ -54,27 +54,27 @@ enum Next {
     Hello,
     Terms,
     FirstRecord,
-    /// With so many bytes of tag.
+    /// A record whose authentication tag has this many bytes.
     Record(usize),
     Nothing,
 }
 
-/// One direction of a connection.
+/// Decoder for one direction of a connection.
 #[derive(Debug)]
 pub struct Bystander {
     next: Next,
     buffer: Vec<u8>,
-    /// Bytes of a piece that are still to come in records of their own.
+    /// Payload bytes of a one-sided frame that are still expected in direct records.
     piece: usize,
 }
 
 impl Bystander {
-    /// One that hears this end from its first byte on.
+    /// A decoder that must be fed this side's bytes from the first one on.
     pub fn new(speaker: Speaker) -> Bystander {
         Bystander { next: Next::Opening(speaker), buffer: Vec::new(), piece: 0 }
     }
 
-    /// Takes the next bytes, and gives what is whole.
+    /// Consumes more bytes and returns the elements that are now complete.
     pub fn hear(&mut self, bytes: &[u8]) -> Vec<Seen> {
         let mut seen = Vec::new();
         if self.next == Next::Nothing {
@@ -94,7 +94,7 @@ impl Bystander {
         }
     }
 
-    /// True if something was seen, and there may be more.
+    /// Decodes one element. False if more input is needed.
     fn step(&mut self, seen: &mut Vec<Seen>) -> Result<bool, WireError> {
         match self.next {
             Next::Opening(speaker) => return self.opening(speaker, seen),
@@ -129,7 +129,7 @@ impl Bystander {
         let words = self.buffer.len().min(MAGIC.len());
         let begins = |magic: [u8; 8]| self.buffer[..words] == magic[..words];
         if !begins(MAGIC) {
-            // Another node is to pass it on: the rest is as if that were not there.
+            // Skip a relay header: a normal connection follows it.
             return match speaker {
                 Speaker::Dialling if begins(ONWARD_MAGIC) => Ok(self.take(ONWARD_BYTES).is_some()),
                 _ => Err(WireError("invalid preamble")),
@@ -149,7 +149,7 @@ impl Bystander {
         Ok(true)
     }
 
-    /// Whether records are sealed: the first one begins with a frame's header, or with what looks like none.
+    /// The records' tag length: 0 if the first record begins with a valid frame header, else they are encrypted.
     fn tag(&self) -> Option<usize> {
         let prefix = self.buffer.first_chunk::<PREFIX_BYTES>()?;
         let header = self.buffer[PREFIX_BYTES..].first_chunk::<HEADER_BYTES>()?;
@@ -197,7 +197,7 @@ impl Bystander {
     }
 }
 
-/// Bytes behind a header that are in its record: a long piece has records of its own.
+/// Bytes after a header that lie in the same record. A large one-sided payload has records of its own.
 fn inside(header: &Header) -> usize {
     let piece =
         matches!(header.kind, Kind::Write | Kind::ReadData) && header.bulk as usize >= DIRECT_BYTES_MIN;
@@ -210,7 +210,7 @@ mod tests {
     use crate::Priority;
     use proptest::prelude::*;
 
-    /// A connection of which only the records matter.
+    /// A dummy handshake followed by `records`.
     fn connection(records: &[u8]) -> Vec<u8> {
         let mut bytes = crate::setup::MAGIC.to_vec();
         bytes.resize(ANSWER_BYTES + SEALED_HELLO_BYTES, 0);

@@ -1,4 +1,4 @@
-//! What an endpoint is told when it starts.
+//! Endpoint configuration and limits.
 
 use crate::provider::Provider;
 use crate::reactor::Io;
@@ -12,25 +12,26 @@ use std::time::Duration;
 /// How an endpoint is set up. Begin with [`Config::new`] and change what differs.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name under which this endpoint speaks.
+    /// This endpoint's identity.
     pub local: Peer,
-    /// Where it listens; port 0 lets the kernel choose.
+    /// The listening address; port 0 lets the kernel choose.
     pub listen: SocketAddr,
-    /// Where it listens besides: one address for each further rail.
+    /// Additional listening addresses, one for each further rail.
     pub rails: Vec<SocketAddr>,
-    /// The directory for the Unix socket over which processes of this host share memory with it; without one it offers no shm.
+    /// Directory of the Unix socket through which local processes set up shared memory links. `None` disables them.
     pub shm: Option<PathBuf>,
-    /// The providers that it uses and takes.
+    /// The transports that the endpoint dials and accepts.
     pub providers: Vec<Provider>,
-    /// How links are protected. The stricter of both ends holds. RDMA carries plaintext, so it needs [`Security::Authenticated`].
+    /// How links are protected. The stricter setting of the two ends applies. RDMA carries plaintext, so it needs
+    /// [`Security::Authenticated`].
     pub security: Security,
     /// The cluster key.
     pub key: ClusterKey,
-    /// The cluster's name: nodes of two clusters never talk, not even with one key.
+    /// The cluster's name. Nodes of different clusters never connect, even with the same key.
     pub cluster: String,
-    /// How the bytes of TCP connections move.
+    /// The I/O mechanism for TCP connections.
     pub io: Io,
-    /// The maximum of everything.
+    /// Queue limits and timeouts.
     pub limits: Limits,
 }
 
@@ -52,28 +53,28 @@ impl Config {
     }
 }
 
-/// The maximum of everything that could otherwise grow or wait without end.
+/// Limits on everything that could otherwise grow or wait without bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Calls at once that this endpoint grants each peer, for each channel (control, lock, meta, data).
+    /// Concurrent calls granted to each peer, per channel (control, lock, meta, data).
     pub slots: [u16; 4],
-    /// KiB of requests that this endpoint holds for each peer, for each channel.
+    /// KiB of requests buffered for each peer, per channel.
     pub window_kib: [u32; 4],
-    /// Calls that wait for a slot, for each peer and channel; more wait in their callers.
+    /// Calls queued for a slot, per peer and channel; further callers wait.
     pub calls_waiting: usize,
-    /// Connections that have not proved yet that they hold the key. One more pushes out the oldest.
+    /// Maximum of unauthenticated connections. One more evicts the oldest.
     pub half_open: usize,
-    /// Bytes of registered memory that are kept for the next region.
+    /// Size of the registration cache in bytes.
     pub registered_bytes: usize,
-    /// Time in which a connection that was accepted must prove that it holds the key.
+    /// Timeout for authenticating a connection.
     pub handshake: Duration,
-    /// Time in which a peer that is dialled must accept.
+    /// Timeout for connecting to a peer.
     pub connect: Duration,
-    /// The shortest pause before a kept link is dialled again.
+    /// Initial backoff before a lost link is redialled.
     pub reconnect_min: Duration,
-    /// The longest pause before a kept link is dialled again; it doubles from the shortest.
+    /// Maximum backoff before a lost link is redialled; the backoff doubles from the minimum.
     pub reconnect_max: Duration,
-    /// Time after which a connection whose other end has fallen silent (link cut, power lost) is given up.
+    /// Timeout after which a connection to an unresponsive peer (cable cut, power lost) is closed.
     pub silence: Duration,
 }
 
@@ -95,7 +96,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// What each session is granted.
+    /// The slots and credit granted to each session.
     pub(crate) fn grants(&self) -> Grants {
         Grants { slots: self.slots, window_kib: self.window_kib }
     }

@@ -1,4 +1,4 @@
-//! The endpoint: what the crates above hold. A handle to the engine, which somebody drives: a task of a runtime, or whoever waits.
+//! The public API: a handle to the engine, which is driven either by a tokio task or by the threads that wait on it.
 
 mod bulk;
 mod calling;
@@ -23,17 +23,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
 
-/// How a thread waits that drives an endpoint itself.
+/// How a thread waits while it drives an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// It never sleeps: the least latency, at the price of a core.
+    /// Busy-polls: lowest latency, at the cost of a core.
     Poll,
-    /// It looks for a short while, as long as that has been worth it, then sleeps.
+    /// Spins briefly, as long as that has recently paid off, then sleeps.
     Sleep,
 }
 
-/// One daemon's place on the fabric. Clones are the same endpoint; it closes with [`Endpoint::close`], or when the last
-/// clone is dropped (a service that holds a clone keeps it open).
+/// A daemon's connection to the fabric. Clones share one endpoint; it closes with [`Endpoint::close`], or when the last clone is
+/// dropped (a service that holds a clone keeps it open).
 #[derive(Clone)]
 pub struct Endpoint {
     parts: Arc<Parts>,
@@ -69,8 +69,8 @@ impl Endpoint {
         Ok(Endpoint { parts: Arc::new(Parts { shared }) })
     }
 
-    /// Listens and is ready to serve and to call, driven by whoever waits in [`Endpoint::block_on`]: no task or thread stands
-    /// between the caller and the wire.
+    /// Listens and is ready to serve and to call, driven by the threads that wait in [`Endpoint::block_on`], so that no task or
+    /// thread hand-off lies between the caller and the wire.
     ///
     /// # Errors
     /// [`Error::Listen`].
@@ -87,72 +87,72 @@ impl Endpoint {
         Ok(Endpoint { parts: Arc::new(Parts { shared }) })
     }
 
-    /// Runs a future on this thread and drives the endpoint while it waits. Of several threads that do so at once one drives for all.
+    /// Runs a future on this thread and drives the endpoint while it waits. If several threads do so at once, one drives for all.
     /// Only for an endpoint made by [`Endpoint::driven`].
     pub fn block_on<F: Future>(&self, wait: Wait, future: F) -> F::Output {
         waiting::block_on(&self.parts.shared, wait, future)
     }
 
-    /// The name under which it speaks.
+    /// This endpoint's identity.
     pub fn local(&self) -> Peer {
         self.parts.shared.local
     }
 
-    /// Where it listens.
+    /// The primary listening address.
     pub fn address(&self) -> SocketAddr {
         self.parts.shared.address
     }
 
-    /// Offers a service from now on, in place of what was offered under this number.
+    /// Registers a service, replacing any handler with the same id.
     pub fn serve(&self, service: ServiceId, handler: Arc<dyn Service>) {
         self.parts.shared.services.offer(service, handler);
     }
 
-    /// Says where a peer is dialled. Links to it at another address end.
+    /// Sets a peer's address. Links to it at another address are closed.
     pub fn set_address(&self, peer: Peer, address: SocketAddr) {
         self.set_addresses(peer, &[address]);
     }
 
-    /// Says where a peer is dialled on each of its rails. It may tell of further ones itself.
+    /// Sets a peer's address on each of its rails. The peer may advertise further rails itself.
     pub fn set_addresses(&self, peer: Peer, addresses: &[SocketAddr]) {
         self.parts.shared.with(|engine, now| engine.set_addresses(peer, addresses, now));
     }
 
-    /// Declares a peer down: all calls to it, those under way included, fail at once with [`Error::NodeDown`], until
-    /// it is declared no longer down. What it asks of this end is still served.
+    /// Marks a peer as down or up. While it is down, all calls to it, including those in flight, fail at once with
+    /// [`Error::NodeDown`]. Its own requests are still served.
     pub fn set_down(&self, peer: Peer, down: bool) {
         self.parts.shared.with(|engine, now| engine.set_down(peer, down, now));
     }
 
-    /// Keeps the link to a peer up: dials as soon as its address is known, and again after short pauses whenever the
-    /// connection is lost, until [`Endpoint::forget`]. Not while it is declared down.
+    /// Keeps the link to a peer up: dials as soon as its address is known, and redials with backoff whenever the connection is
+    /// lost, until [`Endpoint::forget`]. Suspended while the peer is marked down.
     pub fn keep_connected(&self, peer: Peer) {
         self.parts.shared.with(|engine, now| engine.keep(peer, now));
     }
 
-    /// Ends all links to a peer and forgets its address and that it was kept or down.
+    /// Closes all links to a peer and forgets its address and its keep-connected and down marks.
     pub fn forget(&self, peer: Peer) {
         self.parts.shared.with(|engine, _| engine.forget(peer));
     }
 
-    /// Changes the cluster's keys: links that are up stay, new ones prove and take these.
+    /// Replaces the cluster keys. Established links stay; new ones authenticate with these keys.
     pub fn set_keys(&self, keys: Keys) {
         self.parts.shared.with(|engine, now| engine.set_keys(keys, now));
     }
 
-    /// Begins to make every link of this end anew, under its present key, beside the old ones, which end as soon as the new ones are up. No
-    /// call is lost. One that cannot be made leaves the old one as it is.
+    /// Starts to reconnect every outbound link under the current key. An old link closes once its replacement is up, and stays if
+    /// that fails. No call is lost.
     pub fn renew_links(&self) {
         self.parts.shared.with(|engine, now| engine.renew_links(now));
     }
 
-    /// True while [`Endpoint::renew_links`] is not through.
+    /// True until [`Endpoint::renew_links`] has finished.
     pub fn is_renewing(&self) -> bool {
         self.parts.shared.with(|engine, _| engine.is_renewing())
     }
 
-    /// Asks a peer's service and waits for the reply. The deadline covers connecting, waiting for a turn and the reply. It
-    /// is carried out once, whatever happens to links meanwhile.
+    /// Calls a peer's service and waits for the reply. The deadline covers connecting, queueing and the reply. The request
+    /// executes once, even if links fail meanwhile.
     ///
     /// # Errors
     /// [`Error`]; docs/design/fabric.md explains each.
@@ -167,8 +167,8 @@ impl Endpoint {
         calling::call(&self.parts.shared, peer, service, priority, request, deadline).await
     }
 
-    /// Asks a service of many peers, down a tree with a fan-out of 8, and brings every peer's answer up it; this endpoint may be among
-    /// them. A peer of the tree that fails is gone round: then some of its part may be asked twice.
+    /// Calls a service on many peers through a tree with a fan-out of 8, and returns each peer's result. This endpoint may be
+    /// among them. A failed inner node is bypassed, so peers of its subtree may get the request twice.
     pub async fn broadcast(
         &self,
         peers: &[Peer],
@@ -181,12 +181,12 @@ impl Endpoint {
         tree::broadcast(self.parts.shared.clone(), peers.to_vec(), ask, deadline).await
     }
 
-    /// Sends a peer's service a request whose answer nobody waits for: as a call, in the same order and also once. It is
-    /// given up if it has not been started within `deadline`.
+    /// Sends a one-way request, ordered with calls and likewise executed once. It is cancelled if it has not started within
+    /// `deadline`.
     ///
     /// # Errors
-    /// It is not even tried: [`Error::NodeDown`], [`Error::Unreachable`] without an address, [`Error::TooLong`], [`Error::Closed`];
-    /// [`Error::Busy`] if `Limits::calls_waiting` requests to this peer wait already.
+    /// Nothing was sent: [`Error::NodeDown`], [`Error::Unreachable`] without an address, [`Error::TooLong`], [`Error::Closed`];
+    /// [`Error::Busy`] if `Limits::calls_waiting` requests to this peer are already queued.
     pub fn send(
         &self,
         peer: Peer,
@@ -203,18 +203,18 @@ impl Endpoint {
         self.parts.shared.with(|engine, now| engine.call(peer, request, now)).map(|_| ())
     }
 
-    /// Runs something beside everything else, until it is through or the endpoint closes: as a task of the runtime that drives the endpoint, or by
-    /// whoever waits. It begins here and now.
+    /// Runs a future in the background until it completes or the endpoint closes: as a task of the endpoint's runtime, or on the
+    /// driving thread. It is polled once before this returns.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let mut work = Box::pin(work);
-        // No one need wake this poll: if it is pending, the next one registers its own waker.
+        // A no-op waker is enough: if the future is pending, the next poll registers a real one.
         if work.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending() {
             self.parts.shared.spawn(work);
         }
     }
 
-    /// Asks whoever of this cluster listens at an address, over links of its own: for a node that joins and
-    /// knows nobody's name yet.
+    /// Calls whichever cluster member listens at an address, over temporary links. For a joining node, which knows no node ids
+    /// yet.
     ///
     /// # Errors
     /// As [`Endpoint::call`].
@@ -232,8 +232,7 @@ impl Endpoint {
         Calling::begin(shared, |engine, now| engine.call_remote(stranger.place(), request, now))?.await
     }
 
-    /// What happens to links from now on. A listener that lags behind is told so by its receiver: it then looks at
-    /// [`Endpoint::status`].
+    /// Subscribes to link events. A subscriber whose receiver reports lag should resynchronise from [`Endpoint::status`].
     pub fn links(&self) -> broadcast::Receiver<LinkEvent> {
         self.parts.shared.events.subscribe()
     }
@@ -243,12 +242,12 @@ impl Endpoint {
         self.parts.shared.with(|engine, _| engine.rdma_status())
     }
 
-    /// A snapshot for operators.
+    /// A snapshot of peers, links and counters, for operators.
     pub fn status(&self) -> Status {
         self.parts.shared.with(|engine, _| engine.status())
     }
 
-    /// Memory of this length that others may be allowed to reach.
+    /// Allocates a region of `length` bytes to which peers can be granted access.
     ///
     /// # Errors
     /// [`Error::NoMemory`].
@@ -256,12 +255,12 @@ impl Endpoint {
         Region::new(self.parts.shared.clone(), length)
     }
 
-    /// Ends everything: calls fail with [`Error::Closed`], requests under way are dropped, and when this returns no
-    /// task or socket of the endpoint is left.
+    /// Closes the endpoint: calls fail with [`Error::Closed`] and running requests are dropped. On return none of its tasks or
+    /// sockets is left.
     pub async fn close(&self) {
         self.parts.shared.shut();
         self.parts.shared.closed().await;
-        // Not before: until its links end, a peer must not be told that there is no such service.
+        // Only now: while its links were up, a peer must not have been answered with `NoService`.
         self.parts.shared.services.clear();
     }
 }

@@ -1,4 +1,4 @@
-//! What a call, or setting up an endpoint, can fail with.
+//! Errors of calls, transfers and endpoint creation.
 
 use crate::{Peer, ServiceId};
 use std::fmt;
@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whom a call was meant for.
+/// The destination of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// A peer by name.
+    /// A known peer.
     Peer(Peer),
-    /// Whoever listens at an address.
+    /// Whichever endpoint listens at this address.
     Address(SocketAddr),
 }
 
@@ -25,7 +25,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// What a call was waiting for when its time was up.
+/// What a call was waiting for when it timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// A connection. The request has not been sent.
@@ -43,28 +43,28 @@ impl fmt::Display for Stage {
     }
 }
 
-/// Why one end will not talk to the other, or a request is not carried out.
+/// Why a connection or a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Refusal {
-    /// What came first is not this protocol.
+    /// The first bytes are not of this protocol.
     Stranger,
     /// The other end does not hold this cluster's key.
     WrongKey,
     /// The other end belongs to a cluster of another name.
     WrongCluster,
-    /// No version of the protocol is spoken by both.
+    /// The ends have no protocol version in common.
     Version,
-    /// It began like this protocol and went on as something else.
+    /// The connection began with this protocol and then violated it.
     Garbage,
-    /// It did not prove in time that it holds the key.
+    /// Authentication timed out.
     TooSlow,
-    /// Too many others were waiting to prove that they hold the key.
+    /// Too many other connections were waiting to authenticate.
     Crowded,
-    /// Somebody of this cluster answers at the peer's address, but not the peer.
+    /// A different member of this cluster answers at the peer's address.
     WrongPeer,
     /// The peer does not offer the service (not yet, when it is starting).
     NoService,
-    /// The peer's service failed on this request by a fault of its own.
+    /// The peer's service panicked on this request, or its reply was too large.
     Crashed,
 }
 
@@ -85,70 +85,70 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// What a call, or setting up an endpoint, can fail with.
+/// An error of a call, a transfer or endpoint creation.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// The peer was declared down: do not try again until it is back.
     #[error("{0} is down")]
     NodeDown(Peer),
-    /// There is no connection, or it broke under the call. A request may or may not have been carried out;
-    /// whoever knows that it can be repeated tries again.
+    /// There is no connection, or it broke during the call. The request may or may not have executed; retry it if it is
+    /// idempotent.
     #[error("{target} cannot be reached: {source}")]
     Unreachable {
-        /// Whom the call was meant for.
+        /// The destination of the call.
         target: Target,
-        /// What the operating system, or the connection, said.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// The time that the caller gave is over.
+    /// The caller's timeout expired.
     #[error("{stage} from {target} for service {} within {after:?}", service.0)]
     Deadline {
-        /// Whom the call was meant for.
+        /// The destination of the call.
         target: Target,
         /// The service that was called.
         service: ServiceId,
-        /// What was missing.
+        /// What the call was waiting for.
         stage: Stage,
-        /// The time that the caller gave.
+        /// The caller's timeout.
         after: Duration,
     },
-    /// The other end, or this one, will not talk, or the request was not carried out.
+    /// One of the ends refused the connection, or the request was not carried out.
     #[error("connection or request to {target} refused: {why}")]
     Refused {
-        /// Whom the call was meant for.
+        /// The destination of the call.
         target: Target,
         /// The reason.
         why: Refusal,
     },
-    /// The request is larger than any may be; it was not sent.
+    /// The request exceeds the size limit; it was not sent.
     #[error("a request has {part} of {bytes} bytes; the maximum is {max}")]
     TooLong {
         /// `head` or `bulk`.
         part: &'static str,
         /// Its length.
         bytes: usize,
-        /// The most it may be.
+        /// The limit.
         max: usize,
     },
-    /// Too many calls to this peer, or bytes for it, were waiting until the deadline; this one was not sent.
+    /// No slot or credit for this peer became free before the deadline; the request was not sent.
     #[error("{0} is busy: the limit of calls in flight was reached until the deadline")]
     Busy(Target),
-    /// The region's keys were revoked, or the region is no more.
+    /// The region's keys were revoked, or the region was dropped.
     #[error("{target} has revoked the key of its region")]
     Revoked {
-        /// Whose region it is.
+        /// The region's owner.
         target: Target,
     },
-    /// The key is none of that region for this endpoint, or does not allow this.
+    /// The key was not granted to this endpoint for that region, or lacks the right.
     #[error("{target} denied access to its region: the key belongs to another peer or lacks the right")]
     Denied {
-        /// Whose region it is.
+        /// The region's owner.
         target: Target,
     },
-    /// The region is shorter than that.
+    /// The access extends beyond the end of the region.
     #[error("access beyond the end of the region of {target}")]
     OutOfBounds {
-        /// Whose region it is.
+        /// The region's owner.
         target: Target,
     },
     /// There is no memory for a region, or there are too many of them.
@@ -157,12 +157,12 @@ pub enum Error {
     /// This endpoint was closed.
     #[error("the endpoint is closed")]
     Closed,
-    /// The endpoint cannot listen where it was told to.
+    /// The endpoint cannot listen at its configured address.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
 }

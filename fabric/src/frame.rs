@@ -1,17 +1,17 @@
-//! Frames: what every provider carries, byte by byte. All numbers are little-endian. docs/design/fabric.md draws the same.
+//! The frame format, common to all providers. Numbers are little-endian. See also docs/design/fabric.md.
 //!
 //! ```text
 //!  header of a frame
 //!  0      1         2         4         5       6      8           16     20     24            28       32
 //!  | kind | channel | service | verdict | flags | slot | sequence  | head | bulk | deadline ms | credit |
-//!  followed by `carried` bytes: of head and bulk, head first; the whole of them, or a first chunk (flag MORE)
+//!  followed by `carried` bytes: head, then bulk; all of them, or a first chunk (flag MORE)
 //!
 //!  access: the head of every one-sided frame
 //!  0        8       16      20      24       32       40        48
 //!  | region | token | epoch | flags | offset | length | at      |
 //! ```
 //!
-//! Invariant: bytes decode to a frame that means something, or to a [`WireError`]; nothing here panics or allocates.
+//! Invariant: any bytes decode to a valid frame or to a [`WireError`]; nothing here panics or allocates.
 
 mod access;
 mod header;

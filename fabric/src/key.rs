@@ -1,4 +1,4 @@
-//! The cluster key: whoever holds it belongs to the cluster.
+//! The cluster key, the shared secret that authenticates cluster members.
 
 mod wrapped;
 
@@ -8,16 +8,16 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; 32]);
 
-/// Why a text is no cluster key. It never quotes the text.
+/// Why a key could not be parsed or generated. It never quotes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The number of characters is wrong.
     #[error("a cluster key is 64 hexadecimal digits, this text has {0} characters")]
     Length(usize),
-    /// A character is no hexadecimal digit.
+    /// The character at this position, from 1, is not a hexadecimal digit.
     #[error("a cluster key is 64 hexadecimal digits, character {0} is not one")]
     Digit(usize),
-    /// The machine gives no random bytes.
+    /// The kernel's random source failed.
     #[error("cannot get random bytes for a cluster key")]
     NoRandomness,
 }

@@ -1,4 +1,4 @@
-//! The words of the contract: who speaks, how urgent it is, what is said, who answers.
+//! The basic API types: peers, priorities, messages and services.
 
 use base::NodeId;
 use bytes::Bytes;
@@ -7,8 +7,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// The number of a machine that has proved a joining key and nothing else (a machine that has the cluster key joins as 0). It may call
-/// the service [`MEMBERSHIP`](service::MEMBERSHIP) only.
+/// The node id of a machine that has authenticated with a joining key only (a machine that has the cluster key joins as 0). It
+/// may call the service [`MEMBERSHIP`](service::MEMBERSHIP) only.
 pub const NEWCOMER: NodeId = NodeId(u32::MAX);
 
 /// Which daemon of a node an endpoint belongs to.
@@ -58,72 +58,73 @@ pub enum Priority {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ServiceId(pub u16);
 
-/// Who owns which service number.
+/// The well-known service numbers.
 pub mod service {
     use super::ServiceId;
-    /// The fabric itself: broadcasts on their way down.
+    /// The fabric's own service, which forwards broadcasts.
     pub const TREE: ServiceId = ServiceId(0);
-    /// membership.
+    /// Cluster membership.
     pub const MEMBERSHIP: ServiceId = ServiceId(1);
-    /// pm.
+    /// Process management (`pm`).
     pub const PROCESSES: ServiceId = ServiceId(2);
-    /// loadlevel.
+    /// Load levelling.
     pub const LOAD: ServiceId = ServiceId(3);
     /// The filesystem's metadata server.
     pub const METADATA: ServiceId = ServiceId(4);
     /// The filesystem's object server.
     pub const OBJECTS: ServiceId = ServiceId(5);
-    /// node: what the daemons of an operator's command tell each other.
+    /// Requests between daemons on behalf of an operator's command.
     pub const ADMIN: ServiceId = ServiceId(6);
-    /// replog: what members of replicated logs say to one another.
+    /// Raft messages between the members of replicated logs.
     pub const REPLOG: ServiceId = ServiceId(7);
-    /// dlm: what the lock managers of the nodes say to one another.
+    /// Messages between the nodes' lock managers.
     pub const LOCKS: ServiceId = ServiceId(8);
 }
 
-/// A request or a reply: a tagged message, and bulk bytes that no one need copy into it.
+/// A request or a reply: an encoded message, and a bulk payload that is kept apart to avoid a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
     /// The encoded message, at most `limits::HEAD_BYTES_MAX`.
     pub head: Bytes,
-    /// Bulk that rides along, at most `limits::BULK_BYTES_MAX`; often empty.
+    /// The bulk payload, at most `limits::BULK_BYTES_MAX`; often empty.
     pub bulk: Bytes,
 }
 
-/// What a service answers with.
+/// A service's reply to a request.
 pub enum Reply {
-    /// The answer, at once.
+    /// An immediate reply.
     Now(Message),
-    /// The answer, when this is through.
+    /// A reply that this future will produce.
     Later(Pin<Box<dyn Future<Output = Message> + Send>>),
 }
 
 impl Reply {
-    /// An answer that comes when `work` is through.
+    /// A reply that `work` will produce.
     pub fn later(work: impl Future<Output = Message> + Send + 'static) -> Reply {
         Reply::Later(Box::pin(work))
     }
 }
 
-/// Something that answers requests. It may be called from several threads at once; requests of one peer and
-/// priority are started in the order in which they were sent.
+/// A request handler. It may be called from several threads at once; requests of one peer and priority are started in the order
+/// in which they were sent.
 ///
-/// "Started" means: `handle` is called and its future polled once, on the connection's own task, before the next
-/// request is looked at. From then on it runs beside the others. So nothing up to its first wait may block.
+/// "Started" means that `handle` is called and its future polled once, on the task that drives the endpoint, before the next
+/// request is started. From then on it runs concurrently. So nothing before its first await may block.
 pub trait Service: Send + Sync + 'static {
-    /// Answers one request of an authenticated peer. What a service has to say about failure is in its own message.
-    /// It is run to its end also when the caller has given up or is gone, so that end must come by itself.
+    /// Handles one request of an authenticated peer. A service reports its own errors inside the reply. The handler runs to
+    /// completion even if the caller has cancelled or is gone, so it must terminate by itself.
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply;
 
-    /// All requests that came together are started. What a service tells others because of them it can keep until now, and tell at once.
+    /// Called after a batch of requests has been started, so that a service can defer the messages they cause and send them
+    /// together.
     fn all_started(&self) {}
 }
 
-/// What happens to the link to a peer, seen from this end. A link is up while this endpoint has an authenticated
-/// connection for [`Priority::Control`] to the peer; events of one peer alternate, `Connected` first.
+/// A change in the connectivity to a peer, seen from this end. A link is up while this endpoint has an authenticated connection
+/// for [`Priority::Control`] to the peer; events of one peer alternate, `Connected` first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LinkEvent {
-    /// The peer answers and holds the key.
+    /// An authenticated connection to the peer is up.
     Connected(Peer),
     /// The connection is gone: the other process ended or closed it, or the network did.
     Lost(Peer),

@@ -1,15 +1,15 @@
-//! What every provider of links offers: the seam between the engine, which knows calls and regions, and whatever carries bytes.
+//! The interface between the engine and the transports (providers).
 //!
-//! A *link* is one authenticated way to one peer. It carries frames whole, in order and once, or fails as a whole; it never
-//! decides what to send. The engine pulls frames out of the sessions while the link has room and pushes them, so nothing waits
-//! inside a link but what is about to go.
+//! A *link* is one authenticated connection to one peer. It delivers frames whole, in order and once, or fails as a whole; it
+//! never decides what to send. The engine pulls frames from the sessions while the link has room, so a link buffers only what is
+//! about to be sent.
 //!
 //! ```text
 //!   engine: while link.room() { link.push(session.next()) }  ->  link.flush()  ->  wire
 //!   wire -> readiness of a descriptor (or a poll) -> link.receive(sink) -> sink.frame / sink.place + sink.placed -> session
 //! ```
 //!
-//! Invariant: a link touches a region's memory only where `Sink::place` told it to and only until [`Link::forsake`] of that
+//! Invariant: a link touches a region's memory only where `Sink::place` directed it, and only until [`Link::forsake`] of that
 //! region returns.
 
 use crate::frame::{Access, Header, WireError};
@@ -21,7 +21,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What carries a link.
+/// The transport of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Provider {
     /// Memory shared by two processes of one host.
@@ -45,13 +45,13 @@ impl fmt::Display for Provider {
     }
 }
 
-/// Why a link is over.
+/// Why a link failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LinkError {
     /// It broke, or the other end closed it.
     #[error("{0}")]
     Lost(Arc<io::Error>),
-    /// The other end broke the protocol.
+    /// The other end violated the protocol.
     #[error(transparent)]
     Wire(#[from] WireError),
 }
@@ -62,25 +62,25 @@ impl From<io::Error> for LinkError {
     }
 }
 
-/// What follows a header: exactly `header.carried()` bytes.
+/// A frame's payload: exactly `header.carried()` bytes.
 #[derive(Clone, Debug)]
 pub enum Body {
     /// Parts of a message (head, bulk), either of them may be empty.
     Message(Bytes, Bytes),
-    /// A piece of a one-sided transfer: an access, and memory of a region of this end that stays as it is until the transfer is over.
+    /// A piece of a one-sided transfer: its access header, and local memory that must stay unchanged until the transfer ends.
     Piece(Access, Span),
-    /// An access alone (a read that is asked for).
+    /// An access header alone, as in a read request.
     Access(Access),
-    /// Nothing.
+    /// No payload.
     Empty,
 }
 
-/// A frame on its way out.
+/// An outgoing frame.
 #[derive(Clone, Debug)]
 pub struct Frame {
-    /// Its header.
+    /// The frame's header.
     pub header: Header,
-    /// What follows it.
+    /// The frame's payload.
     pub body: Body,
 }
 
@@ -89,34 +89,34 @@ pub struct Frame {
 pub enum Place {
     /// Into this memory, which is as long as the piece.
     Span(Span),
-    /// Nowhere: the transfer is over or refused; read them off the wire and forget them. `Sink::placed` is not called.
+    /// Discard them, because the transfer has ended or was refused. `Sink::placed` is not called.
     Skip,
 }
 
-/// Who takes what a link receives.
+/// The consumer of what a link receives.
 pub trait Sink {
-    /// A frame came whole: its header and the bytes it carried. Not for Write and ReadData with bulk.
+    /// Delivers a complete frame. Not called for `Write` and `ReadData` with bulk.
     ///
     /// # Errors
-    /// The peer broke the protocol: the link ends.
+    /// The peer violated the protocol: the link closes.
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError>;
-    /// A one-sided piece (Write or ReadData) is coming: where to?
+    /// Returns where the payload of an incoming `Write` or `ReadData` frame goes.
     ///
     /// # Errors
-    /// The peer broke the protocol: the link ends.
+    /// The peer violated the protocol: the link closes.
     fn place(&mut self, header: &Header, access: &Access) -> Result<Place, WireError>;
-    /// All bytes of that piece are where `place` said.
+    /// Reports that the whole payload has been stored where `place` directed.
     ///
     /// # Errors
-    /// The peer broke the protocol: the link ends.
+    /// The peer violated the protocol: the link closes.
     fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError>;
-    /// A one-sided operation that this end posted ([`OneSided`]) is over.
+    /// Reports the completion of an operation that this end posted through [`OneSided`].
     fn posted(&mut self, work: u64, outcome: Result<(), LinkError>);
-    /// A notifying write of the peer, carried out by its device, is complete in this region.
+    /// Reports that a notifying RDMA write of the peer has completed in this region.
     fn notified(&mut self, region: u64);
 }
 
-/// What a link has carried so far.
+/// A link's traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Frames sent.
@@ -138,88 +138,88 @@ impl std::ops::AddAssign for Traffic {
     }
 }
 
-/// One authenticated way to one peer. Never blocks.
+/// One authenticated connection to one peer. Never blocks.
 pub trait Link: Send {
-    /// What carries it.
+    /// The link's transport.
     fn provider(&self) -> Provider;
 
-    /// Bytes (headers included) that [`Link::push`] may still take. 0 while what was pushed waits for the wire. A frame may be
-    /// pushed whenever this is not 0, whatever the frame's length: the link is then full by as much.
+    /// Bytes (headers included) that [`Link::push`] may still take; 0 while the send buffer is full. A frame of any length may be
+    /// pushed whenever this is not 0, and may overfill the buffer.
     fn room(&self) -> usize;
 
-    /// Takes a frame. Small bodies are copied; of large ones the memory is held until they are on the wire.
+    /// Queues a frame. Small bodies are copied; large ones are referenced until they have been sent.
     fn push(&mut self, frame: Frame);
 
-    /// Hands what was pushed to the wire, as far as the wire takes it.
+    /// Sends as much of the queued frames as the transport takes.
     ///
     /// # Errors
-    /// The link is over.
+    /// The link has failed.
     fn flush(&mut self, reactor: &mut Reactor) -> Result<(), LinkError>;
 
-    /// Takes in what came: about `most` bytes at most, and no more than the link itself finds good for one time. True if there may be
-    /// more right now.
+    /// Delivers input to the sink: at most about `most` bytes, and no more than the link's own batch limit. True if more may be
+    /// available.
     ///
     /// # Errors
-    /// The link is over. What came before has been given to the sink.
+    /// The link has failed. Earlier input has been delivered.
     fn receive(&mut self, reactor: &mut Reactor, sink: &mut dyn Sink, most: usize)
     -> Result<bool, LinkError>;
 
-    /// True if nothing has come since and nothing of what was pushed waits, as far as can be told at almost no cost.
+    /// True if a nearly free check shows no new input and no unsent output.
     fn is_quiet(&self) -> bool {
         false
     }
 
-    /// True if the other end's system has acknowledged nothing for so long though something was sent: the way may be cut.
+    /// True if sent data has gone without a transport-level acknowledgement for this long, so that the path may be down.
     fn is_unheard(&self, _patience: Duration) -> bool {
         false
     }
 
-    /// True if whatever comes makes its descriptor ready although it is not armed.
+    /// True if input makes the link's descriptor ready even when it is not armed.
     fn always_rings(&self) -> bool {
         false
     }
 
-    /// Called before the engine sleeps: from here on whatever comes must make a descriptor of the reactor ready. True if
-    /// something is there already, so that the engine must not sleep.
+    /// Called before the engine sleeps: from now on any input must make a descriptor of the reactor ready. True if input is
+    /// already there, so that the engine must not sleep.
     ///
     /// # Errors
-    /// The link is over.
+    /// The link has failed.
     fn arm(&mut self, reactor: &mut Reactor) -> Result<bool, LinkError>;
 
-    /// No byte more goes into this region: what is still on its way to it is skipped.
+    /// Stops writing into this region; data still in flight to it is discarded.
     fn forsake(&mut self, region: u64);
 
-    /// One-sided operations by the device, where it has them; else they go as frames.
+    /// The link's hardware one-sided operations, if it has them. Otherwise transfers are sent as frames.
     fn one_sided(&mut self) -> Option<&mut dyn OneSided> {
         None
     }
 
-    /// What it has carried.
+    /// The link's traffic counters.
     fn traffic(&self) -> Traffic;
 
-    /// Ends it: takes its descriptors out of the reactor. Dropping it closes them.
+    /// Removes the link's descriptors from the reactor. Dropping the link closes them.
     fn close(&mut self, reactor: &mut Reactor);
 }
 
-/// One-sided operations that a device carries out by itself.
+/// One-sided operations that an RDMA device executes.
 pub trait OneSided {
     /// Operations that may still be posted.
     fn room(&self) -> usize;
 
-    /// True if operations are under way.
+    /// True if operations are outstanding.
     fn is_busy(&self) -> bool;
 
-    /// True if operations are under way and none has ended since this was asked last.
+    /// True if operations are outstanding and none has completed since the last call.
     fn is_stuck(&mut self) -> bool;
 
-    /// The rail of the other end that it leads to, as that end's device keys name it.
+    /// The peer's rail number for this link, as used in its device keys.
     fn rail(&self) -> u8;
 
-    /// Posts a write of `from` to the peer's memory (address and key are the peer's device's), completed by `Sink::posted(work)`.
-    /// With `notify` the peer's region of that number counts one arrival.
+    /// Posts a write of `from` to the peer's memory, completed by `Sink::posted(work)`. With `notify`, the peer's region of that
+    /// number counts one arrival.
     ///
     /// # Errors
-    /// The link is over.
+    /// The link has failed.
     fn write(
         &mut self,
         work: u64,
@@ -231,11 +231,11 @@ pub trait OneSided {
     /// Posts a read of the peer's memory into `into`.
     ///
     /// # Errors
-    /// The link is over.
+    /// The link has failed.
     fn read(&mut self, work: u64, from: DeviceAddress, into: &Span) -> Result<(), LinkError>;
 }
 
-/// A place in a peer's memory as its device names it.
+/// The RDMA address of a peer's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceAddress {
     /// The virtual address that the peer registered.

@@ -28,7 +28,7 @@ pub struct DevicePort {
     pub port: Option<u8>,
 }
 
-/// Text that is no [`DevicePort`].
+/// The error for text that is not a [`DevicePort`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?} is not DEVICE or DEVICE:PORT, such as mlx5_0:1 (`rdma link` lists them)")]
 pub struct ParseDevicePortError(String);
@@ -70,7 +70,7 @@ pub struct RdmaStatus {
     pub fallbacks: Vec<(Peer, String)>,
     /// Bytes of the RDMA READs that this end posted and its devices completed.
     pub read_bytes: u64,
-    /// The same for RDMA WRITEs.
+    /// Bytes of the RDMA WRITEs that this end posted and its devices completed.
     pub write_bytes: u64,
 }
 

@@ -1,8 +1,8 @@
-//! What the engine sleeps on: descriptors that become ready.
+//! The reactor: readiness of descriptors, through epoll.
 //!
-//! Owns one epoll set, whose own descriptor can be watched by another loop (a runtime), so the engine can be driven by whoever waits;
-//! and the buffers that links borrow while bytes are on their way.
-//! Invariant: a token is reported only while a descriptor is watched under it.
+//! Owns one epoll set, whose own descriptor an outer loop (a runtime, or a waiting thread) can poll, and the buffer pool of the
+//! links.
+//! Invariant: a token is reported only while a descriptor is registered under it.
 
 mod buffers;
 
@@ -17,18 +17,18 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whom a ready descriptor concerns.
+/// Identifies the owner of a registered descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// What became ready.
+/// A readiness event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// Whom it concerns.
+    /// The token under which the descriptor is registered.
     pub token: Token,
-    /// It can be read, or is over.
+    /// Readable, closed or failed.
     pub readable: bool,
-    /// It can be written, or is over.
+    /// Writable, closed or failed.
     pub writable: bool,
 }
 
@@ -38,7 +38,7 @@ const EVENTS_MAX: usize = 128;
 /// A set of watched descriptors.
 pub struct Reactor {
     set: OwnedFd,
-    /// The streams, and whether the other end was seen to have closed.
+    /// For each registered stream, whether a hang-up has been seen.
     streams: BTreeMap<Token, bool>,
     hung_up: usize,
     buffers: Arc<Buffers>,
@@ -128,8 +128,7 @@ impl Reactor {
         &self.buffers
     }
 
-    /// Watches a descriptor, edge-triggered: it is reported when it *becomes* readable or writable, so whoever is told reads until
-    /// there is no more.
+    /// Registers a descriptor, edge-triggered: it is reported when it *becomes* readable or writable, so its owner must drain it.
     ///
     /// # Errors
     /// epoll_ctl(2).
@@ -147,7 +146,7 @@ impl Reactor {
         Ok(epoll::add(&self.set, descriptor, epoll::EventData::new_u64(token.0), epoll::EventFlags::IN)?)
     }
 
-    /// Watches it no more.
+    /// Deregisters a descriptor.
     ///
     /// # Errors
     /// epoll_ctl(2).
@@ -155,8 +154,8 @@ impl Reactor {
         Ok(epoll::delete(&self.set, descriptor)?)
     }
 
-    /// Watches a connection as [`Reactor::watch`] does, and remembers when its other end closes: a reader that stops at a short read,
-    /// because nothing more is there, is told by [`Reactor::hung_up`] that the end is.
+    /// Registers a connection as [`Reactor::watch`] does, and records a hang-up. A reader that stops at a short read would miss
+    /// the end of the stream, and learns of it from [`Reactor::hung_up`].
     ///
     /// # Errors
     /// epoll_ctl(2).
@@ -166,7 +165,7 @@ impl Reactor {
         Ok(())
     }
 
-    /// Watches a connection no more.
+    /// Deregisters a connection.
     ///
     /// # Errors
     /// epoll_ctl(2).
@@ -177,24 +176,23 @@ impl Reactor {
         self.forget(stream)
     }
 
-    /// True once a wait has seen that the other end of this stream sends no more: it must be read to its end now, for nothing more
-    /// will be reported.
+    /// True once a wait has seen this stream's hang-up. The stream must then be read to its end, as no further event will come.
     #[inline]
     pub fn hung_up(&self, token: Token) -> bool {
         self.hung_up > 0 && self.streams.get(&token) == Some(&true)
     }
 
-    /// Waits until something is ready, at most `longest` (`None`: for ever), and appends it to `out`.
+    /// Waits at most `longest` (`None`: indefinitely) for events, and appends them to `out`.
     ///
     /// # Errors
-    /// epoll_wait(2); an interruption is none, it reports nothing.
+    /// epoll_wait(2). EINTR is not an error; it yields no events.
     pub fn wait(&mut self, longest: Option<Duration>, out: &mut Vec<Ready>) -> io::Result<()> {
         let longest = if self.tell_news(out) { Some(Duration::ZERO) } else { longest };
         let longest = longest.map(|length| rustix::time::Timespec {
             tv_sec: i64::try_from(length.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: i64::from(length.subsec_nanos()),
         });
-        // On the stack: an event may hold a pointer, so a reactor that kept them could not go from thread to thread.
+        // On the stack: an epoll event may hold a pointer, so storing events in the reactor would make it `!Send`.
         let mut space = [MaybeUninit::uninit(); EVENTS_MAX];
         let events = match epoll::wait(&self.set, &mut space[..], longest.as_ref()) {
             Ok((events, _)) => events,

@@ -1,4 +1,4 @@
-//! Runs services: starts each request in its turn, keeps a fault of a service away from everything else.
+//! The service table: starts requests in order, and contains the panics of handlers.
 
 use crate::frame::Verdict;
 use crate::{Message, NEWCOMER, Peer, Reply, Service, ServiceId, service::MEMBERSHIP};
@@ -11,26 +11,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// How a request went.
+/// A request's status and reply.
 pub type Outcome = (Verdict, Message);
 
 /// A request that was started.
 pub enum Started {
-    /// It was answered at once.
+    /// The handler replied at once.
     Done(Outcome),
-    /// It is under way.
+    /// The handler is still running.
     Running(Pin<Box<dyn Future<Output = Outcome> + Send>>),
 }
 
 /// The services that an endpoint offers.
 #[derive(Default)]
 pub struct Services {
-    /// Few, so that looking through them is quicker than a table.
+    /// There are few, so a linear search is faster than a hash table.
     offered: RwLock<Vec<(ServiceId, Arc<dyn Service>)>>,
 }
 
 impl Services {
-    /// Offers `handler` as `service`, in place of what was offered before.
+    /// Registers `handler` as `service`, replacing any earlier one.
     pub fn offer(&self, service: ServiceId, handler: Arc<dyn Service>) {
         let mut offered = self.offered.write();
         let former = match offered.iter_mut().find(|(number, _)| *number == service) {
@@ -45,14 +45,14 @@ impl Services {
         drop(former);
     }
 
-    /// Offers nothing any more.
+    /// Removes all services.
     pub fn clear(&self) {
         let all = std::mem::take(&mut *self.offered.write());
         // A handler may hold the endpoint: it is dropped outside the lock.
         drop(all);
     }
 
-    /// What is offered as `service`, for requests that came together.
+    /// Looks a service up once for a batch of requests.
     pub fn find(&self, service: ServiceId) -> Found {
         let offered = self.offered.read();
         let handler = offered.iter().find(|(number, _)| *number == service).map(|(_, it)| it.clone());
@@ -60,14 +60,14 @@ impl Services {
     }
 }
 
-/// A service, or that there is none.
+/// The result of a service lookup; the handler may be missing.
 pub struct Found {
     service: ServiceId,
     handler: Option<Arc<dyn Service>>,
 }
 
 impl Found {
-    /// No more requests are there for it now: see [`Service::all_started`].
+    /// Ends the batch: see [`Service::all_started`].
     pub fn all_started(self) {
         let Found { service, handler: Some(handler) } = self else { return };
         if catch_unwind(AssertUnwindSafe(|| handler.all_started())).is_err() {
@@ -75,15 +75,15 @@ impl Found {
         }
     }
 
-    /// Starts the only request.
+    /// Starts a batch of one request.
     pub fn start_alone(self, from: Peer, request: Message) -> Started {
         let started = self.start(from, request);
         self.all_started();
         started
     }
 
-    /// Starts a request: calls the service and, if it does not answer at once, polls its future once, here and now, so that requests
-    /// are started in the order of these calls. What the future waits for then wakes whoever runs it from here on.
+    /// Starts a request: calls the handler and polls its future once, so that requests start in the order of these calls. If it
+    /// is still pending, the caller must keep polling it.
     pub fn start(&self, from: Peer, request: Message) -> Started {
         let service = self.service;
         let allowed = from.node != NEWCOMER || service == MEMBERSHIP;
@@ -99,7 +99,7 @@ impl Found {
             Ok(reply) => checked(service, from, reply),
             Err(_) => crashed(service, from),
         }));
-        // No one need wake this poll: if it is pending, the next one registers its own waker.
+        // A no-op waker is enough: if the future is pending, the next poll registers a real one.
         match running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(outcome) => Started::Done(outcome),
             Poll::Pending => Started::Running(running),

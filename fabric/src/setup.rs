@@ -1,18 +1,18 @@
-//! Setting a link up: who is there, does he hold the cluster key, on what terms do we talk.
+//! The handshake protocol: mutual authentication with the cluster key, and negotiation of link parameters.
 //!
 //! ```text
 //!  dialling end                                   accepting end
-//!  preamble, psk e {hello}          ------------>  refuses a stranger, another cluster, another key
+//!  preamble, psk e {hello}          ------------>  refuses a foreign protocol, cluster or key
 //!                                   <------------  answer, e ee {hello}
-//!  refuses another key, another peer
-//!  sealed: Open (session, lane, terms) --------->  only now has the dialling end proved that it is here and now
+//!  refuses a wrong key or peer
+//!  sealed: Open (session, lane, terms) --------->  only this proves that the dialling end is not a replay
 //!                                   <------------  sealed: Welcome (resumed?, grants, rails)
 //!  frames                           <----------->  frames
 //! ```
 //!
-//! Pure: bytes in, bytes out; the engine owns the sockets. Noise NNpsk0; its prologue holds the preamble and the cluster's
-//! name, so whoever changes the versions on the way spoils the handshake, and a recorded first message is worth nothing.
-//! Invariant: nothing but these bytes is read from an end that has not proved, for this very connection, that it holds the key.
+//! No I/O: bytes in, bytes out; the engine owns the sockets. The pattern is Noise NNpsk0. Its prologue holds the preamble and the
+//! cluster's name, so tampering with the versions breaks the handshake, and replaying a first message gains nothing.
+//! Invariant: nothing beyond the handshake is read from an end that has not proved, for this connection, that it holds the key.
 
 mod noise;
 mod onward;

@@ -1,4 +1,4 @@
-//! Registered memory and one-sided transfers, as their users hold them.
+//! The public API for registered memory and one-sided transfers.
 
 use super::Endpoint;
 use super::calling::Calling;
@@ -9,7 +9,7 @@ use crate::{Error, Peer, Target};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Memory that others may be allowed to reach. Dropped, its keys are dead and its memory is kept for the next one.
+/// Registered memory to which peers can be granted access. Dropping it revokes its keys and returns the memory to the cache.
 pub struct Region {
     shared: Arc<Shared>,
     id: RegionId,
@@ -31,31 +31,31 @@ impl Region {
         Ok(Region { shared, id, memory, length })
     }
 
-    /// Its length in bytes.
+    /// The region's length in bytes.
     pub fn length(&self) -> usize {
         self.length
     }
 
-    /// All of it, for transfers and for copying in and out.
+    /// The whole region, for transfers and for copying in and out.
     pub fn span(&self) -> Span {
         Span::of(&self.memory, 0, self.length).expect("a region is as long as its memory or shorter")
     }
 
-    /// A part of it; `None` if it reaches beyond the end.
+    /// A subrange; `None` if it is out of bounds.
     pub fn part(&self, offset: usize, length: usize) -> Option<Span> {
         self.span().part(offset, length)
     }
 
-    /// A key with which this one peer may reach it, until it is revoked.
+    /// Creates a key that gives this one peer access until it is revoked.
     ///
     /// # Errors
-    /// Too many keys of this region are out: [`Error::NoMemory`].
+    /// The region has too many keys: [`Error::NoMemory`].
     pub fn grant(&self, peer: Peer, rights: Rights) -> Result<RemoteKey, Error> {
         let granted = self.shared.with(|engine, _| engine.grant(self.id, peer, rights));
         granted.map_err(|error| Error::NoMemory(Arc::new(error)))
     }
 
-    /// Raises the epoch: when this returns, no key that was granted so far is good any more, and nobody writes into the region.
+    /// Increments the epoch. On return all earlier keys are invalid, and no peer writes into the region any more.
     pub fn revoke(&self) {
         self.shared.with(|engine, _| engine.revoke(self.id));
     }
@@ -65,7 +65,7 @@ impl Region {
         self.shared.with(|engine, _| engine.arrivals(self.id))
     }
 
-    /// Waits until so many notifying writes have arrived in all.
+    /// Waits until a total of `count` notifying writes have arrived.
     pub async fn arrived(&self, count: u64) {
         std::future::poll_fn(|context| {
             self.shared.with(|engine, _| engine.poll_arrived(self.id, count, context))
@@ -91,7 +91,7 @@ impl Endpoint {
         Ok(Region { id: id.map_err(|error| Error::NoMemory(Arc::new(error)))?, shared, memory, length })
     }
 
-    /// Writes pieces of this end's memory, one behind the other, into a remote region. When it is through, all of it is there.
+    /// Gathers local spans and writes them contiguously into a remote region. On success all bytes have been placed.
     ///
     /// # Errors
     /// As [`Endpoint::call`], and [`Error::Denied`], [`Error::Revoked`], [`Error::OutOfBounds`]. Any part may have been written.
@@ -105,7 +105,7 @@ impl Endpoint {
         self.transfer(true, key, offset, pieces, false, deadline).await
     }
 
-    /// As [`Endpoint::write`]; and when all of it is there, the region counts one arrival.
+    /// As [`Endpoint::write`], and increments the region's arrival counter once all bytes are placed.
     ///
     /// # Errors
     /// As [`Endpoint::write`].
@@ -119,7 +119,7 @@ impl Endpoint {
         self.transfer(true, key, offset, pieces, true, deadline).await
     }
 
-    /// Reads from a remote region into pieces of this end's memory, one behind the other.
+    /// Reads a range of a remote region and scatters it into local spans, in order.
     ///
     /// # Errors
     /// As [`Endpoint::write`]. Any part may have been read.

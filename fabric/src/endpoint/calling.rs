@@ -1,4 +1,4 @@
-//! A call under way, as its caller holds it.
+//! The future of a call in flight, and calls of an endpoint to itself.
 
 use super::shared::Shared;
 use crate::engine::judge;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// A request of legal length.
+/// Builds a request, checking its size limits.
 ///
 /// # Errors
 /// [`Error::TooLong`].
@@ -32,17 +32,17 @@ pub fn request(
     Ok(Request { service, channel, message, after, one_way })
 }
 
-/// A call or transfer that was begun. Dropped before it is through, it is given up.
+/// A call or transfer in flight. Dropping it before completion cancels it.
 pub struct Calling<'a> {
     shared: &'a Arc<Shared>,
     ticket: Option<Ticket>,
 }
 
 impl<'a> Calling<'a> {
-    /// Begins it.
+    /// Starts the call or transfer by running `begin` on the engine.
     ///
     /// # Errors
-    /// It is not even tried.
+    /// The engine rejected it; nothing was sent.
     pub fn begin(
         shared: &'a Arc<Shared>,
         begin: impl FnOnce(&mut Engine, Time) -> Result<Ticket, Error>,
@@ -72,20 +72,19 @@ impl Drop for Calling<'_> {
     }
 }
 
-/// A remote that is known by its address only, for one conversation.
+/// A temporary outbound peer that is known only by its address. Dropping it closes its links.
 pub struct Stranger<'a> {
     shared: &'a Arc<Shared>,
     place: usize,
 }
 
 impl<'a> Stranger<'a> {
-    /// Whoever listens there.
     pub fn new(shared: &'a Arc<Shared>, address: SocketAddr) -> Stranger<'a> {
         let place = shared.with(|engine, _| engine.stranger(address));
         Stranger { shared, place }
     }
 
-    /// Its place among the engine's remotes.
+    /// The peer's index among the engine's outbound peers.
     pub fn place(&self) -> usize {
         self.place
     }
@@ -97,7 +96,7 @@ impl Drop for Stranger<'_> {
     }
 }
 
-/// Asks a peer, or this very endpoint.
+/// Calls a peer, or this endpoint itself.
 ///
 /// # Errors
 /// As [`crate::Endpoint::call`].
@@ -116,7 +115,7 @@ pub async fn call(
     Calling::begin(shared, |engine, now| engine.call(peer, request, now))?.await
 }
 
-/// Asks a service of this endpoint in the name of somebody else.
+/// Calls a local service on behalf of the peer `from`.
 ///
 /// # Errors
 /// As [`crate::Endpoint::call`].
@@ -130,8 +129,7 @@ pub async fn call_as(
     call_local(shared, from, request(service, Priority::Data, message, deadline, false)?).await
 }
 
-/// A request to this very endpoint: the same rules, no link. It runs to its end also when the caller gives up, as it would
-/// on another node.
+/// Calls a local service without a link. As on a remote node, the handler runs to completion even if the caller cancels.
 async fn call_local(shared: &Arc<Shared>, from: Peer, request: Request) -> Result<Message, Error> {
     if shared.is_closed() {
         return Err(Error::Closed);
@@ -154,7 +152,7 @@ async fn call_local(shared: &Arc<Shared>, from: Peer, request: Request) -> Resul
     judge(target, verdict, message)
 }
 
-/// A one-way request to this very endpoint.
+/// Sends a one-way request to a local service.
 pub fn send_local(shared: &Arc<Shared>, request: Request) {
     if let Started::Running(running) =
         shared.services.find(request.service).start_alone(shared.local, request.message)

@@ -1,4 +1,4 @@
-//! The task that drives an endpoint on a runtime.
+//! The tokio task that runs an endpoint's event loop.
 
 use super::shared::Shared;
 use crate::engine::Errands;
@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Turns that follow each other before other tasks of the runtime have their turn.
+/// Consecutive engine turns before the task yields to the runtime.
 const TURNS_MAX: usize = 16;
 
-/// Drives until the endpoint closes.
+/// Runs the event loop until the endpoint closes.
 pub async fn drive(shared: Arc<Shared>) {
-    // Held to the end: `Endpoint::close` waits until nobody listens any more.
+    // Held until the task ends: `Endpoint::close` waits until all receivers are dropped.
     let closing = shared.closing();
     #[expect(
         deprecated,
@@ -50,7 +50,7 @@ async fn sleep(shared: &Shared, descriptor: &AsyncFd<std::os::fd::OwnedFd>, rest
     };
     tokio::select! {
         ready = descriptor.readable() => {
-            // What becomes ready from here on makes it ready again; what is ready now is seen by the next turn.
+            // Later events make the descriptor ready again; the next turn sees the current ones.
             if let Ok(mut ready) = ready {
                 ready.clear_ready();
             }

@@ -1,4 +1,4 @@
-//! Passing connections on: bytes come and go between one that was accepted and one that is dialled for it.
+//! The relay node's side of relaying: copies bytes between an accepted connection and one dialled to its destination.
 
 use crate::engine::Passed;
 use crate::tcp::tune;
@@ -9,12 +9,12 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Connections that are passed on at once; one more is closed.
+/// Maximum of concurrently relayed connections; further ones are closed.
 const PASSED_MAX: usize = 64;
-/// Bytes under way in each direction.
+/// Buffer size for each direction.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Who passes on, and how much he does at once.
+/// Relays connections, up to a fixed number at once.
 pub struct Passing(Arc<Semaphore>);
 
 impl Default for Passing {
@@ -24,7 +24,7 @@ impl Default for Passing {
 }
 
 impl Passing {
-    /// What is to be done for a connection, until one of its ends closes it; `None`: there are too many.
+    /// A future that relays the connection until one end closes it; `None` if the limit is reached.
     pub fn pass(&self, passed: Passed) -> Option<impl Future<Output = ()> + Send + use<>> {
         let place = self.0.clone().try_acquire_owned().ok()?;
         Some(async move {

@@ -1,6 +1,6 @@
-//! What all clones of an endpoint share: the engine behind its lock, the services, and what is done when the lock is released.
+//! State shared by all clones of an endpoint: the engine behind its lock, and the services. Runs the engine's deferred work.
 //!
-//! Invariant: no service is called and nobody woken while the engine's lock is held.
+//! Invariant: no service is called and no task is woken while the engine's lock is held.
 
 use super::passing::Passing;
 use super::tree::Tree;
@@ -20,33 +20,30 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use tokio::sync::{Notify, broadcast, watch};
 
-/// Link events that a slow listener may lag behind by.
+/// Link events buffered for a slow subscriber.
 const EVENTS_MAX: usize = 4_096;
 
-/// Who drives an endpoint.
+/// What runs an endpoint's event loop.
 pub enum Driven {
     /// A task of this runtime.
     ByTask(tokio::runtime::Handle),
-    /// Whoever waits.
+    /// One of the threads that wait in `block_on`.
     ByCaller,
 }
 
-/// What all clones of an endpoint share.
+/// State shared by all clones of an endpoint.
 pub struct Shared {
     engine: Mutex<Engine>,
-    /// What is offered.
     pub services: Services,
-    /// Events of links.
     pub events: broadcast::Sender<LinkEvent>,
-    /// Who it is.
+    /// This endpoint's identity.
     pub local: Peer,
-    /// Where it listens.
+    /// The primary listening address.
     pub address: SocketAddr,
-    /// Who drives.
     pub driven: Driven,
-    /// Wakes the driving task: an earlier deadline, or the end.
+    /// Wakes the driving task for an earlier deadline or for shutdown.
     pub nudge: Notify,
-    /// The place of the thread that drives.
+    /// Held by the thread that drives the engine.
     pub seat: Seat,
     passing: Passing,
     clock: Clock,
@@ -54,27 +51,27 @@ pub struct Shared {
     open: AtomicBool,
 }
 
-/// Where an endpoint has its time from.
+/// An endpoint's time source.
 pub enum Clock {
-    /// The machine.
+    /// The system's monotonic clock.
     Real,
-    /// A simulated network.
+    /// The virtual time of a simulated network.
     Virtual(Arc<Mutex<Wire>>),
 }
 
-/// The machine's time.
+/// Reads the monotonic clock.
 pub fn now() -> Time {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     Time(now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64)
 }
 
 impl Shared {
-    /// An engine and all that belongs to it.
+    /// Creates a listening engine and the state around it.
     pub fn new(config: Config, rdma: &RdmaSettings, driven: Driven) -> Result<Arc<Shared>, Error> {
         Shared::around(Engine::new(config, rdma)?, driven, Clock::Real)
     }
 
-    /// What belongs to an engine.
+    /// Wraps an existing engine.
     pub fn around(engine: Engine, driven: Driven, clock: Clock) -> Result<Arc<Shared>, Error> {
         let local = engine.local();
         let address = engine.address();
@@ -98,7 +95,7 @@ impl Shared {
         Ok(shared)
     }
 
-    /// The time as the engine is told it.
+    /// The current time on this endpoint's clock.
     pub fn now(&self) -> Time {
         match &self.clock {
             Clock::Real => now(),
@@ -106,10 +103,10 @@ impl Shared {
         }
     }
 
-    /// Does something with the engine, sends what comes of it, and does what it has to be done outside.
+    /// Runs `work` under the engine's lock, sends the resulting frames, and runs the deferred work after unlocking.
     pub fn with<R>(self: &Arc<Shared>, work: impl FnOnce(&mut Engine, Time) -> R) -> R {
-        // Whoever drives sends what was collected when it has collected all. A task that does so has its turn on this thread after those that
-        // are ready now: what all of them have to say travels together.
+        // On the driver's thread, leave sending to the driver. A driving task runs after the other ready tasks of this thread,
+        // so their frames go out in one batch.
         let collects = self.seat.is_ours();
         let drives = collects && matches!(self.driven, Driven::ByCaller);
         let mut engine = self.engine.lock();
@@ -119,7 +116,7 @@ impl Shared {
         if !collects {
             engine.pump(now);
         }
-        // What it left over, and what is due, is for whoever drives.
+        // Remaining work and an earlier deadline need the driver to wake up.
         let sooner = !drives
             && (engine.is_busy()
                 || engine.earliest().is_some_and(|earliest| before.is_none_or(|before| earliest < before)));
@@ -134,12 +131,12 @@ impl Shared {
         result
     }
 
-    /// The outcome of a call, once it is there.
+    /// Polls for the result of a call.
     pub fn poll_call(&self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
         self.engine.lock().poll_call(ticket, context)
     }
 
-    /// Wakes whoever drives.
+    /// Wakes the driver.
     pub fn nudge(&self) {
         match self.driven {
             Driven::ByTask(_) => self.nudge.notify_one(),
@@ -147,7 +144,7 @@ impl Shared {
         }
     }
 
-    /// One turn of the engine by whoever drives, and its errands. Tells whether there is more to do at once.
+    /// Runs one engine turn, or a fast poll if allowed, and then its deferred work. True if more work is ready.
     pub fn turn(self: &Arc<Shared>, errands: &mut Errands, glance: bool) -> bool {
         let mut engine = self.engine.lock();
         let more = if glance && !engine.owes_turn() {
@@ -158,7 +155,7 @@ impl Shared {
             engine.turn(now)
         };
         if engine.errands.is_empty() {
-            // Whoever waits for the lock gets it before the next turn.
+            // A thread that waits for the lock gets it before the next turn.
             MutexGuard::unlock_fair(engine);
             return more;
         }
@@ -168,27 +165,27 @@ impl Shared {
         true
     }
 
-    /// When the engine's time has come for something.
+    /// The engine's next deadline.
     pub fn earliest(&self) -> Option<Time> {
         self.engine.lock().earliest()
     }
 
-    /// How long whoever drives may sleep; `None`: until something is ready.
+    /// How long the driver may sleep; `None`: until a descriptor is ready.
     pub fn rest(self: &Arc<Shared>) -> Option<std::time::Duration> {
         self.engine.lock().rest(self.now())
     }
 
-    /// Wakes, tells, and starts requests; answers of those that are through at once are sent together.
+    /// Wakes callers, publishes events and starts requests. Immediate replies are sent in one batch.
     fn run(self: &Arc<Shared>, errands: &mut Errands) {
         for waker in errands.wakes.drain(..) {
             waker.wake();
         }
         for event in errands.events.drain(..) {
-            // Nobody need listen.
+            // There may be no subscriber.
             let _ = self.events.send(event);
         }
         for passed in errands.passed.drain(..) {
-            // Only an endpoint with a runtime is asked for it.
+            // Only an endpoint with a runtime relays.
             if let (Driven::ByTask(_), Some(work)) = (&self.driven, self.passing.pass(passed)) {
                 self.spawn(work);
             }
@@ -231,7 +228,7 @@ impl Shared {
         });
     }
 
-    /// Runs something until it is through or the endpoint closes.
+    /// Runs a future until it completes or the endpoint closes.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         match &self.driven {
             Driven::ByTask(runtime) => {
@@ -247,7 +244,7 @@ impl Shared {
         }
     }
 
-    /// Ends everything.
+    /// Closes the engine and cancels all background work.
     pub fn shut(self: &Arc<Shared>) {
         if self.open.swap(false, Relaxed) {
             self.with(|engine, _| engine.close());
@@ -257,7 +254,7 @@ impl Shared {
         }
     }
 
-    /// What is told when it closes.
+    /// A receiver that turns true when the endpoint closes.
     pub fn closing(&self) -> watch::Receiver<bool> {
         self.closing.subscribe()
     }
@@ -267,12 +264,12 @@ impl Shared {
         !self.open.load(Relaxed)
     }
 
-    /// Waits until no task of it is left.
+    /// Waits until all of the endpoint's tasks have ended.
     pub async fn closed(&self) {
         self.closing.closed().await;
     }
 
-    /// A descriptor that is readable when a turn has something to do.
+    /// A descriptor that is readable when the engine has I/O to process.
     pub fn descriptor(&self) -> std::io::Result<std::os::fd::OwnedFd> {
         use std::os::fd::AsFd;
         self.engine.lock().reactor().as_fd().try_clone_to_owned()

@@ -1,4 +1,4 @@
-//! An endpoint of a simulated network, as the network drives it.
+//! Lets a simulated network drive an endpoint.
 
 use super::shared::{Clock, Driven, Shared};
 use super::{Endpoint, Parts};
@@ -10,18 +10,18 @@ use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
-/// What the network holds of an endpoint.
+/// The simulated network's handle to one endpoint.
 pub struct Simulated {
     shared: Weak<Shared>,
     address: SocketAddr,
     errands: Errands,
-    /// There was more to do after the last turn.
+    /// The last turn left work undone.
     has_more: bool,
     paused_until: Option<Time>,
 }
 
 impl Endpoint {
-    /// An endpoint in a simulated network, and the network's hold on it.
+    /// Creates an endpoint on a simulated network, and the network's handle to it.
     pub(crate) fn simulated(config: Config, wire: Arc<Mutex<Wire>>) -> Result<(Endpoint, Simulated), Error> {
         let engine = Engine::simulated(config, wire.clone())?;
         let shared = Shared::around(engine, Driven::ByCaller, Clock::Virtual(wire))?;
@@ -41,36 +41,36 @@ impl Simulated {
         self.shared.upgrade().filter(|shared| !shared.is_closed())
     }
 
-    /// True if it listens there.
+    /// True if the endpoint is open and listens at `address`.
     pub fn is_at(&self, address: SocketAddr) -> bool {
         self.address == address && self.shared().is_some()
     }
 
-    /// False when it has closed.
+    /// False once the endpoint has closed.
     pub fn is_open(&self) -> bool {
         self.shared().is_some()
     }
 
-    /// It does nothing before this time.
+    /// Suspends the endpoint until this time.
     pub fn pause(&mut self, until: Time) {
         self.paused_until = Some(until);
     }
 
-    /// Until when it does nothing, or did.
+    /// The end of the pause, which may already have passed.
     pub fn paused_until(&self) -> Option<Time> {
         self.paused_until
     }
 
-    /// When its time has come for something.
+    /// When the endpoint next needs to run.
     pub fn earliest(&self) -> Option<Time> {
         let shared = self.shared()?;
         let earliest = shared.earliest();
-        // What has come up during a pause is due at its end.
+        // Work that arose during a pause is due when the pause ends.
         let is_pressed = self.has_more || shared.seat.is_rung();
         earliest.max(self.paused_until.filter(|_| earliest.is_some() || is_pressed))
     }
 
-    /// Something arrives.
+    /// Delivers a network event to the engine.
     pub fn arrive(&self, arrival: Arrival) {
         if let Some(shared) = self.shared() {
             shared.with(|engine, now| engine.arrive(arrival, now));
@@ -78,7 +78,7 @@ impl Simulated {
         }
     }
 
-    /// Does what can be done now, if there is anything. True if there is more.
+    /// Runs one turn if any work is due. True if more work remains.
     pub fn turn(&mut self, now: Time) -> bool {
         if self.paused_until.is_some_and(|until| until > now) {
             return false;

@@ -1,13 +1,13 @@
-//! Broadcast: a request goes down a tree of peers, their replies come up it.
+//! Broadcast: a request goes down a tree of peers, and their replies are aggregated on the way up.
 //!
 //! ```text
-//!   root --call--> first of a part (with the names of the rest) --call--> first of a part of the rest ..
-//!        <-replies of the whole part--                          <-replies--
+//!   root --call--> first peer of a subtree (with the list of the rest) --call--> first peer of a smaller subtree ..
+//!        <-replies of the whole subtree--                              <-replies--
 //! ```
 //!
-//! Each inner peer asks its own service and, beside it, up to [`FAN_OUT`] others for their parts. Where one fails, whoever asked it asks the rest
-//! of its part anew; so after a failure some of them may be asked twice, each time by a request of its own.
-//! Invariant: every peer that was named has exactly one outcome.
+//! Each inner peer calls its own service and, concurrently, up to [`FAN_OUT`] subtrees. If a peer fails, its parent broadcasts to
+//! the rest of that subtree again, so those peers may get the message twice, as separate requests.
+//! Invariant: every listed peer has exactly one outcome.
 
 use super::calling;
 use super::shared::Shared;
@@ -26,12 +26,12 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Peers that one peer asks at once.
+/// Children of each tree node.
 pub const FAN_OUT: usize = 8;
-/// Bytes that a peer's reply takes besides its head and bulk.
+/// Encoding overhead of one peer's reply, beyond its head and bulk.
 const ENTRY_BYTES: usize = 64;
 
-/// What the peers of a broadcast answered.
+/// Each peer's result of a broadcast.
 pub type Outcomes = Vec<(Peer, Result<Message, Error>)>;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -42,7 +42,7 @@ struct Name {
     data: bool,
 }
 
-/// A part of a tree, for its first peer.
+/// The request to the first peer of a subtree.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Down {
     #[prost(message, optional, tag = "1")]
@@ -59,12 +59,12 @@ struct Down {
     rest: Vec<Name>,
 }
 
-/// One peer's outcome on its way up.
+/// One peer's outcome in an aggregated reply.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Entry {
     #[prost(message, optional, tag = "1")]
     peer: Option<Name>,
-    /// 0: answered; else the number of an error.
+    /// 0 for success, else an error code.
     #[prost(uint32, tag = "2")]
     error: u32,
     #[prost(string, tag = "3")]
@@ -93,21 +93,18 @@ impl From<&Name> for Peer {
     }
 }
 
-/// What is asked of everybody.
+/// The request that every peer gets.
 #[derive(Clone)]
 pub struct Ask {
-    /// Who asked first.
+    /// The root of the broadcast.
     pub from: Peer,
-    /// Whom: the service of each peer.
     pub service: ServiceId,
-    /// How urgent it is.
     pub priority: Priority,
-    /// What.
     pub request: Message,
 }
 
 impl Ask {
-    /// As it travels, for a peer that is to see to `others`.
+    /// Encodes the request for a peer that is to forward it to `others`.
     fn for_others(&self, others: &[Peer], within: Duration) -> Message {
         let down = Down {
             from: Some(self.from.into()),
@@ -120,7 +117,7 @@ impl Ask {
         Message { head: down.encode_to_vec().into(), bulk: self.request.bulk.clone() }
     }
 
-    /// What [`Ask::for_others`] has made: with whom it is for, and within what time. `None`: it does not decode.
+    /// Decodes the request, the peers to forward it to, and the timeout. `None` if it is malformed.
     fn arrived(message: Message, local: Peer) -> Option<(Ask, Vec<Peer>, Duration)> {
         let down = Down::decode(message.head).ok()?;
         let ask = Ask {
@@ -134,7 +131,7 @@ impl Ask {
     }
 }
 
-/// Asks all of `peers`.
+/// Sends the request to all of `peers` and collects their outcomes.
 pub fn broadcast(
     shared: Arc<Shared>,
     peers: Vec<Peer>,
@@ -149,11 +146,11 @@ pub fn broadcast(
     })
 }
 
-/// Asks the first of a part for all of it; what it does not answer for is asked anew.
+/// Calls the first peer for its whole subtree, then retries the peers that its reply does not cover.
 async fn ask_part(shared: Arc<Shared>, part: Vec<Peer>, ask: Ask, within: Duration) -> Outcomes {
     let Some((first, rest)) = part.split_first() else { return Vec::new() };
     let begun = shared.now();
-    // Time is left for going on without it.
+    // Reserve time for the retry without the first peer.
     let trust = if rest.is_empty() { within } else { within * 3 / 4 };
     let mut outcomes = match ask_first(&shared, *first, rest, &ask, trust).await {
         Ok(outcomes) => outcomes,
@@ -175,7 +172,7 @@ async fn ask_first(
     within: Duration,
 ) -> Result<BTreeMap<Peer, Result<Message, Error>>, Error> {
     if rest.is_empty() && ask.from == shared.local {
-        // A leaf next to the root is simply called.
+        // A leaf directly below the root gets a plain call.
         let answer =
             calling::call(shared, first, ask.service, ask.priority, ask.request.clone(), within).await;
         return Ok(BTreeMap::from([(first, answer)]));
@@ -184,10 +181,10 @@ async fn ask_first(
     outcomes_in(first, calling::call(shared, first, service::TREE, ask.priority, message, within).await?)
 }
 
-/// What a peer tells of itself and others; of whom it says nothing, nothing is known.
+/// Decodes an aggregated reply. Peers missing from it have no known outcome.
 ///
 /// # Errors
-/// It does not decode.
+/// The reply is malformed.
 fn outcomes_in(first: Peer, reply: Message) -> Result<BTreeMap<Peer, Result<Message, Error>>, Error> {
     let broken = || Error::Unreachable {
         target: Target::Peer(first),
@@ -206,7 +203,7 @@ fn outcomes_in(first: Peer, reply: Message) -> Result<BTreeMap<Peer, Result<Mess
     Ok(outcomes)
 }
 
-/// The service that carries a broadcast on.
+/// The service that forwards a broadcast down the tree.
 pub struct Tree(pub Weak<Shared>);
 
 impl Service for Tree {
@@ -228,7 +225,7 @@ async fn carry_on(shared: Arc<Shared>, ask: Ask, rest: Vec<Peer>, within: Durati
     collect(std::iter::once((shared.local, own)).chain(others))
 }
 
-/// All outcomes in one message; who does not fit any more is left to whoever asked.
+/// Aggregates outcomes into one message. Those that exceed the size limit are left out, and the parent retries them.
 fn collect(outcomes: impl Iterator<Item = (Peer, Result<Message, Error>)>) -> Message {
     let (mut up, mut bulk, mut bytes) = (Up::default(), BytesMut::new(), 0);
     for (peer, outcome) in outcomes {

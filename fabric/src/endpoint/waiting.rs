@@ -1,7 +1,7 @@
-//! Threads that drive an endpoint themselves while they wait.
+//! `block_on`: threads that drive an endpoint themselves while they wait (leader/followers).
 //!
-//! One thread has the seat and drives for all; others sleep until their future is woken or the seat is free. The seat's bell wakes the one
-//! that sleeps in it. Invariant: while any thread waits, one of them has the seat or is about to take it.
+//! One thread holds the driver slot and drives for all; the others park until their future is woken or the slot is free. An
+//! eventfd wakes the driver. Invariant: while any thread waits, one of them holds the slot or is about to take it.
 
 use super::Wait;
 use super::shared::Shared;
@@ -24,21 +24,21 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
 
-/// How long a thread looks before it sleeps: some round trips of a fast network.
+/// How long a thread spins before it sleeps: a few round trips of a fast network.
 const LOOK: Duration = Duration::from_micros(50);
-/// How often looking may be in vain before a thread sleeps at once.
+/// After this many fruitless spins in a row, a thread sleeps without spinning.
 const VAIN_MAX: u32 = 4;
-/// Glances between two full turns.
+/// Fast polls between two full turns.
 const GLANCES: u32 = 256;
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Wakes the thread in the seat.
+/// Wakes the driving thread.
 struct Bell {
     descriptor: OwnedFd,
-    /// Somebody was woken since the seat last looked.
+    /// A wake-up has occurred since the driver last checked.
     rung: AtomicBool,
-    /// The seat sleeps, or is about to.
+    /// The driver sleeps, or is about to.
     asleep: AtomicBool,
 }
 
@@ -46,14 +46,14 @@ impl Bell {
     fn ring(&self) {
         self.rung.store(true, SeqCst);
         if self.asleep.load(SeqCst) {
-            // It is full only if it rings already.
+            // The write fails only if the eventfd is already signalled.
             let _ = rustix::io::write(&self.descriptor, &1u64.to_ne_bytes());
         }
     }
 
     fn silence(&self) {
         let mut count = [0; 8];
-        // Empty if nobody rang.
+        // The read fails only if the eventfd was not signalled.
         let _ = rustix::io::read(&self.descriptor, &mut count);
     }
 }
@@ -68,7 +68,7 @@ impl Wake for Bell {
     }
 }
 
-/// Wakes a thread that waits without the seat.
+/// Wakes a parked thread that does not hold the driver slot.
 struct Sleeper(Thread);
 
 impl Wake for Sleeper {
@@ -77,7 +77,7 @@ impl Wake for Sleeper {
     }
 }
 
-/// The place of the thread that drives.
+/// The exclusive right to drive the engine, and the background futures that its holder polls.
 pub struct Seat {
     taken: Mutex<Errands>,
     owner: AtomicU64,
@@ -85,7 +85,7 @@ pub struct Seat {
     /// The engine's reactor, to sleep on without its lock.
     reactor: OwnedFd,
     standing: Mutex<Vec<Thread>>,
-    /// How many run or arrive.
+    /// Number of background futures, running or newly spawned.
     works: AtomicUsize,
     arriving: Mutex<Vec<Work>>,
     running: Mutex<FuturesUnordered<Work>>,
@@ -95,7 +95,7 @@ thread_local! {
     static THREAD: Cell<u64> = const { Cell::new(0) };
 }
 
-/// This thread's number, from 1.
+/// A process-unique number of this thread, from 1.
 fn thread() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     THREAD.with(|number| {
@@ -107,7 +107,7 @@ fn thread() -> u64 {
 }
 
 impl Seat {
-    /// A free seat before this reactor.
+    /// A free driver slot for this reactor.
     pub fn new(reactor: &Reactor) -> io::Result<Seat> {
         let bell = Bell {
             descriptor: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
@@ -126,52 +126,52 @@ impl Seat {
         })
     }
 
-    /// The task that drives runs on this thread now.
+    /// Records that the driving task now runs on this thread.
     pub fn sit_down(&self) {
         self.owner.store(thread(), SeqCst);
     }
 
-    /// True if this thread has the seat.
+    /// True if this thread holds the slot.
     pub fn is_ours(&self) -> bool {
         self.owner.load(SeqCst) == thread()
     }
 
-    /// Wakes who has it.
+    /// Wakes the driver.
     pub fn ring(&self) {
         self.bell.ring();
     }
 
-    /// True if somebody rang since that was last taken.
+    /// True if a wake-up is pending.
     pub fn is_rung(&self) -> bool {
         self.bell.rung.load(SeqCst)
     }
 
-    /// The same, and it is taken.
+    /// Consumes a pending wake-up; false if there is none.
     pub fn take_ring(&self) -> bool {
         self.bell.rung.swap(false, SeqCst)
     }
 
-    /// Goes on with what runs beside; what can go on again rings.
+    /// Polls the background futures with the driver's waker.
     pub fn work_on(&self) {
         self.work(&mut Context::from_waker(&Waker::from(self.bell.clone())));
     }
 
-    /// Runs something beside what the seat's owner waits for.
+    /// Adds a background future for the driver to poll.
     pub fn spawn(&self, work: Work) {
         self.works.fetch_add(1, SeqCst);
         self.arriving.lock().push(work);
         self.bell.ring();
     }
 
-    /// Drops what runs.
+    /// Drops all background futures.
     pub fn clear(&self) {
         let arriving = std::mem::take(&mut *self.arriving.lock());
-        // What runs may be running on this very thread: then it is dropped with the endpoint.
+        // This thread may be polling them right now; they are then dropped with the endpoint.
         let running = self.running.try_lock().map(|mut running| std::mem::take(&mut *running));
         drop((arriving, running));
     }
 
-    /// Goes on with what runs beside.
+    /// Polls the background futures.
     fn work(&self, context: &mut Context<'_>) {
         if self.works.load(SeqCst) == 0 {
             return;
@@ -183,7 +183,7 @@ impl Seat {
         }
     }
 
-    /// Sleeps until the reactor or the bell says something.
+    /// Sleeps until the reactor is ready, the driver is woken, or the timeout expires.
     fn sleep(&self, longest: Option<Duration>) {
         let longest = longest.map(|length| rustix::time::Timespec {
             tv_sec: length.as_secs().min(1 << 30) as i64,
@@ -191,11 +191,11 @@ impl Seat {
         });
         let mut descriptors =
             [PollFd::new(&self.reactor, PollFlags::IN), PollFd::new(&self.bell.descriptor, PollFlags::IN)];
-        // Interrupted is awake, too.
+        // EINTR counts as a wake-up.
         let _ = poll(&mut descriptors, longest.as_ref());
     }
 
-    /// This thread waits to be told that the seat is free.
+    /// Registers this thread to be unparked when the slot becomes free.
     fn stand(&self) {
         let (mut standing, this) = (self.standing.lock(), std::thread::current());
         if !standing.iter().any(|thread| thread.id() == this.id()) {
@@ -203,13 +203,13 @@ impl Seat {
         }
     }
 
-    /// This thread waits no more.
+    /// Removes this thread from the waiters.
     fn go(&self) {
         let this = std::thread::current().id();
         self.standing.lock().retain(|thread| thread.id() != this);
     }
 
-    /// Hands the seat on.
+    /// Frees the slot and unparks the waiters.
     fn leave(&self) {
         self.owner.store(0, SeqCst);
         for thread in self.standing.lock().drain(..) {
@@ -218,7 +218,7 @@ impl Seat {
     }
 }
 
-/// Leaves the seat also when what runs there panics.
+/// Releases the driver slot, also on panic.
 struct Leaving<'a>(&'a Seat);
 
 impl Drop for Leaving<'_> {
@@ -227,7 +227,7 @@ impl Drop for Leaving<'_> {
     }
 }
 
-/// Runs a future on this thread, driving the endpoint or waiting for who does.
+/// Runs a future on this thread, either driving the endpoint or parked while another thread does.
 pub fn block_on<F: Future>(shared: &Arc<Shared>, wait: Wait, future: F) -> F::Output {
     let mut future = pin!(future);
     let seat = &shared.seat;
@@ -243,14 +243,14 @@ pub fn block_on<F: Future>(shared: &Arc<Shared>, wait: Wait, future: F) -> F::Ou
             seat.go();
             return output;
         }
-        // Between the two the seat may have become free without its owner seeing this thread.
+        // The slot may have been freed between `try_lock` and registering, in which case no one would unpark this thread.
         if seat.owner.load(SeqCst) != 0 {
             std::thread::park();
         }
     }
 }
 
-/// What a thread knows about whether looking pays.
+/// Adaptive spinning: tracks whether spinning before sleep has been paying off.
 struct Patience {
     vain: u32,
 }
@@ -275,7 +275,7 @@ impl Patience {
         }
     }
 
-    /// It slept for this long: was looking given up too early?
+    /// Re-enables spinning after a sleep so short that a spin would have avoided it.
     fn slept(&mut self, length: Duration) {
         if length < LOOK {
             self.vain = 0;
@@ -302,7 +302,7 @@ fn drive<F: Future>(
                 return output;
             }
         }
-        // Now and then everybody is heard, also while those who spoke last never pause.
+        // A periodic full turn keeps continuously busy links from starving the others.
         glances = (glances + 1) % GLANCES;
         let busy = shared.turn(errands, glances != 0);
         if wait == Wait::Poll {
@@ -332,7 +332,7 @@ mod tests {
     use base::NodeId;
 
     const ECHO: ServiceId = ServiceId(100);
-    /// More than those that are remembered because they spoke last.
+    /// More peers than the poll set holds.
     const PEERS: u32 = 20;
 
     struct Echo;
@@ -352,7 +352,7 @@ mod tests {
         endpoint
     }
 
-    /// Turns of the asking end until `asked` has answered; `None`: not within so many.
+    /// Counts the client's turns until its call completes; `None` if that takes more than `most`.
     fn turns(asking: &Endpoint, asked: &Endpoint, glances: bool, most: usize) -> Option<usize> {
         let message = Message { head: b"are you there".as_slice().into(), ..Message::default() };
         let calling = asking.call(asked.local(), ECHO, Priority::Lock, message, Duration::from_secs(60));
@@ -365,7 +365,7 @@ mod tests {
         })
     }
 
-    /// Who asked more peers in turn than it remembered looked for each answer where those before had come from, and slept while it was there.
+    /// A client that calls more peers in rotation than the poll set holds must still poll the link on which the reply is due.
     #[test]
     fn an_answer_is_looked_for_where_it_was_asked_for() {
         let asking = endpoint(1);

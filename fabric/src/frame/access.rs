@@ -1,4 +1,4 @@
-//! What a one-sided frame is allowed to touch.
+//! The access header of a one-sided frame.
 
 use super::WireError;
 use zerocopy::little_endian::{U32, U64};
@@ -7,14 +7,14 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 /// Bytes of an [`Access`].
 pub const ACCESS_BYTES: usize = 48;
 
-/// One end's claim to a part of the other end's region: what a remote key says, and where.
+/// Names a range of the peer's region, with the credentials from a remote key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Access {
     /// The region's number at its owner.
     pub region: u64,
     /// The secret that the owner gave to this peer for this region.
     pub token: u64,
-    /// The region's epoch for which the secret is good.
+    /// The region epoch in which the token is valid.
     pub epoch: u32,
     /// True if the region's arrival counter goes up when all is placed.
     pub notify: bool,
@@ -22,7 +22,7 @@ pub struct Access {
     pub offset: u64,
     /// Bytes of the whole transfer.
     pub length: u64,
-    /// Where in the transfer the bytes of this frame belong.
+    /// The offset of this frame's bytes within the transfer.
     pub at: u64,
 }
 
@@ -41,7 +41,7 @@ struct Raw {
 const NOTIFY: u32 = 1;
 
 impl Access {
-    /// As bytes.
+    /// The wire encoding.
     pub fn encode(&self) -> [u8; ACCESS_BYTES] {
         let raw = Raw {
             region: U64::new(self.region),
@@ -55,10 +55,10 @@ impl Access {
         zerocopy::transmute!(raw)
     }
 
-    /// From bytes.
+    /// Decodes the wire encoding.
     ///
     /// # Errors
-    /// A flag that does not exist, or an end beyond all numbers.
+    /// An unknown flag, or a range that overflows or does not contain `at`.
     pub fn decode(bytes: &[u8; ACCESS_BYTES]) -> Result<Access, WireError> {
         let raw: Raw = zerocopy::transmute!(*bytes);
         if raw.flags.get() & !NOTIFY != 0 {

@@ -11,72 +11,74 @@ pub const HEADER_BYTES: usize = 32;
 /// frame waits for one chunk at most.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// Bytes that are not what the protocol says.
+/// A protocol violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("protocol violation: {0}")]
 pub struct WireError(pub &'static str);
 
-/// What a frame is. "Caller" is the end that dialled the link, "callee" the end that accepted it.
+/// The type of a frame. "Caller" is the end that dialled the link, "callee" the end that accepted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
-    /// Caller: asks a service. `slot`, `sequence` (of the channel), `service`, `deadline_ms`, `head`, `bulk` (whole lengths).
+    /// Caller: a request to a service. `slot`, `sequence` (of the channel), `service`, `deadline_ms`, `head`, `bulk` (whole
+    /// lengths).
     Request = 0,
-    /// Callee: answers the request of the same channel, slot and sequence. `verdict`, `head`, `bulk` (whole lengths), `credit`.
+    /// Callee: the reply to the request of the same channel, slot and sequence. `verdict`, `head`, `bulk` (whole lengths),
+    /// `credit`.
     Reply = 1,
     /// Both: the next bytes of the request (caller) or reply (callee) of this channel, slot and sequence. `head` is 0, `bulk` what this frame carries.
     Chunk = 2,
-    /// Caller: nobody waits for this request any more. It is answered all the same, by a reply without a body.
+    /// Caller: cancels a request. The callee still replies, without a body.
     Cancel = 3,
-    /// Caller: the reply of this slot and sequence has come; the callee need not keep it.
+    /// Caller: acknowledges the reply of this slot and sequence, so that the callee can drop it from its cache.
     Taken = 4,
     /// Callee: `credit` of this channel, when no reply carries it.
     Credit = 5,
     /// Caller: a piece of a one-sided write. `slot` and `sequence` of the transfer; the head is an [`super::Access`], the bulk goes to the region at
     /// `access.offset + access.at`.
     Write = 6,
-    /// Caller: asks for a one-sided read. The head is an [`super::Access`]; no bulk.
+    /// Caller: requests a one-sided read. The head is an [`super::Access`]; no bulk.
     Read = 7,
-    /// Callee: a piece of what was asked to be read: the head is an [`super::Access`], of which `at` says where in the read it belongs.
+    /// Callee: a piece of a read's data. The head is an [`super::Access`], whose `at` is the offset within the read.
     ReadData = 8,
-    /// Callee: the transfer of this slot and sequence is over; `verdict` says how.
+    /// Callee: the transfer of this slot and sequence has finished, with the status in `verdict`.
     Done = 9,
     /// Both: this end closes. No frame follows.
     Goodbye = 10,
 }
 
-/// How a request or a transfer went, as far as the fabric is concerned.
+/// The fabric-level status of a request or transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Verdict {
-    /// The service answered; the transfer is done.
+    /// The service replied, or the transfer succeeded.
     Answered = 0,
     /// There is no such service.
     NoService = 1,
-    /// The service panicked, or answered more than a message may hold.
+    /// The service panicked, or its reply exceeded the size limit.
     Crashed = 2,
-    /// It was cancelled, or nobody waits (one-way): there is no body.
+    /// The request was cancelled or one-way, so the reply has no body.
     Unheard = 3,
-    /// The key is none of this region and peer, or its rights do not reach.
+    /// The key is not valid for this region and peer, or lacks the right.
     Denied = 4,
-    /// The region's epoch is another by now.
+    /// The key is of an earlier epoch of the region.
     Revoked = 5,
-    /// The region is shorter than that.
+    /// The access extends beyond the end of the region.
     OutOfBounds = 6,
 }
 
-/// Bits of a header.
+/// The flag bits of a header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(pub u8);
 
 impl Flags {
-    /// In a request, reply or chunk: the frame carries less than is left; chunks follow.
+    /// In a request, reply or chunk: further chunks of the message follow.
     pub const MORE: u8 = 1;
-    /// In a request: nobody waits for the reply; answer without a body as soon as it is started. In a write or read without bulk: the
-    /// transfer is given up; place and send no more of it, then answer with `Done`.
+    /// In a request: one-way; reply without a body as soon as it has started. In a write or read without bulk: the transfer is
+    /// cancelled; place and send no more of it, then reply with `Done`.
     pub const ONE_WAY: u8 = 2;
-    /// In a request, write or read: this is sent again after a link broke. In a done: data of this read was lost with a link; ask again from
-    /// the first byte on that is missing.
+    /// In a request, write or read: a retransmission after a link broke. In a done: data of this read was lost with a link;
+    /// request it again from the first missing byte.
     pub const AGAIN: u8 = 4;
     const ALL: u8 = 7;
 
@@ -85,25 +87,25 @@ impl Flags {
         self.0 & bit != 0
     }
 
-    /// With the bit set or not.
+    /// A copy with the bit set or cleared.
     #[must_use]
     pub fn with(self, bit: u8, set: bool) -> Flags {
         Flags(if set { self.0 | bit } else { self.0 & !bit })
     }
 }
 
-/// What stands in front of each frame.
+/// The fixed-size header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What the frame is.
+    /// The frame type.
     pub kind: Kind,
-    /// The channel; a reply goes on its request's.
+    /// The channel; a reply uses that of its request.
     pub channel: Priority,
-    /// The service that is asked.
+    /// The service that is called.
     pub service: ServiceId,
-    /// In a reply or done: how it went.
+    /// In a reply or done: the status.
     pub verdict: Verdict,
-    /// Bits.
+    /// The flag bits.
     pub flags: Flags,
     /// Which slot of the channel (calls) or of the session (transfers).
     pub slot: u16,
@@ -113,7 +115,7 @@ pub struct Header {
     pub head: u32,
     /// Bytes of the whole bulk. In a chunk, write or read data: of this frame.
     pub bulk: u32,
-    /// In a request: milliseconds that the caller still waits, at least 1.
+    /// In a request: the caller's remaining timeout in milliseconds, at least 1.
     pub deadline_ms: u32,
     /// From the callee: KiB of requests that the caller may have sent on this channel since the session began (wrapping).
     pub credit: u32,
@@ -183,7 +185,7 @@ impl Header {
         if self.flags.has(Flags::MORE) { whole.min(CHUNK_BYTES) } else { whole }
     }
 
-    /// As bytes.
+    /// The wire encoding.
     #[inline]
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let raw = Raw {
@@ -202,10 +204,10 @@ impl Header {
         zerocopy::transmute!(raw)
     }
 
-    /// From bytes.
+    /// Decodes the wire encoding.
     ///
     /// # Errors
-    /// A value that does not exist, or a length above the maximum.
+    /// An unknown value, or a length above the maximum.
     #[inline]
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, WireError> {
         let raw: Raw = zerocopy::transmute!(*bytes);
@@ -231,7 +233,7 @@ impl Header {
         header.check().map(|()| header)
     }
 
-    /// Lengths and flags that fit the kind.
+    /// Checks that lengths and flags are valid for the frame type.
     fn check(&self) -> Result<(), WireError> {
         let (head, bulk) = (self.head as usize, self.bulk as usize);
         let more = self.flags.has(Flags::MORE);

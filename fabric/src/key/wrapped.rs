@@ -1,24 +1,24 @@
-//! A cluster key on its way to those who hold another one: it never crosses a network in the clear, not even an authenticated one.
+//! Key wrapping: a new cluster key is encrypted under the old one, so that it never crosses a network in the clear.
 //!
 //! ```text
 //!  0       12                        44      60
 //!  | nonce | the new key, encrypted  | tag   |     AES-256-GCM; its key is HMAC-SHA256(old key, PURPOSE)
 //! ```
 //!
-//! Invariant: a nonce is random and used once; what does not open says nothing about the key.
+//! Invariant: a nonce is random and used once; a failed unwrap reveals nothing about the key.
 
 use super::{ClusterKey, KeyError};
 use hmac::{Hmac, KeyInit, Mac};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::Sha256;
 
-/// Tells this use of a cluster key from its others.
+/// Domain separation label for the wrapping key.
 const PURPOSE: &[u8] = b"ssi: a cluster key wrapped under another, 1";
 /// Bytes of a wrapped key.
 const WRAPPED_BYTES: usize = NONCE_LEN + 32 + 16;
 
 impl ClusterKey {
-    /// `other` for the eyes of those who hold this key.
+    /// Encrypts `other` for the holders of this key.
     ///
     /// # Errors
     /// [`KeyError::NoRandomness`].
@@ -35,7 +35,7 @@ impl ClusterKey {
         Ok([nonce.as_slice(), &body].concat())
     }
 
-    /// The key that was wrapped under this one; `None` if it was wrapped under another, or is none.
+    /// Decrypts a key that was wrapped under this one; `None` if it was wrapped under another or is malformed.
     pub fn unwrap_key(&self, wrapped: &[u8]) -> Option<ClusterKey> {
         if wrapped.len() != WRAPPED_BYTES {
             return None;

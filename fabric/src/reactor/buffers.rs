@@ -1,22 +1,22 @@
-//! Buffers that links borrow while bytes are on their way, so that an idle link holds none.
+//! A pool of buffers that links borrow while they move data, so that an idle link holds none.
 //!
-//! Invariant: at most [`KEPT_MAX`] of either kind are kept, none longer than [`KEPT_BYTES_MAX`].
+//! Invariant: at most [`KEPT_MAX`] of either kind are pooled, none longer than [`KEPT_BYTES_MAX`].
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
 
-/// Bytes of a buffer to receive into.
+/// The size of a receive buffer.
 pub const RECEIVE_BYTES: usize = 32 << 10;
-/// With less room than this a buffer is full: it is used again when nothing of what was received into it is held any more.
+/// A receive buffer with less room than this is full, and is reused only once all slices of it are dropped.
 pub const SPARE_BYTES_MIN: usize = 4 << 10;
-/// Buffers of either kind that are kept for whoever comes next.
+/// Maximum of pooled buffers of each kind.
 const KEPT_MAX: usize = 8;
-/// A longer buffer goes back to the system.
+/// A longer buffer is freed instead of pooled.
 const KEPT_BYTES_MAX: usize = 1 << 20;
-/// A new buffer to send from begins with this room.
+/// The initial capacity of a send buffer.
 const SEND_BYTES: usize = 4 << 10;
 
-/// Buffers that wait for the next who needs one.
+/// A pool of send and receive buffers.
 #[derive(Default)]
 pub struct Buffers {
     receive: Mutex<Vec<BytesMut>>,
@@ -24,8 +24,8 @@ pub struct Buffers {
 }
 
 impl Buffers {
-    /// An empty buffer to receive into, with room. What is received may be handed out as slices of it: the memory is used again when all
-    /// of them are gone.
+    /// An empty receive buffer with spare capacity. Received data may be handed out as slices of it; the memory is reused once
+    /// all of them are dropped.
     pub fn borrow_receive(&self) -> BytesMut {
         let mut kept = self.receive.lock();
         let usable =
@@ -36,23 +36,23 @@ impl Buffers {
         }
     }
 
-    /// Gives it back; what is in it is forgotten.
+    /// Returns a receive buffer to the pool, discarding its contents.
     pub fn give_receive(&self, mut buffer: BytesMut) {
         buffer.clear();
         let mut kept = self.receive.lock();
         if kept.len() == KEPT_MAX {
-            // The one that has been there longest: if it is full, slices of it are kept for long.
+            // Evict the oldest: if it is still full, its slices are long-lived.
             kept.remove(0);
         }
         kept.push(buffer);
     }
 
-    /// An empty buffer to send from.
+    /// An empty send buffer.
     pub fn borrow_send(&self) -> Vec<u8> {
         self.send.lock().pop().unwrap_or_else(|| Vec::with_capacity(SEND_BYTES))
     }
 
-    /// Gives it back; what is in it is forgotten.
+    /// Returns a send buffer to the pool, discarding its contents.
     pub fn give_send(&self, mut buffer: Vec<u8>) {
         buffer.clear();
         let mut kept = self.send.lock();
