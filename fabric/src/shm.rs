@@ -1,16 +1,16 @@
-//! Links through memory that two processes of one host share.
+//! The shared memory provider: links between two processes of one host.
 //!
 //! ```text
-//!   push -> outgoing -> ring ........ shared memory ........ ring -> incoming -> sink      calls, small pieces
-//!            \-> lent: (memory, offset) -> ring -> incoming: copies from the sender's region into the receiver's   bulk
-//!   asleep:  bell (eventfd) in the reactor            dead: the Unix socket that brought them together hangs up
+//!   push -> sender -> ring ........ shared memory ........ ring -> receiver -> sink         calls, small pieces
+//!            \-> lent: (memory, offset) -> ring -> receiver: copies from the sender's region into its own   bulk
+//!   wake-up: a doorbell (eventfd) in the reactor         peer death: the link's Unix socket hangs up
 //! ```
 //!
-//! Owns the memory of its links, their bells and sockets, and mappings of what the other ends have lent. Knows nothing of sessions, and
-//! not how the socket was found and authenticated.
+//! Owns its links' memory, doorbells and sockets, and the mappings of memory lent by peers. Knows nothing of sessions, or of how
+//! the socket was found and authenticated.
 //!
-//! Invariant: the other process can end a link, never more: whatever it writes into the memory, nothing here panics, waits for it or reads
-//! or writes outside of what was checked.
+//! Invariant: the other process can at worst end a link. Whatever it writes into the memory, nothing here panics, blocks, or
+//! accesses unchecked addresses.
 
 mod bell;
 mod incoming;

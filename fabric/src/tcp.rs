@@ -1,11 +1,11 @@
 //! The TCP provider: a link over one authenticated connection.
 //!
 //! ```text
-//!  frames -> outbox: records (sealed, or as they are) -> socket -> inbox: records -> frames, or straight into a region
+//!  frames -> outbox: records (encrypted or plain) -> socket -> inbox: records -> frames, or straight into a region
 //! ```
 //!
-//! Owns a connected stream socket, and the bytes on their way through it. Invariant: what comes out at the other end is what was pushed
-//! here, whole, in order and once; or the link is over at both ends.
+//! Owns a connected stream socket and its buffers. Invariant: the other end receives the pushed frames whole, in order and once,
+//! or the link fails at both ends.
 
 mod inbox;
 mod outbox;
@@ -34,19 +34,19 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most bytes that one [`Link::receive`] takes in, but for what the last system call went over it.
+/// The most bytes that one [`Link::receive`] reads; its last system call may exceed this.
 const RECEIVE_BYTES_MAX: usize = 256 << 10;
 
-/// What protects the bytes of a connection after its handshake.
+/// How a connection's bytes are protected after the handshake.
 pub enum Protection {
     /// Every record is encrypted and authenticated, with a key for each direction.
     Sealed {
-        /// The key of what this end sends.
+        /// Encrypts outgoing records.
         send: [u8; KEY_BYTES],
-        /// The key of what the other end sends.
+        /// Decrypts incoming records.
         receive: [u8; KEY_BYTES],
     },
-    /// Nothing: the ends are authenticated, the network is trusted.
+    /// No protection: the ends are authenticated, and the network is trusted.
     Plain,
 }
 
@@ -59,16 +59,17 @@ pub struct TcpLink {
     outbox: Outbox,
     inbox: Inbox,
     traffic: Traffic,
-    /// There were early bytes, and they have not been looked at.
+    /// Bytes read beyond the handshake have not been processed yet.
     early: bool,
     over: Option<LinkError>,
 }
 
 impl TcpLink {
-    /// A link over a stream whose handshake is over; `early` is what was received beyond it. The reactor reports it under `token`.
+    /// A link over a stream whose handshake is complete; `early` is what was read beyond it. The reactor reports it under
+    /// `token`.
     ///
     /// # Errors
-    /// The stream cannot be watched.
+    /// The stream cannot be registered with the reactor.
     pub fn new(
         socket: OwnedFd,
         token: Token,
@@ -106,7 +107,7 @@ impl TcpLink {
         })
     }
 
-    /// As [`Link::forsake`], for whoever knows the memory and not its number: no byte more goes into it.
+    /// As [`Link::forsake`], but identifies the region by its memory instead of its number.
     pub fn forsake_memory(&mut self, memory: &Arc<Memory>) {
         self.inbox.forsake(|_, place| Arc::ptr_eq(place, memory));
     }
@@ -154,7 +155,7 @@ impl TcpLink {
             self.traffic.bytes_received += filled.bytes as u64;
             left = left.saturating_sub(filled.bytes);
             self.inbox.digest(sink)?;
-            // The end of the stream makes no second edge: it has to be read, once it is known to be there.
+            // The end of the stream raises no second edge, so after a hang-up keep reading until EOF.
             if filled.drained && !reactor.hung_up(self.token) {
                 return Ok(false);
             }
@@ -242,7 +243,7 @@ impl TcpLink {
         Ok(true)
     }
 
-    /// Remembers why it is over.
+    /// Stores an error, so that later calls fail too.
     fn ended<T>(&mut self, result: Result<T, LinkError>) -> Result<T, LinkError> {
         if let Err(error) = &result {
             self.over = Some(error.clone());
@@ -326,7 +327,7 @@ impl Link for TcpLink {
             // What the kernel has not done yet makes the ring's descriptor ready.
             return Ok(self.early || ring.holds(stream));
         }
-        // What else comes makes an edge: the socket was drained when `receive` said so.
+        // Any further input raises an edge: `receive` has drained the socket.
         Ok(self.early)
     }
 

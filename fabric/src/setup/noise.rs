@@ -1,4 +1,4 @@
-//! The handshake's two ends as state machines: bytes in, bytes out.
+//! The two ends of the Noise handshake, as state machines without I/O.
 
 use super::preamble::{ANSWER_BYTES, Answer, HELLO_BYTES, Hello, PREAMBLE_BYTES, Preamble, Versions};
 use super::terms::{Open, Welcome};
@@ -11,26 +11,26 @@ use zerocopy::{FromBytes, IntoBytes};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 const TAG_BYTES: usize = 16;
-/// Bytes of a message of the handshake: a public key, the hello and a tag.
+/// Bytes of a Noise message: a public key, the hello and a tag.
 pub const SEALED_HELLO_BYTES: usize = 32 + HELLO_BYTES + TAG_BYTES;
-/// The most bytes of sealed terms.
+/// The size limit of an encrypted `Open` or `Welcome`.
 pub const TERMS_BYTES_MAX: usize = 16 << 10;
 
 /// The keys that an endpoint knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
-    /// The key that it proves when it dials.
+    /// The key used for dialling.
     pub current: ClusterKey,
-    /// Others that it takes from who dials it: the one before or after, while a cluster changes its key.
+    /// Further keys that are accepted: the previous or next one, during a key rotation.
     pub also: Vec<ClusterKey>,
-    /// Those that let a machine in as [`NEWCOMER`] only, whatever name it claims: joining keys of open tickets.
+    /// The joining keys of open join tokens. They admit a machine only as [`NEWCOMER`], whatever identity it claims.
     pub joining: Vec<ClusterKey>,
 }
 
-/// Who this end is and what it must prove and have proved.
+/// An endpoint's identity and credentials.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The name that it speaks under.
+    /// The node and daemon.
     pub local: Peer,
     /// The keys.
     pub keys: Keys,
@@ -40,20 +40,20 @@ pub struct Identity {
 
 /// The keys for the records of one connection, one for each direction.
 pub struct RecordKeys {
-    /// For what this end sends.
+    /// Encrypts outgoing records.
     pub send: [u8; 32],
-    /// For what it receives.
+    /// Decrypts incoming records.
     pub receive: [u8; 32],
 }
 
-/// What a handshake does next.
+/// The result of advancing a handshake.
 #[derive(Debug)]
 pub enum Step<T> {
-    /// It needs more bytes.
+    /// More input is needed.
     More,
-    /// This is to be sent.
+    /// These bytes must be sent.
     Send(Vec<u8>),
-    /// It has come this far.
+    /// The handshake has finished, with this result.
     Done(T),
 }
 
@@ -88,7 +88,7 @@ fn read_hello(noise: &mut HandshakeState, message: &[u8; SEALED_HELLO_BYTES]) ->
     }
 }
 
-/// What both messages agreed on.
+/// The keys established by the two Noise messages.
 struct Agreed {
     cipher: StatelessTransportState,
     keys: RecordKeys,
@@ -103,7 +103,7 @@ impl Agreed {
         Agreed { cipher, keys: RecordKeys { send, receive } }
     }
 
-    /// The one message that this end sends under the handshake's own cipher.
+    /// Encrypts the only message that this end sends under the handshake's cipher.
     fn seal(&self, terms: &impl Message) -> Vec<u8> {
         let plain = terms.encode_to_vec();
         let length = plain.len() + TAG_BYTES;
@@ -115,7 +115,7 @@ impl Agreed {
         sealed
     }
 
-    /// Opens the one message of the other end. Takes it off `input` once it is whole.
+    /// Decrypts the other end's only such message, and removes it from `input`. `None` while it is incomplete.
     fn open<T: Message + Default>(&self, input: &mut Vec<u8>) -> Result<Option<T>, Refusal> {
         let Some((length, rest)) = input.split_first_chunk::<2>() else { return Ok(None) };
         let length = usize::from(u16::from_le_bytes(*length));
@@ -131,7 +131,7 @@ impl Agreed {
     }
 }
 
-/// A key for the records, from a key of the handshake: no key serves two ciphers.
+/// Derives a record key from a handshake key, so that no key serves two ciphers.
 fn record_key(secret: &[u8; 32]) -> [u8; 32] {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes a key of any length");
     mac.update(b"ssi fabric records");
@@ -145,22 +145,22 @@ fn take<const N: usize>(input: &mut Vec<u8>) -> Option<[u8; N]> {
     Some(taken)
 }
 
-/// The dialling end.
+/// The handshake state of the dialling end.
 pub struct Dialling {
     versions: Versions,
     noise: Option<HandshakeState>,
     agreed: Option<(Hello, Agreed)>,
 }
 
-/// What the dialling end has in the end.
+/// The dialling end's result of a handshake.
 pub struct Dialled {
     /// The accepting end.
     pub peer: Peer,
-    /// The version that is spoken.
+    /// The negotiated protocol version.
     pub version: u16,
-    /// What it grants.
+    /// The accepting end's grants and link parameters.
     pub welcome: Welcome,
-    /// For the records.
+    /// The keys that encrypt the records.
     pub keys: RecordKeys,
 }
 
@@ -171,12 +171,12 @@ impl std::fmt::Debug for Dialled {
 }
 
 impl Dialling {
-    /// Begins, and the first bytes to send.
+    /// Starts a handshake, and returns the first bytes to send.
     pub fn begin(identity: &Identity) -> (Dialling, Vec<u8>) {
         Dialling::speaking(identity, Versions::default())
     }
 
-    /// As [`Dialling::begin`], for an end that speaks these versions only.
+    /// As `begin`, but offers only these versions.
     pub fn speaking(identity: &Identity, versions: Versions) -> (Dialling, Vec<u8>) {
         let key = &identity.keys.current;
         let preamble = Preamble::new(&identity.cluster, key, versions);
@@ -187,7 +187,7 @@ impl Dialling {
         (Dialling { versions, noise: Some(noise), agreed: None }, first)
     }
 
-    /// Goes on with what came. Bytes that belong to the frames behind the handshake stay in `input`.
+    /// Consumes handshake bytes from `input`, leaving those that follow the handshake.
     ///
     /// # Errors
     /// One of the ends refuses the other.
@@ -230,7 +230,7 @@ impl Dialling {
     }
 }
 
-/// The accepting end.
+/// The handshake state of the accepting end.
 #[derive(Default)]
 pub struct Accepting {
     versions: Versions,
@@ -238,15 +238,15 @@ pub struct Accepting {
     agreed: Option<(Peer, u16, Agreed)>,
 }
 
-/// What the accepting end knows when it is asked to open: it answers with [`Opened::welcome`].
+/// The accepting end's result of a handshake. It must still reply, with `welcome`.
 pub struct Opened {
     /// The dialling end.
     pub peer: Peer,
-    /// The version that is spoken.
+    /// The negotiated protocol version.
     pub version: u16,
-    /// What it wants.
+    /// The link parameters that the dialling end requests.
     pub open: Open,
-    /// For the records.
+    /// The keys that encrypt the records.
     pub keys: RecordKeys,
     agreed: Agreed,
 }
@@ -258,34 +258,34 @@ impl std::fmt::Debug for Opened {
 }
 
 impl Opened {
-    /// The bytes that welcome it.
+    /// Encrypts the `Welcome` message for sending.
     pub fn welcome(&self, welcome: &Welcome) -> Vec<u8> {
         self.agreed.seal(welcome)
     }
 }
 
-/// The bytes that tell a stranger why he is refused; good for an error message at his end only.
+/// The plaintext reply to a refused connection. It is unauthenticated, so it is good only for an error message.
 pub fn refusal(why: Refusal) -> Vec<u8> {
     Answer::new(Some(why)).as_bytes().to_vec()
 }
 
 impl Accepting {
-    /// An end that speaks these versions only.
+    /// An end that accepts only these versions.
     pub fn speaking(versions: Versions) -> Accepting {
         Accepting { versions, ..Accepting::default() }
     }
 
-    /// True once it has answered: what follows is sealed, so that no [`refusal`] would be understood.
+    /// True once the answer has been produced. Later bytes are encrypted, so a [`refusal`] would not be understood.
     pub fn has_answered(&self) -> bool {
         self.agreed.is_some()
     }
 
-    /// True if it has read nothing.
+    /// True if no input has been consumed.
     pub fn is_fresh(&self) -> bool {
         self.preamble.is_none() && self.agreed.is_none()
     }
 
-    /// Goes on with what came. Bytes that belong to the frames behind the handshake stay in `input`.
+    /// Consumes handshake bytes from `input`, leaving those that follow the handshake.
     ///
     /// # Errors
     /// The other end is refused.
@@ -310,7 +310,7 @@ impl Accepting {
         let (key, joins) = identity.keys.find(&preamble).ok_or(Refusal::WrongKey)?;
         let mut noise = noise(&identity.cluster, key, &preamble, false);
         let hello = read_hello(&mut noise, &message)?;
-        // Who proves a joining key is no member, and no member is a newcomer.
+        // A joining key admits only `NEWCOMER`, and a member's key never does.
         if joins != (hello.peer.node == NEWCOMER) {
             return Err(Refusal::WrongKey);
         }
@@ -328,17 +328,17 @@ impl Accepting {
 }
 
 impl Keys {
-    /// One key.
+    /// A key set with only a current key.
     pub fn one(key: ClusterKey) -> Keys {
         Keys { current: key, also: Vec::new(), joining: Vec::new() }
     }
 
-    /// Those that members prove.
+    /// The keys that authenticate members, that is, all but the joining keys.
     pub fn of_members(&self) -> impl Iterator<Item = &ClusterKey> {
         std::iter::once(&self.current).chain(&self.also)
     }
 
-    /// The key that is meant, and whether it only lets newcomers in.
+    /// The key that the preamble names, and whether it is a joining key.
     fn find(&self, preamble: &Preamble) -> Option<(&ClusterKey, bool)> {
         let members = self.of_members().map(|key| (key, false));
         let joining = self.joining.iter().map(|key| (key, true));

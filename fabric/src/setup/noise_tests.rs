@@ -1,4 +1,4 @@
-//! The handshake, end against end, without a socket.
+//! Runs the two ends of the handshake against each other, without a socket.
 
 use super::*;
 use crate::Role;

@@ -1,12 +1,13 @@
-//! What stands in front of a connection that somebody else is to pass on: whom it is for. What follows are the bytes of an ordinary one, which the two
-//! ends seal between themselves.
+//! The relay header, which names the destination of a relayed connection. An ordinary connection follows it, protected end to
+//! end.
 //!
 //! ```text
 //!  0              8                         24                40
 //!  | "SSIWAY\r\n" | hello: node, role, ...  | code (16 bytes) |
 //! ```
 //!
-//! The code is an HMAC-SHA256 under the cluster's key, cut short. Who repeats these bytes gets a connection to a member's gate, where he has to prove himself.
+//! The code is a truncated HMAC-SHA256 under the cluster key. Replaying the header only yields a connection to a member, which
+//! still requires the handshake.
 
 use super::Keys;
 use super::preamble::{HELLO_BYTES, Hello};
@@ -14,14 +15,14 @@ use crate::{ClusterKey, Peer, Refusal};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-/// What the first eight bytes of such a connection are.
+/// The first eight bytes of a relayed connection.
 pub const ONWARD_MAGIC: [u8; 8] = *b"SSIWAY\r\n";
 const SIGNED_BYTES: usize = ONWARD_MAGIC.len() + HELLO_BYTES;
 const CODE_BYTES: usize = 16;
-/// Bytes that stand in front of the others.
+/// The length of the relay header.
 pub const ONWARD_BYTES: usize = SIGNED_BYTES + CODE_BYTES;
 
-/// The bytes that ask to be passed on to `peer`.
+/// Encodes a relay header for the destination `peer`.
 pub fn onward(peer: Peer, key: &ClusterKey, cluster: &str) -> Vec<u8> {
     let mut bytes = ONWARD_MAGIC.to_vec();
     bytes.extend_from_slice(&Hello { peer, version: 0 }.encode());
@@ -30,10 +31,10 @@ pub fn onward(peer: Peer, key: &ClusterKey, cluster: &str) -> Vec<u8> {
     bytes
 }
 
-/// Whom it is for, once all of it is there, which is taken off the front then.
+/// Removes a relay header from `input`, and returns its destination. `None` while it is incomplete.
 ///
 /// # Errors
-/// No member has written it.
+/// It is malformed, or was not made with a member's key.
 pub fn read_onward(input: &mut Vec<u8>, keys: &Keys, cluster: &str) -> Result<Option<Peer>, Refusal> {
     let Some(bytes) = input.first_chunk::<ONWARD_BYTES>() else { return Ok(None) };
     let (signed, code) = bytes.split_at(SIGNED_BYTES);

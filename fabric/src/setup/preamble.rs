@@ -19,13 +19,13 @@ use sha2::{Digest, Sha256};
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
-/// What the first eight bytes of a connection are. The line ends in it catch transports that meddle with text.
+/// The first eight bytes of a connection. The CR LF detects transports that alter text.
 pub const MAGIC: [u8; 8] = *b"SSIFAB\r\n";
-/// The oldest version of the protocol that this program speaks: 2, which has no [`crate::frame::Kind::Taken`].
+/// The oldest supported protocol version: 2, which has no [`crate::frame::Kind::Taken`].
 pub const VERSION_MIN: u16 = 2;
-/// The newest version of the protocol that this program speaks.
+/// The newest supported protocol version.
 pub const VERSION_MAX: u16 = 3;
-/// The versions that an end speaks.
+/// A range of supported protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     /// The oldest.
@@ -35,7 +35,7 @@ pub struct Versions {
 }
 
 impl Default for Versions {
-    /// All that this program speaks.
+    /// All versions that this build supports.
     fn default() -> Versions {
         Versions { min: VERSION_MIN, max: VERSION_MAX }
     }
@@ -43,12 +43,12 @@ impl Default for Versions {
 
 /// Bytes of a [`Preamble`].
 pub const PREAMBLE_BYTES: usize = 24;
-/// Bytes of an [`Answer`].
+/// Bytes of a `PreambleReply`.
 pub const ANSWER_BYTES: usize = 16;
 /// Bytes of a [`Hello`].
 pub const HELLO_BYTES: usize = 16;
 
-/// The first thing that the dialling end sends, so that a stranger is known by its first 24 bytes.
+/// The dialling end's first message, so that a foreign client is recognised by its first 24 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Preamble {
@@ -60,7 +60,7 @@ pub struct Preamble {
 }
 
 impl Preamble {
-    /// The preamble of a member of `cluster` who will prove this key.
+    /// The preamble of a member of `cluster` that will authenticate with this key.
     pub fn new(cluster: &str, key: &ClusterKey, versions: Versions) -> Preamble {
         Preamble {
             magic: MAGIC,
@@ -71,10 +71,10 @@ impl Preamble {
         }
     }
 
-    /// The newest version that both ends speak, if this preamble comes from a member of `cluster`.
+    /// Checks the preamble against `cluster`, and returns the newest common version.
     ///
     /// # Errors
-    /// Why its sender is refused.
+    /// The reason to refuse its sender.
     pub fn accept(&self, cluster: &str, ours: Versions) -> Result<u16, Refusal> {
         if self.magic != MAGIC || self.version_min > self.version_max {
             return Err(Refusal::Garbage);
@@ -86,36 +86,36 @@ impl Preamble {
         (version >= self.version_min.get().max(ours.min)).then_some(version).ok_or(Refusal::Version)
     }
 
-    /// The oldest and the newest version that its sender speaks.
+    /// The oldest and the newest version that the sender supports.
     pub fn versions(&self) -> (u16, u16) {
         (self.version_min.get(), self.version_max.get())
     }
 
-    /// The numbers that its sender made of the key and of the cluster's name.
+    /// The sender's key tag and cluster tag.
     pub fn tags(&self) -> (u32, u64) {
         (self.key_tag.get(), self.cluster_tag.get())
     }
 
-    /// True if this is the key that its sender means to prove.
+    /// True if the key tag matches this key.
     pub fn means(&self, key: &ClusterKey) -> bool {
         self.key_tag.get() == key_tag(key)
     }
 }
 
-/// A number made of a key, by which the accepting end finds which of its keys is meant. It tells nothing about the key.
+/// A short hash by which the accepting end selects one of its keys. It reveals nothing about the key.
 fn key_tag(key: &ClusterKey) -> u32 {
     let digest = Sha256::new().chain_update(b"ssi fabric key tag").chain_update(key.as_bytes()).finalize();
     u32::from_le_bytes([digest[0], digest[1], digest[2], digest[3]])
 }
 
-/// A number made of a cluster's name (FNV-1a), only to tell an honest member of another cluster why it is refused.
+/// A hash of the cluster's name (FNV-1a). It only gives a member of another cluster a precise error.
 fn cluster_tag(cluster: &str) -> u64 {
     cluster
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325, |tag, byte| (tag ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
-/// What the accepting end sends first.
+/// The accepting end's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
 pub struct Answer {
@@ -127,7 +127,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The answer that goes on with the handshake (`None`) or says why not.
+    /// A reply that continues the handshake (`None`) or gives the reason for refusing.
     pub fn new(refused: Option<Refusal>) -> Answer {
         let status = match refused {
             None => 0,
@@ -145,15 +145,15 @@ impl Answer {
         }
     }
 
-    /// The oldest and the newest version that its sender speaks.
+    /// The oldest and the newest version that the sender supports.
     pub fn versions(&self) -> (u16, u16) {
         (self.version_min.get(), self.version_max.get())
     }
 
-    /// Ok if the handshake goes on.
+    /// Ok if the handshake continues.
     ///
     /// # Errors
-    /// Why the other end refuses, as it says. Nobody has vouched for that yet: it is good for a message only.
+    /// The other end's reason for refusing. It is unauthenticated, so it is good only for an error message.
     pub fn check(&self) -> Result<(), Refusal> {
         match (self.magic == MAGIC, self.status.get()) {
             (false, _) => Err(Refusal::Garbage),
@@ -166,17 +166,15 @@ impl Answer {
     }
 }
 
-/// What each end says of itself inside the handshake.
+/// The identity that each end sends inside its Noise message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Who it is.
     pub peer: Peer,
-    /// From the accepting end: the version that is spoken from here on.
+    /// From the accepting end: the negotiated protocol version.
     pub version: u16,
 }
 
 impl Hello {
-    /// As bytes.
     pub fn encode(&self) -> [u8; HELLO_BYTES] {
         let mut bytes = [0; HELLO_BYTES];
         bytes[..4].copy_from_slice(&self.peer.node.0.to_le_bytes());
@@ -188,7 +186,7 @@ impl Hello {
         bytes
     }
 
-    /// From bytes. Reserved bytes are not looked at: a later version may use them.
+    /// Decodes a hello. Reserved bytes are ignored, so that a later version may use them.
     ///
     /// # Errors
     /// The role does not exist.

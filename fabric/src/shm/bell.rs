@@ -1,7 +1,7 @@
-//! What wakes an end that sleeps: a counter of the kernel (eventfd) in its reactor, which the other end raises.
+//! The doorbell that wakes a sleeping end: an eventfd in its reactor, which the other end signals.
 //!
-//! It is watched edge-triggered: each ring is reported once, and nobody ever reads it. Whether it has to be rung is decided in the
-//! shared memory ([`super::ring`]); a ring too many does no harm.
+//! It is edge-triggered, so each signal is reported once and the counter is never read. Flags in the shared memory
+//! ([`super::ring`]) decide whether to signal; a spurious signal is harmless.
 //!
 //! Invariant: ringing never blocks.
 
@@ -10,11 +10,11 @@ use rustix::fs::{OFlags, fcntl_getfl};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// One end's bell.
+/// One end's doorbell.
 pub struct Bell(OwnedFd);
 
 impl Bell {
-    /// A new bell.
+    /// Creates a doorbell.
     ///
     /// # Errors
     /// The system gives no descriptor.
@@ -22,10 +22,10 @@ impl Bell {
         Ok(Bell(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
     }
 
-    /// A bell that the other end passed over.
+    /// Wraps a descriptor received from the other end.
     ///
     /// # Errors
-    /// Ringing it could block.
+    /// Writing to it could block.
     pub fn from_peer(descriptor: OwnedFd) -> io::Result<Bell> {
         let flags = fcntl_getfl(&descriptor)?;
         let fits = flags.contains(OFlags::NONBLOCK) && flags.contains(OFlags::RDWR);
@@ -34,10 +34,10 @@ impl Bell {
         })
     }
 
-    /// Wakes whoever watches it.
+    /// Wakes the end that polls this doorbell.
     pub fn ring(&self) {
-        // The only failure of a bell is a counter at its maximum, which is as good as a ring. Whoever passes something else as a bell
-        // is not woken, which is his own loss.
+        // An eventfd write fails only if the counter is full, which also signals. A peer that passed some other descriptor only
+        // loses its own wake-up.
         let _ = rustix::io::write(&self.0, &1u64.to_ne_bytes());
     }
 }

@@ -1,10 +1,10 @@
-//! The receiving half of a link: records into frames.
+//! The receiving half of a link: decodes ring records into frames.
 //!
-//! The other process may change the shared memory at any time. So a record's word is read once, header and access are copied out before
-//! they are looked at, and bodies are copied before anybody sees them.
+//! The other process may change the shared memory at any time. So a record's control word is read once, and header, access and
+//! body are copied out before they are used.
 //!
-//! Invariant: what a record says about lengths is checked against the ring and the frame's own header before it is used; a
-//! region's memory is touched inside [`Incoming::take`] only, between `Sink::place` and `Sink::placed`.
+//! Invariant: a record's lengths are checked against the ring and the frame header before use; a region's memory is touched only
+//! inside `take`, between `Sink::place` and `Sink::placed`.
 
 use super::bell::Bell;
 use super::lending::Borrower;
@@ -17,16 +17,16 @@ use crate::region::Span;
 use bytes::{Bytes, BytesMut};
 use std::os::fd::BorrowedFd;
 
-/// Bodies up to this length share blocks, so that a small one that is kept does not keep a large block.
+/// Bodies up to this length share small blocks, so that a long-lived one does not pin a large allocation.
 const SMALL_BYTES_MAX: usize = 2 << 10;
-/// Bytes of such a block.
+/// The size of a block for small bodies.
 const BLOCK_BYTES: usize = 8 << 10;
 
 /// The receiving half of a link.
 pub struct Incoming {
     ring: Consumer,
     borrower: Borrower,
-    /// A frame whose first records have come, and the bytes that are missing. They are in `large` so far.
+    /// A partly received frame and its missing bytes. The bytes so far are in `large`.
     partial: Option<(Header, usize)>,
     small: BytesMut,
     large: BytesMut,
@@ -35,7 +35,6 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Out of this ring.
     pub fn new(ring: Consumer) -> Incoming {
         Incoming {
             ring,
@@ -48,12 +47,12 @@ impl Incoming {
         }
     }
 
-    /// Frames and bytes that came.
+    /// Frames and bytes received.
     pub fn traffic(&self) -> (u64, u64) {
         (self.frames, self.bytes)
     }
 
-    /// Gives back the memory that only long frames need.
+    /// Frees the buffer that only long frames need.
     #[inline]
     pub fn tidy(&mut self) {
         if self.large.capacity() > 0 && self.partial.is_none() {
@@ -61,26 +60,26 @@ impl Incoming {
         }
     }
 
-    /// True if no record is there.
+    /// True if the ring is empty.
     #[inline]
     pub fn is_quiet(&self) -> bool {
         self.ring.is_empty()
     }
 
-    /// From here on the other end rings. True if something is there already.
+    /// Asks the other end to ring the doorbell from now on. True if a record is already there.
     pub fn park(&self) -> bool {
         self.ring.park()
     }
 
-    /// The other end need not ring any more.
+    /// Tells the other end to stop ringing the doorbell.
     pub fn unpark(&self) {
         self.ring.unpark();
     }
 
-    /// Takes the next record: the bytes that it stands for, `None` if there is no record.
+    /// Processes the next record, and returns the bytes that it represents; `None` if the ring is empty.
     ///
     /// # Errors
-    /// The other end broke the protocol, or passed memory that cannot be mapped.
+    /// The other end violated the protocol, or passed memory that cannot be mapped.
     #[inline]
     pub fn take(
         &mut self,
@@ -97,7 +96,7 @@ impl Incoming {
             Form::Jump => 0,
         };
         self.bytes += bytes as u64;
-        // Who lends waits for having it back.
+        // Publish at once after a lent piece: the sender waits to get its memory back.
         if (self.ring.advance(&record) || record.form == Form::Lent) && self.ring.publish() {
             theirs.ring();
         }
@@ -131,7 +130,7 @@ impl Incoming {
         Ok(record.length)
     }
 
-    /// The header of the next record.
+    /// Decodes the frame header of the next record.
     #[inline]
     fn header(&self, record: &Record) -> Result<Header, WireError> {
         if record.length < HEADER_BYTES {
@@ -218,7 +217,7 @@ fn is_piece(header: &Header) -> bool {
     matches!(header.kind, Kind::Write | Kind::ReadData) && header.bulk > 0
 }
 
-/// Has a piece put where the sink says.
+/// Copies a one-sided payload to where the sink directs.
 fn place(
     header: &Header,
     access: &Access,
@@ -231,8 +230,7 @@ fn place(
     sink.placed(header, access)
 }
 
-/// Makes sure that so much can be appended, in a block of this length if it takes a new one. Takes none if all that was cut off the
-/// buffer has been dropped.
+/// Ensures room for `length` more bytes, allocating at least `block`. The old allocation is reused if all its slices are dropped.
 #[inline]
 fn make_room(buffer: &mut BytesMut, length: usize, block: usize) {
     if buffer.capacity() - buffer.len() < length {

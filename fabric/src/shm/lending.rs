@@ -1,12 +1,13 @@
-//! Memory of one end that the other end has mapped, so that bulk is copied once: by the receiver, straight from the sender's region.
+//! Lending: the receiver maps the sender's region, so that bulk data is copied only once.
 //!
-//! The sender passes a memory's file over the socket when it first sends from it, and then names it by number: 0, 1, 2... The receiver
-//! takes file n off the socket when the first record comes that names n. Both keep the same [`LENT_MAX`] latest numbers: number n takes
-//! the place of n - [`LENT_MAX`], and as records are read in order no record names the older one after that.
+//! The sender passes a memory's file over the socket when it first sends from it, and afterwards refers to it by number: 0, 1,
+//! 2... The receiver reads file n from the socket at the first record that refers to n. Both keep the latest [`LENT_MAX`]
+//! numbers: n replaces n - [`LENT_MAX`], and since records are read in order, no later record refers to the older one.
 //!
-//! A lent memory is sealed against shrinking (a page beyond the end would be a deadly signal) and can only be read.
+//! Lent memory is read-only, and sealed against shrinking (an access beyond the end would raise SIGBUS).
 //!
-//! Invariant: neither table is longer than [`LENT_MAX`]; the sender's does not keep memory alive; nothing is mapped that could shrink.
+//! Invariant: neither table is longer than [`LENT_MAX`]; the sender's does not keep memory alive; nothing is mapped that could
+//! shrink.
 
 use super::passing;
 use super::sys::Foreign;
@@ -23,18 +24,18 @@ pub const LENT_MAX: usize = 64;
 /// Bytes of the message that passes a memory's file: number and length.
 const MESSAGE_BYTES: usize = 16;
 
-/// What this end has lent.
+/// The sender's table of lent memory.
 #[derive(Default)]
 pub struct Lender {
     /// By number modulo [`LENT_MAX`].
     entries: Vec<(u64, Weak<Memory>)>,
     next: u64,
-    /// Where the memory was that was asked for last.
+    /// Index of the most recently used entry.
     latest: usize,
 }
 
 impl Lender {
-    /// The number of this memory, which is passed over if it has none. `None` if that cannot be done now.
+    /// This memory's number; its file is sent first if it has none. `None` if that fails.
     pub fn number(&mut self, memory: &Arc<Memory>, socket: impl AsFd) -> Option<u64> {
         let same = |entry: &(u64, Weak<Memory>)| std::ptr::eq(entry.1.as_ptr(), Arc::as_ptr(memory));
         if !self.entries.get(self.latest).is_some_and(same) {
@@ -52,7 +53,7 @@ impl Lender {
         // The other end maps the file from its start.
         let end = memory.file_offset().unwrap_or(0) + memory.length() as u64;
         message[8..].copy_from_slice(&end.to_le_bytes());
-        // A socket that is full or broken: the bytes go through the ring, and the link's end is found by whoever receives.
+        // If the socket is full or broken, the data goes through the ring instead; the receive path detects a dead link.
         passing::send(socket, &message, &[memory.file()]).ok()?;
         let index = (self.next % LENT_MAX as u64) as usize;
         let entry = (self.next, Arc::downgrade(memory));
@@ -64,7 +65,7 @@ impl Lender {
         Some(index)
     }
 
-    /// A lent memory that is no more, so that the other end can unmap it.
+    /// The number of a lent memory that has been freed, so that the other end can unmap it.
     pub fn ended(&self) -> Option<u64> {
         self.entries
             .iter()
@@ -72,7 +73,7 @@ impl Lender {
             .map(|(number, _)| *number)
     }
 
-    /// The other end has been told.
+    /// Removes an entry once the other end has been notified.
     pub fn forget(&mut self, number: u64) {
         if let Some(entry) = self.entries.get_mut((number % LENT_MAX as u64) as usize) {
             *entry = (FORGOTTEN, Weak::new());
@@ -80,10 +81,10 @@ impl Lender {
     }
 }
 
-/// The number of no memory.
+/// Marks an unused entry.
 const FORGOTTEN: u64 = u64::MAX;
 
-/// What the other end has lent.
+/// The receiver's mappings of lent memory.
 #[derive(Default)]
 pub struct Borrower {
     /// By number modulo [`LENT_MAX`].
@@ -92,12 +93,12 @@ pub struct Borrower {
 }
 
 impl Borrower {
-    /// The memory of this number, taken off the socket if it is new.
+    /// The mapping with this number; a new file is read from the socket.
     ///
     /// # Errors
-    /// There is no such memory, or it is none that can be mapped.
+    /// The number is unknown, or the file cannot be mapped.
     pub fn memory(&mut self, number: u64, socket: impl AsFd) -> Result<&Foreign, LinkError> {
-        // One new memory a record at most, for the record that is first to name a memory comes right after its file.
+        // A record introduces at most one new memory, since the first record that refers to it directly follows its file.
         if number == self.next {
             self.take(socket)?;
         }
@@ -128,7 +129,7 @@ impl Borrower {
         Ok(())
     }
 
-    /// The other end has given it up.
+    /// Unmaps a memory that the other end has freed.
     pub fn forget(&mut self, number: u64) {
         let entry = self.entries.get_mut((number % LENT_MAX as u64) as usize);
         if let Some(entry) = entry.filter(|entry| entry.0 == number) {
@@ -137,10 +138,10 @@ impl Borrower {
     }
 }
 
-/// Makes sure that the file has this many bytes and always will.
+/// Checks that the file has at least `length` bytes and cannot shrink.
 ///
 /// # Errors
-/// It has not, or may shrink.
+/// It is too short, or not sealed.
 pub fn check_sealed(file: &OwnedFd, length: usize) -> io::Result<()> {
     let bad = |what| Err(io::Error::new(io::ErrorKind::InvalidData, what));
     // Only memory files have seals; for all others this fails.

@@ -1,10 +1,11 @@
 //! A link through shared memory.
 //!
-//! Whoever polls looks at one word of the ring and makes no system call. Whoever sleeps has said so in the ring ([`ShmLink::arm`]) and is
-//! woken by its bell. That the other process is gone shows at the socket, and so in the reactor: whoever polls for long has to ask the
-//! reactor now and then ([`Reactor::wait`] of no length).
+//! Polling reads one word of the ring and makes no system call. Before sleeping, an end sets a flag in the ring
+//! ([`ShmLink::arm`]) and is then woken by its doorbell. The other process's death shows only on the socket, so a busy poller
+//! must periodically call [`Reactor::wait`] with a zero timeout.
 //!
-//! Invariant: an end sleeps only after it has said so and then found nothing, so a record or room in the ring never waits for a sleeper.
+//! Invariant: an end sleeps only after setting the flag and then finding nothing, so no wake-up for a record or for free space is
+//! lost.
 
 use super::bell::Bell;
 use super::incoming::Incoming;
@@ -16,7 +17,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 /// Records that one [`Link::receive`] takes at most.
 const RECORDS_MAX: usize = 256;
-/// Bytes after which it takes no more.
+/// Bytes after which one `receive` stops.
 const BYTES_MAX: usize = 1 << 20;
 
 /// One end of a link through shared memory.
@@ -31,7 +32,7 @@ pub struct ShmLink {
 }
 
 impl ShmLink {
-    /// Watches the bell and the socket.
+    /// Registers the doorbell and the socket with the reactor.
     pub(super) fn start(
         halves: (Outgoing, Incoming),
         bells: (Bell, Bell),
@@ -46,7 +47,7 @@ impl ShmLink {
         Ok(ShmLink { outgoing, incoming, ours, theirs, socket, token, armed: false })
     }
 
-    /// Nothing came, and the other end is gone: has it left something behind between the last look and its end?
+    /// Called when the other end has hung up: true if it wrote a record since the last check, else an error.
     #[cold]
     fn has_left_something(&self) -> Result<bool, LinkError> {
         let left = self.incoming.park();
@@ -98,7 +99,7 @@ impl Link for ShmLink {
         if std::mem::take(&mut self.armed) {
             self.incoming.unpark();
         }
-        // The bell may have rung for room, and whoever polls does not see it ring.
+        // Space may have become free, and a spinning driver does not see the doorbell that signals it.
         if self.outgoing.is_waiting() {
             self.flush(reactor)?;
         }
@@ -125,7 +126,7 @@ impl Link for ShmLink {
     }
 
     fn forsake(&mut self, _region: u64) {
-        // Pieces are placed whole inside of `receive`: between two calls none is on its way.
+        // A piece is placed entirely within one `receive`, so none is in progress here.
     }
 
     fn traffic(&self) -> Traffic {
@@ -139,7 +140,7 @@ impl Link for ShmLink {
     }
 
     fn close(&mut self, reactor: &mut Reactor) {
-        // Closing them would do it, too, but only when no other process has them, for a fork at the wrong moment.
+        // Closing would not deregister them if a concurrently forked process still holds the descriptors.
         let _ = reactor.forget(&self.ours);
         let _ = reactor.forget_stream(&self.socket, self.token);
     }

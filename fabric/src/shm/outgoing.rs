@@ -1,10 +1,10 @@
-//! The sending half of a link: frames into records.
+//! The sending half of a link: encodes frames into ring records.
 //!
-//! A frame that fits goes into the ring at once, as one record. What does not fit waits here, the first of it already in the ring, until
-//! the other end has read on. A large piece of a region is lent, not copied ([`super::lending`]).
+//! A frame that fits is written at once, as one record. Otherwise the rest of it is queued here until the other end frees space.
+//! A large piece of a region is lent, not copied ([`super::lending`]).
 //!
-//! Invariant: frames enter the ring whole, in order and one after the other; a span that was lent is held until the other end has
-//! read past its record; no more than [`LENT_BYTES_MAX`] and one piece are lent at a time.
+//! Invariant: frames enter the ring whole, in order and without interleaving; a lent span is held until the other end has read
+//! past its record; at most [`LENT_BYTES_MAX`] plus one piece are lent at a time.
 
 use super::lending::Lender;
 use super::ring::Producer;
@@ -16,19 +16,20 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 
-/// A piece of so many bytes or more is lent. Below, two copies cost less than looking up the memory, and reading its cold lines.
+/// A piece of at least this size is lent. For smaller ones, two copies cost less than looking up the memory and reading its cold
+/// cache lines.
 const LEND_BYTES_MIN: usize = 4 << 10;
-/// Bytes that may be lent and not yet copied by the other end: what comes behind them waits for so much copying at most.
+/// Limit of bytes lent and not yet copied by the other end. It bounds the delay of the frames behind them.
 const LENT_BYTES_MAX: usize = 2 << 20;
-/// Bytes of a record of the form [`Form::Lent`]: header, access, number, offset.
+/// Bytes of a `Lent` record: header, access, number, offset.
 pub const LENT_RECORD_BYTES: usize = PREFIX_BYTES + 16;
 /// The most bytes in front of a frame's body.
 const PREFIX_BYTES: usize = HEADER_BYTES + ACCESS_BYTES;
 
-/// A frame of so many bytes or less takes the short way.
+/// A frame of at most this size takes the fast path.
 const SHORT_BYTES_MAX: usize = 4 << 10;
 
-/// A frame on its way into the ring.
+/// A frame that is being written into the ring.
 struct Load {
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
@@ -71,11 +72,11 @@ impl Load {
     }
 }
 
-/// Why a frame waits.
+/// Why a frame cannot be written now.
 enum Stop {
     /// The ring is full.
     Full,
-    /// Too much is lent.
+    /// The limit of lent bytes is reached.
     Lent,
 }
 
@@ -84,18 +85,18 @@ pub struct Outgoing {
     ring: Producer,
     lender: Lender,
     waiting: VecDeque<Load>,
-    /// Lent spans, and where in the ring the records behind theirs begin.
+    /// Lent spans, each with the ring position after its record.
     lent: VecDeque<(u64, Span)>,
     lent_bytes: usize,
     broken: Option<WireError>,
-    /// Records were published since the other end was last looked after.
+    /// Records were published since the last doorbell check.
     fresh: bool,
     frames: u64,
     bytes: u64,
 }
 
 impl Outgoing {
-    /// Into this ring.
+    /// A sender that writes into this ring.
     pub fn new(ring: Producer) -> Outgoing {
         Outgoing {
             ring,
@@ -112,16 +113,16 @@ impl Outgoing {
 
     /// As [`crate::provider::Link::room`].
     pub fn room(&self) -> usize {
-        // The ring may have more room than is known; then the next frame finds out.
+        // The ring may have more space than the cached head shows; the next frame finds out.
         if self.waiting.is_empty() { self.ring.free().max(1) } else { 0 }
     }
 
-    /// Frames and bytes that were taken.
+    /// Frames and bytes pushed.
     pub fn traffic(&self) -> (u64, u64) {
         (self.frames, self.bytes)
     }
 
-    /// Takes a frame, and writes it if there is room.
+    /// Writes a frame, or queues it if there is no room.
     #[inline]
     pub fn push(&mut self, frame: Frame, socket: BorrowedFd<'_>) {
         self.frames += 1;
@@ -136,7 +137,7 @@ impl Outgoing {
         self.waiting.push_back(load);
     }
 
-    /// Writes a frame that is a short record, as most are. False if this is none, or does not fit.
+    /// The fast path: writes a frame as one short record. False if it does not qualify or fit.
     #[inline]
     fn write_short(&mut self, frame: &Frame) -> bool {
         let (head, bulk): (&[u8], &[u8]) = match &frame.body {
@@ -145,7 +146,7 @@ impl Outgoing {
             Body::Piece(..) | Body::Access(_) => return false,
         };
         let length = HEADER_BYTES + head.len() + bulk.len();
-        // An error shows again, and is kept then.
+        // An error recurs on the slow path, which stores it.
         if length > SHORT_BYTES_MAX || self.ring.begin(length) != Ok(length) {
             return false;
         }
@@ -156,11 +157,11 @@ impl Outgoing {
         true
     }
 
-    /// Writes what waits, as far as there is room. True if nothing waits any more or the other end will ring when it has read on.
-    /// False if the other end has to be woken first, or there is room by now: then again.
+    /// Writes queued frames while there is room. True if the queue is empty, or the other end will ring when it has freed space.
+    /// False if this must be called again, after waking the other end if needed.
     ///
     /// # Errors
-    /// The other end broke the protocol.
+    /// The other end violated the protocol.
     pub fn pump(&mut self, socket: BorrowedFd<'_>) -> Result<bool, WireError> {
         self.settle();
         let mut stop = None;
@@ -183,22 +184,22 @@ impl Outgoing {
         Ok(!self.ring.await_head(position)?)
     }
 
-    /// True if the other end sleeps and has something to read: its bell must be rung.
+    /// True if the other end sleeps and has something to read, so that its doorbell must be rung.
     #[inline]
     pub fn must_ring(&mut self) -> bool {
         std::mem::take(&mut self.fresh) && self.ring.must_ring()
     }
 
-    /// True if frames wait.
+    /// True if frames are queued.
     #[inline]
     pub fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Before this end sleeps: lets go what the other end has copied, and tells it which memories are no more.
+    /// Before this end sleeps: releases the spans that the other end has copied, and notifies it of freed memory.
     ///
     /// # Errors
-    /// The other end broke the protocol.
+    /// The other end violated the protocol.
     #[inline]
     pub fn tidy(&mut self) -> Result<(), WireError> {
         if !self.lent.is_empty() {
@@ -266,7 +267,7 @@ impl Outgoing {
         self.lay(load.done, load.done..first, parts);
     }
 
-    /// Writes this range of a frame, which is these parts one behind the other, into a record that begins with the frame's byte `begin`.
+    /// Writes `range` of the concatenated `parts` into the record that starts at the frame's byte `begin`.
     #[inline]
     fn lay(&self, begin: usize, range: Range<usize>, parts: [&[u8]; 3]) {
         let mut start = 0;
@@ -310,7 +311,7 @@ impl Outgoing {
         None
     }
 
-    /// Lets go of lent spans that the other end has copied.
+    /// Releases the lent spans that the other end has copied.
     fn settle(&mut self) {
         while self.lent.front().is_some_and(|lent| lent.0 <= self.ring.head())
             && let Some((_, span)) = self.lent.pop_front()

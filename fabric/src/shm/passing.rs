@@ -1,6 +1,6 @@
-//! Messages with descriptors over the Unix socket of a link.
+//! Descriptor passing (SCM_RIGHTS) over a link's Unix socket.
 //!
-//! Invariant: a message comes whole and with its descriptors, or is an error; descriptors that nobody takes are closed.
+//! Invariant: a message arrives whole and with its descriptors, or is an error; unused descriptors are closed.
 
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,

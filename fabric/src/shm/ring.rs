@@ -1,14 +1,15 @@
-//! One direction of a link: a ring of records with one producer and one consumer, in two processes. [`super::track`] draws it.
+//! One direction of a link: a single-producer, single-consumer ring of records between two processes. `ring_layout.rs` has the
+//! layout.
 //!
-//! There is no tail in the memory: the consumer looks at the place where the next record will be, until the word there says that
-//! it is that very line and no older one. So a small record costs its two cache lines and no third one, and a look in vain
-//! costs nothing. The head is published after every [`PUBLISH_BYTES`], which costs next to nothing.
+//! There is no shared tail index: the consumer polls the place of the next record until its control word holds the expected line
+//! number. So a small record costs only its own two cache lines, and an empty poll causes no cache traffic. The head is published
+//! only every [`PUBLISH_BYTES`].
 //!
-//! When the consumer keeps up, the producer turns back to the start after [`LAP_BYTES`]: the lines stay in the caches, and an idle
-//! link holds few pages.
+//! While the consumer keeps up, the producer wraps to the start after [`LAP_BYTES`], so that the lines stay cached and an idle
+//! link touches few pages.
 //!
-//! Invariant: the producer writes only what the published head has left behind; the consumer believes nothing that it reads: a
-//! word is read once and its length is one that records have, or the link ends.
+//! Invariant: the producer writes only into space that the published head has freed. The consumer trusts nothing: it reads a
+//! control word once, and an invalid length ends the link.
 
 use super::sys::Shared;
 use super::track::{
@@ -22,25 +23,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
 
-/// The end that writes.
+/// The writing end of a ring.
 pub struct Producer {
     shared: Arc<Shared>,
     track: Track,
     /// Where the next record begins, counted from the beginning of the link.
     tail: u64,
-    /// The consumer's head when it was last looked at; head <= tail <= head + size.
+    /// The consumer's head as last read; head <= tail <= head + size.
     head: u64,
-    /// Where to think about going back to the start.
+    /// The position at which to consider wrapping early.
     lap_end: u64,
 }
 
 impl Producer {
-    /// Of a fresh memory.
+    /// The producer of a new, zeroed ring.
     pub fn new(shared: Arc<Shared>, track: Track) -> Producer {
         Producer { shared, track, tail: 0, head: 0, lap_end: LAP_BYTES }
     }
 
-    /// Bytes that are free, as far as is known.
+    /// Free bytes according to the cached head.
     #[inline]
     pub fn free(&self) -> usize {
         self.track.size - (self.tail - self.head) as usize
@@ -51,15 +52,15 @@ impl Producer {
         self.tail
     }
 
-    /// How far the consumer had read when that was last looked at.
+    /// The consumer's head as last read.
     pub fn head(&self) -> u64 {
         self.head
     }
 
-    /// Looks how far the consumer has read.
+    /// Reads the consumer's head.
     ///
     /// # Errors
-    /// It cannot have read that.
+    /// The published head is invalid.
     pub fn refresh(&mut self) -> Result<(), WireError> {
         let head = self.track.head(&self.shared).load(Acquire);
         if head < self.head || head > self.tail || !head.is_multiple_of(LINE as u64) {
@@ -69,10 +70,10 @@ impl Producer {
         Ok(())
     }
 
-    /// How much of `wanted` bytes fits into a record now, which is then written and published. 0: the ring is full.
+    /// How many of `wanted` bytes fit into the next record, which the caller then writes and publishes. 0: the ring is full.
     ///
-    /// Whoever polls looks at the record's first line all the time, and fetches it back after each store that he is too early for: so
-    /// the first [`LINE_BYTES`] of the content are best written last and at one go.
+    /// A polling consumer keeps reading the record's first cache line, and so steals it back after every store. Write the first
+    /// [`LINE_BYTES`] of the content last and in one go.
     ///
     /// # Errors
     /// As [`Producer::refresh`].
@@ -116,7 +117,7 @@ impl Producer {
         self.tail = next;
     }
 
-    /// Back to the start, if the consumer is so close behind that the part before the lap's end is free.
+    /// Wraps to the start if the consumer is close enough behind that the start of the ring is free.
     fn end_lap(&mut self) -> Result<(), WireError> {
         self.refresh()?;
         if self.track.offset(self.tail) as u64 >= LAP_BYTES && self.tail - self.head <= LAP_BYTES / 2 {
@@ -126,12 +127,12 @@ impl Producer {
         Ok(())
     }
 
-    /// The next record is at the start of the ring. Who calls knows that the start is free.
+    /// Publishes a jump to the start of the ring, which must be free.
     fn jump(&mut self) {
         self.publish_until(Form::Jump, 0, self.tail + self.track.to_end(self.tail) as u64);
     }
 
-    /// After records were published: true if the consumer sleeps and its bell must be rung.
+    /// After publishing records: true if the consumer sleeps and its doorbell must be rung.
     #[inline]
     pub fn must_ring(&self) -> bool {
         // With the fence in `Consumer::park`: either the consumer sees the record, or this sees that it is parked.
@@ -140,15 +141,15 @@ impl Producer {
         parked.load(Relaxed) != 0 && parked.swap(0, Relaxed) != 0
     }
 
-    /// Asks to be rung when the head is at this position, which must lie [`PUBLISH_BYTES`] before the tail or behind a record after
-    /// which the head is published. True if it is there already.
+    /// Requests a doorbell when the head reaches this position, which must lie [`PUBLISH_BYTES`] before the tail or after a
+    /// record that makes the consumer publish. True if the head is already there.
     ///
     /// # Errors
     /// As [`Producer::refresh`].
     pub fn await_head(&mut self, position: u64) -> Result<bool, WireError> {
         let wanted = self.track.wanted(&self.shared);
         wanted.store(position.max(1), Relaxed);
-        // With the fence in `Consumer::publish`: either the consumer sees the wish, or this sees the head.
+        // With the fence in `Consumer::publish`: either the consumer sees the request, or this sees the head.
         fence(SeqCst);
         self.refresh()?;
         let there = self.head >= position;
@@ -164,16 +165,15 @@ impl Producer {
     }
 }
 
-/// A record, as its word describes it; checked.
+/// The validated control word of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// What it is.
     pub form: Form,
     /// Bytes of its content.
     pub length: usize,
 }
 
-/// The end that reads.
+/// The reading end of a ring.
 pub struct Consumer {
     shared: Arc<Shared>,
     track: Track,
@@ -182,7 +182,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Of a fresh memory.
+    /// The consumer of a new, zeroed ring.
     pub fn new(shared: Arc<Shared>, track: Track) -> Consumer {
         Consumer { shared, track, head: 0, published: 0 }
     }
@@ -195,7 +195,7 @@ impl Consumer {
     /// The next record, if there is one.
     ///
     /// # Errors
-    /// What is there is none.
+    /// Its control word is invalid.
     #[inline]
     pub fn next(&self) -> Result<Option<Record>, WireError> {
         let word = self.word();
@@ -225,7 +225,7 @@ impl Consumer {
         bytes
     }
 
-    /// Copies bytes out of the next record, behind what `out` holds, which has room for them.
+    /// Appends bytes of the next record to `out`, which must have room for them.
     #[inline]
     pub fn append_to(&self, at: usize, length: usize, out: &mut BytesMut) {
         for (address, _, part) in self.track.parts(self.head, at, length) {
@@ -233,14 +233,14 @@ impl Consumer {
         }
     }
 
-    /// Copies out of the next record into a span as many bytes as it is long.
+    /// Fills a span from the next record, from `at` on.
     pub fn read_span(&self, at: usize, span: &Span) {
         for (address, done, part) in self.track.parts(self.head, at, span.length()) {
             self.shared.read_span(address, span, done, part);
         }
     }
 
-    /// Goes on behind this record, which is done with. True if the head is due to be published.
+    /// Consumes this record. True if the head should now be published.
     #[inline]
     pub fn advance(&mut self, record: &Record) -> bool {
         self.head += match record.form {
@@ -250,7 +250,7 @@ impl Consumer {
         self.head - self.published >= PUBLISH_BYTES
     }
 
-    /// Tells the producer how far this end has read. True if it waits for that and its bell must be rung.
+    /// Publishes the head. True if the producer waits for it, so that its doorbell must be rung.
     pub fn publish(&mut self) -> bool {
         self.published = self.head;
         self.track.head(&self.shared).store(self.head, Release);
@@ -260,14 +260,14 @@ impl Consumer {
         position != 0 && position <= self.head && wanted.swap(0, Relaxed) != 0
     }
 
-    /// From here on the producer rings. True if a record (or what is none) is there already.
+    /// Asks the producer to ring the doorbell from now on. True if a record, valid or not, is already there.
     pub fn park(&self) -> bool {
         self.track.parked(&self.shared).store(1, Relaxed);
         fence(SeqCst);
         self.word() >> NUMBER_SHIFT == line_number(self.head)
     }
 
-    /// The producer need not ring any more.
+    /// Tells the producer to stop ringing the doorbell.
     pub fn unpark(&self) {
         self.track.parked(&self.shared).store(0, Relaxed);
     }

@@ -1,15 +1,15 @@
-//! How two ends that share an authenticated Unix socket come to share memory.
+//! Sets up the shared memory of a link over an authenticated Unix socket.
 //!
 //! ```text
-//!  dialling end                                                       accepting end
-//!  | "SSISHM\1\0" | bytes of a ring: u64 |  with memory, bell, bell  --->  checks them, maps the memory
-//!                                                                   <---  | "SSISHM\1\1" |
+//!  dialling end                                                          accepting end
+//!  | "SSISHM\1\0" | bytes of a ring: u64 |  with memfd, two doorbells  --->  checks them, maps the memory
+//!                                                                      <---  | "SSISHM\1\1" |
 //! ```
 //!
-//! The first bell is the dialling end's. The memory holds the control lines and two rings ([`super::track`]): the first goes to the accepting
-//! end. The socket carries nothing else but lent memories from then on; its end is the link's end.
+//! The first doorbell is the dialling end's. The memory holds the control lines and two rings (`ring_layout.rs`); the first ring
+//! leads to the accepting end. Afterwards the socket carries only the files of lent memory, and closing it ends the link.
 //!
-//! Invariant: nothing that the other end passed is used before it was checked; what fails closes everything.
+//! Invariant: nothing from the other end is used before it is checked; any failure closes everything.
 
 use super::bell::Bell;
 use super::incoming::Incoming;
@@ -29,28 +29,28 @@ use std::sync::Arc;
 const OFFER: [u8; 8] = *b"SSISHM\x01\x00";
 const TAKEN: [u8; 8] = *b"SSISHM\x01\x01";
 
-/// Which end of the socket this is.
+/// This end's role in the setup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It dialled: it makes the memory, with two rings of so many bytes (a power of two, 32 KiB to 16 MiB).
+    /// The dialling end, which creates the memory with two rings (each a power of two, 32 KiB to 16 MiB).
     Dialled {
         /// Bytes of each ring.
         ring_bytes: usize,
     },
-    /// It accepted: it takes the memory that the other end makes.
+    /// The accepting end, which maps the other end's memory.
     Accepted,
 }
 
-/// Bytes of a ring of a link for calls that are urgent.
+/// The ring size of an urgent link.
 pub const URGENT_RING_BYTES: usize = 64 << 10;
-/// Bytes of a ring of a link for everything else. Larger ones do not fit into a core's cache together with what they carry.
+/// The ring size of a bulk link. Larger rings do not fit into a core's cache together with the data they carry.
 pub const BULK_RING_BYTES: usize = 256 << 10;
 
-/// What has become of a set-up.
+/// The result of advancing a setup.
 pub enum Step {
-    /// The other end has to do something first; its socket becomes ready in the reactor then.
+    /// The setup waits for the other end; the reactor will report the socket.
     Waiting(Setup),
-    /// The link stands.
+    /// The link is ready.
     Linked(Box<ShmLink>),
 }
 
@@ -58,7 +58,7 @@ pub enum Step {
 pub struct Setup {
     socket: OwnedFd,
     token: Token,
-    /// At the dialling end: what it offered.
+    /// At the dialling end: the rings and doorbells that it offered.
     offered: Option<Box<Offered>>,
 }
 
@@ -66,11 +66,11 @@ type Halves = (Outgoing, Incoming);
 type Offered = (Halves, (Bell, Bell));
 
 impl Setup {
-    /// Begins to set up a link over a connected Unix stream socket that the reactor does not watch and on which nothing is left to read.
-    /// From here on the reactor reports the socket, and later the link, as `token`.
+    /// Starts a setup on a connected Unix stream socket that is not registered with the reactor and has no unread input. The
+    /// reactor reports the socket, and later the link, as `token`.
     ///
     /// # Errors
-    /// The system gives no memory or descriptor, the other end is gone, there are no rings of this length.
+    /// Out of memory or descriptors, the other end is gone, or the ring size is invalid.
     pub fn start(socket: OwnedFd, end: End, token: Token, reactor: &mut Reactor) -> io::Result<Setup> {
         let offered = match end {
             End::Accepted => None,
@@ -80,10 +80,10 @@ impl Setup {
         Ok(Setup { socket, token, offered })
     }
 
-    /// Goes on as far as it can without waiting. Call it once after `start`, and whenever the reactor reports the token.
+    /// Advances the setup without blocking. Call it once after `start`, and whenever the reactor reports the token.
     ///
     /// # Errors
-    /// The other end is gone, or passed something that cannot be used. Everything is closed.
+    /// The other end is gone, or passed something unusable. Everything is closed.
     pub fn advance(mut self, reactor: &mut Reactor) -> io::Result<Step> {
         let ready = match self.offered.take() {
             None => accept(&self.socket)?.map(Box::new),
@@ -103,7 +103,7 @@ impl Setup {
         Ok(Step::Linked(Box::new(link)))
     }
 
-    /// Gives it up.
+    /// Abandons the setup.
     pub fn close(self, reactor: &mut Reactor) {
         // As in a link's `close`: a process that was forked meanwhile may still have the socket.
         let _ = reactor.forget(&self.socket);
@@ -114,7 +114,7 @@ fn bad(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Makes memory and bells and passes them over.
+/// Creates the memory and the doorbells, and sends them.
 fn offer(socket: &OwnedFd, ring_bytes: usize) -> io::Result<Offered> {
     let [to, from] = Track::pair(ring_bytes)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "invalid ring size"))?;
@@ -130,7 +130,7 @@ fn offer(socket: &OwnedFd, ring_bytes: usize) -> io::Result<Offered> {
     Ok((halves, (ours, theirs)))
 }
 
-/// Takes what the dialling end offers, once it has come.
+/// Checks and maps the dialling end's offer; `None` if it has not arrived.
 fn accept(socket: &OwnedFd) -> io::Result<Option<Offered>> {
     let Some((message, descriptors)) = passing::receive::<16>(socket)? else { return Ok(None) };
     let (tag, length) = message.split_at(8);

@@ -1,7 +1,7 @@
-//! Memory that another process reaches at the same time: the only place of this provider that touches memory by address.
+//! Raw access to memory that another process uses concurrently; all unsafe code of this provider.
 //!
-//! Invariant: every access lies inside the mapping (checked here), words are atomic, everything else is copied; no reference into
-//! the memory but to an atomic word is ever handed out, so it does not matter what the other process does to it meanwhile.
+//! Invariant: every access is bounds-checked here, control words are atomic, and everything else is copied. No reference into the
+//! memory is handed out except to an atomic, so the other process's writes cannot cause undefined behaviour.
 #![allow(unsafe_code)]
 
 use crate::region::Span;
@@ -20,12 +20,12 @@ pub struct Shared {
 
 // SAFETY: the mapping belongs to this value until it is dropped, and is reached through atomics and raw copies only.
 unsafe impl Send for Shared {}
-// SAFETY: as above; two threads are to it what two processes are.
+// SAFETY: as above; concurrent access by two threads is no different from that by two processes.
 unsafe impl Sync for Shared {}
 
 impl Shared {
-    /// Maps the first `length` bytes of a file that is at least so long and sealed against shrinking (whoever calls has made
-    /// sure: a page beyond the end would be a deadly signal).
+    /// Maps the first `length` bytes of a file. The caller must have checked that it is long enough and sealed against shrinking:
+    /// an access beyond the end would raise SIGBUS.
     ///
     /// # Errors
     /// mmap(2).
@@ -69,7 +69,7 @@ impl Shared {
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len()) };
     }
 
-    /// Copies `length` bytes of a span, from `from` on, in.
+    /// Copies in `length` bytes of a span, starting at its offset `from`.
     #[inline]
     pub fn write_span(&self, at: usize, span: &Span, from: usize, length: usize) {
         let to = self.address(at, length);
@@ -82,11 +82,11 @@ impl Shared {
     #[inline]
     pub fn read(&self, at: usize, bytes: &mut [u8]) {
         let from = self.address(at, bytes.len());
-        // SAFETY: as in `write`, the other way.
+        // SAFETY: as in `write`, with source and destination swapped.
         unsafe { std::ptr::copy_nonoverlapping(from, bytes.as_mut_ptr(), bytes.len()) };
     }
 
-    /// Copies `length` bytes out, behind what `out` holds, which has room for them.
+    /// Appends `length` bytes to `out`, which must have room for them.
     #[inline]
     pub fn append_to(&self, at: usize, length: usize, out: &mut BytesMut) {
         let from = self.address(at, length);
@@ -129,12 +129,12 @@ impl Foreign {
         Shared::map_as(file, length, ProtFlags::READ).map(Foreign)
     }
 
-    /// True if it has these bytes.
+    /// True if the range lies inside the mapping.
     pub fn holds(&self, at: usize, length: usize) -> bool {
         self.0.holds(at, length)
     }
 
-    /// Copies into a span as many bytes as it is long; they must be there.
+    /// Fills a span from offset `at`. The range must lie inside the mapping.
     pub fn read_span(&self, at: usize, span: &Span) {
         self.0.read_span(at, span, 0, span.length());
     }

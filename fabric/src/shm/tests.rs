@@ -1,4 +1,4 @@
-//! Links of shared memory between two ends of one process: what both have to see.
+//! Tests of shared memory links with both ends in one process.
 
 mod hostile;
 mod processes;
@@ -18,17 +18,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const RING_BYTES: usize = 32 << 10;
-/// Longer than any wait of a test that works.
+/// A timeout that no passing test reaches.
 const LONG: Duration = Duration::from_secs(20);
 
-/// One end of a link, and what it has seen.
+/// One end of a link, and what it has received.
 struct Side {
     reactor: Reactor,
     link: Box<ShmLink>,
     seen: Seen,
 }
 
-/// Keeps what came. Pieces go to `memory` at the place that they name.
+/// A sink that records frames, and places pieces into `memory`.
 struct Seen {
     frames: VecDeque<(Header, Bytes)>,
     memory: Option<Arc<Memory>>,
@@ -86,13 +86,13 @@ impl Side {
         self.link.flush(&mut self.reactor).unwrap();
     }
 
-    /// Takes in all that is there.
+    /// Receives everything available.
     fn receive(&mut self) -> Result<(), LinkError> {
         while self.link.receive(&mut self.reactor, &mut self.seen, usize::MAX)? {}
         Ok(())
     }
 
-    /// Sleeps until something comes; false when nothing does.
+    /// Sleeps until an event; false on timeout.
     fn sleep(&mut self) -> bool {
         if self.link.arm(&mut self.reactor).unwrap() {
             return true;
@@ -182,7 +182,7 @@ fn body(frame: &Frame) -> Vec<u8> {
     }
 }
 
-/// A frame of any kind and, mostly, of a length that matters.
+/// A random frame, usually of a boundary length.
 fn any_frame(rng: &mut Prng, sequence: u64, memories: &[Arc<Memory>]) -> Frame {
     let lengths = [0, 1, 15, 16, 17, 24, 80, 100, 4000, 4096, 5000, 70_000, CHUNK_BYTES - ACCESS_BYTES];
     let length = match rng.below(20) {
@@ -225,7 +225,7 @@ fn assert_same(came: (Header, Bytes), expected: &Frame) {
 
 #[test]
 fn frames_of_every_kind_come_whole_and_in_order_however_the_ring_wraps() {
-    // More memories than can be lent at a time, so old ones make room.
+    // More memories than can be lent at a time, so that old ones are evicted.
     let memories: Vec<_> = (0..80).map(|seed| memory(CHUNK_BYTES + 4096, seed)).collect();
     for (seed, ring_bytes) in [(1, RING_BYTES), (2, RING_BYTES), (3, URGENT_RING_BYTES)] {
         let mut rng = Prng::new(seed);
@@ -307,13 +307,13 @@ fn two_sleepers_always_wake_each_other() {
             let (header, _) = accepted.next().unwrap();
             accepted.push(request(header.sequence, 64));
         }
-        // Its end would be told beside the last answer.
+        // Keep this end open: its hang-up would be reported together with the last reply.
         accepted
     });
     let mut rng = Prng::new(5);
     for sequence in 1..=ROUNDS {
         dialled.push(request(sequence, 64));
-        // Now and then it polls a while, so that the other end's answer meets every moment of falling asleep.
+        // Poll for a random time, so that the reply races with every step of going to sleep.
         for _ in 0..rng.below(4) * 40 {
             dialled.receive().unwrap();
         }
@@ -367,7 +367,7 @@ fn the_end_of_the_other_end_is_seen_after_all_that_it_had_sent() {
     assert!(matches!(accepted.next(), Err(LinkError::Lost(_))));
 }
 
-/// That is told once, and may be told beside the last frames.
+/// The hang-up is reported only once, possibly together with the last frames.
 #[test]
 fn the_end_of_the_other_end_is_seen_in_the_same_turn_as_its_last_frame() {
     let (mut dialled, mut accepted) = pair(RING_BYTES);

@@ -1,66 +1,66 @@
-//! Where a ring lies in the shared memory, and what its bits mean.
+//! The layout of a ring in shared memory.
 //!
 //! ```text
 //!  a line (64 bytes): 0           8
-//!                     | word      | 56 bytes of content            a record: one line or several, content from the first on
+//!                     | word      | 56 bytes of content            a record is one or more lines
 //!
-//!  the first line's word, as bits:  | which line, since the link began (45) | form (3) | length of the content (16) |
+//!  the first line's control word, as bits:  | line number since the link began (45) | type (3) | content length (16) |
 //!
-//!  control lines, each on 128 bytes of its own
-//!  head    how far the consumer has read             written by the consumer, now and then
-//!  parked  not 0: the consumer sleeps, ring its bell  set by the consumer, cleared by who rings
-//!  wanted  not 0: the producer waits for this head    set by the producer, cleared by who rings
+//!  control lines, each in 128 bytes of its own
+//!  head    how far the consumer has read                  written periodically by the consumer
+//!  parked  not 0: the consumer sleeps, ring its doorbell  set by the consumer, cleared by the producer when it rings
+//!  wanted  not 0: the producer waits for this head        set by the producer, cleared by the consumer when it rings
 //! ```
 //!
-//! Content never lies where a word would be, so no content can be taken for a word. The number of a line comes again after two PiB;
-//! by then its place has begun other records.
+//! Content never occupies a word's position, so it cannot be mistaken for one. Line numbers wrap after 2 PiB, by which time other
+//! records have overwritten the old word.
 //!
-//! Invariant: every address that comes from here lies inside its own ring or control lines, whatever the position.
+//! Invariant: every address computed here lies inside its own ring or control lines, whatever the position.
 
 use super::sys::Shared;
 use std::sync::atomic::AtomicU64;
 
-/// Bytes of a cache line: records begin and end at one.
+/// Bytes of a cache line; records are aligned to it.
 pub const LINE: usize = 64;
-/// Bytes of a record's word.
+/// Bytes of a record's control word.
 const WORD: usize = 8;
 /// Bytes of content in a line.
 pub const LINE_BYTES: usize = LINE - WORD;
 /// Bytes of the control lines of both directions.
 const CONTROL_BYTES: usize = 4096;
-/// After so many bytes the producer goes back to the start of the ring if the consumer has kept up.
+/// After this many bytes the producer wraps to the start of the ring, if the consumer has kept up.
 pub const LAP_BYTES: u64 = 8 << 10;
-/// The consumer says how far it has read when it is so many bytes further.
+/// The consumer publishes its head after reading this many bytes.
 pub const PUBLISH_BYTES: u64 = LAP_BYTES / 4;
 /// Bytes of the longest record in the longest rings.
 const RECORD_BYTES_MAX: usize = 64 << 10;
-/// Where in a word the number of its line begins.
+/// The bit position of the line number in a control word.
 pub const NUMBER_SHIFT: u32 = 19;
-/// Where in a word its form begins; below it lies the length.
+/// The bit position of the record type in a control word; the length lies below it.
 pub const FORM_SHIFT: u32 = 16;
-/// The shortest and the longest ring.
+/// The valid ring sizes.
 const RING_BYTES: std::ops::RangeInclusive<usize> = 32 << 10..=16 << 20;
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Form {
-    /// A header and what it carries, or the beginning of that.
+    /// A frame header and its payload, or the first part of the payload.
     Frame = 1,
-    /// The next bytes of the frame before.
+    /// A continuation of the preceding frame.
     More = 2,
     /// A piece whose bytes lie in lent memory: header, access, number of the memory, offset in it.
     Lent = 3,
-    /// The end of a lent memory: its number.
+    /// The number of a lent memory that has been freed.
     Forget = 4,
-    /// Nothing: the next record is at the start of the ring.
+    /// Padding: the next record is at the start of the ring.
     Jump = 5,
 }
 
-/// The forms, by number, from 1.
+/// The record types by number, from 1.
 pub const FORMS: [Form; 5] = [Form::Frame, Form::More, Form::Lent, Form::Forget, Form::Jump];
 
-/// Where one direction lies in the shared memory.
+/// The offsets of one direction's ring and control lines.
 #[derive(Clone, Copy)]
 pub struct Track {
     control: usize,
@@ -70,7 +70,7 @@ pub struct Track {
 }
 
 impl Track {
-    /// The two directions (to the accepting end, to the dialling end) with rings of so many bytes; `None` if there are no such rings.
+    /// The layouts of both directions (to the accepting end, to the dialling end); `None` if the ring size is invalid.
     pub fn pair(ring_bytes: usize) -> Option<[Track; 2]> {
         let fits = RING_BYTES.contains(&ring_bytes) && ring_bytes.is_power_of_two();
         let track = |index: usize| Track {
@@ -86,13 +86,13 @@ impl Track {
         CONTROL_BYTES + 2 * ring_bytes
     }
 
-    /// Bytes of the longest content: a long frame is several records, so that it is read while it is still being written.
+    /// The longest content of a record. A long frame is split, so that it is read while it is still being written.
     #[inline]
     pub fn content_max(self) -> usize {
         (self.size / 8).min(RECORD_BYTES_MAX) / LINE * LINE_BYTES
     }
 
-    /// Where the content of a record at `position` lies from `at` on: a part in each line. Yields address, bytes before, bytes.
+    /// Splits a range of the content of the record at `position` by lines. Yields (address, offset in the range, length).
     #[inline]
     pub fn parts(
         self,
@@ -110,7 +110,7 @@ impl Track {
         })
     }
 
-    /// Where in the ring a position is.
+    /// The ring offset of a position.
     #[inline]
     pub fn offset(self, position: u64) -> usize {
         position as usize & (self.size - 1)
@@ -122,7 +122,7 @@ impl Track {
         self.size - self.offset(position)
     }
 
-    /// The word of the line at a position.
+    /// The control word of the line at a position.
     #[inline]
     pub fn word(self, shared: &Shared, position: u64) -> &AtomicU64 {
         shared.word(self.data + self.offset(position))
@@ -140,20 +140,20 @@ impl Track {
         shared.word(self.control + 128)
     }
 
-    /// What head the producer waits for.
+    /// The head position that the producer waits for.
     #[inline]
     pub fn wanted(self, shared: &Shared) -> &AtomicU64 {
         shared.word(self.control + 256)
     }
 }
 
-/// Bytes of the record with so much content.
+/// The size of a record with this much content.
 #[inline]
 pub fn record_bytes(content: usize) -> usize {
     content.div_ceil(LINE_BYTES).max(1) * LINE
 }
 
-/// What a word begins with at this position.
+/// The line number that a valid control word has at this position.
 #[inline]
 pub fn line_number(position: u64) -> u64 {
     (position / LINE as u64 + 1) & (u64::MAX >> NUMBER_SHIFT)

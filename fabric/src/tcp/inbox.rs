@@ -1,16 +1,16 @@
-//! What a link received and nobody has taken yet.
+//! The receive side of a TCP link: parses records into frames.
 //!
 //! ```text
-//!  socket -> buffer ------------------> records <= SHARED: opened where they lie, frames are slices of the buffer
-//!         -> memory of its own -------> a longer record: one message, received into its memory
-//!         -> the region, in place ----> a direct record: bytes of the piece whose frame came before; a sealed one when it has opened
+//!  socket -> shared buffer -----> a record <= SHARED_BYTES_MAX: decrypted in place; frames are slices of the buffer
+//!         -> own allocation ----> a longer record: one message
+//!         -> the region --------> a direct record: payload of the preceding one-sided frame (if encrypted, after decryption)
 //! ```
 //!
-//! One call receives the rest of what goes elsewhere and a little more: the beginning of the next record, not so much that bytes of a
-//! piece would have to be copied out of the buffer.
+//! One system call reads the rest of a detached record (one that bypasses the shared buffer) and the beginning of the next, but
+//! not so much that payload would have to be copied out of the buffer.
 //!
-//! Invariant: while `apart` is there, every byte in `buffer` comes after its body; a region's memory is written only while `piece`
-//! names it.
+//! Invariant: while `detached` is set, every byte in `buffer` comes after its body; a region's memory is written only while
+//! `piece` refers to it.
 
 use super::record::{DIRECT_BYTES_MIN, PREFIX_BYTES, Record, SHARED_BYTES_MAX};
 use super::seal::{Opener, TAG_BYTES};
@@ -24,10 +24,10 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
-/// Bytes that are received behind what goes elsewhere: the end of its record, and the frame of the next piece with the prefix of its bytes.
+/// Bytes read beyond a detached record: its tag, the next one-sided frame's record, and the prefix of that frame's payload.
 const BEHIND_BYTES: usize = TAG_BYTES + PREFIX_BYTES + HEADER_BYTES + ACCESS_BYTES + TAG_BYTES + PREFIX_BYTES;
 
-/// A record whose body goes elsewhere than into the buffer.
+/// A record whose body is received outside the shared buffer.
 struct Apart {
     prefix: [u8; PREFIX_BYTES],
     record: Record,
@@ -40,36 +40,35 @@ enum Into {
     Fresh(BytesMut),
 }
 
-/// A one-sided piece whose bytes are on their way.
+/// A one-sided frame whose payload is still arriving.
 struct Piece {
     header: Header,
     access: Access,
-    /// Where they go; `None`: nowhere.
+    /// The payload's destination; `None` discards it.
     place: Option<Span>,
     done: usize,
 }
 
-/// What a link receives.
+/// The receive state of a link.
 pub struct Inbox {
     buffer: BytesMut,
     apart: Option<Apart>,
     piece: Option<Piece>,
     opener: Option<Opener>,
     frames: u64,
-    /// The last record went elsewhere, and so may the next.
+    /// The last record was detached, so the next one may be too.
     bulk: bool,
 }
 
-/// What one system call brought.
+/// The result of one read.
 pub struct Filled {
-    /// Bytes.
     pub bytes: usize,
-    /// There was room for more: the socket had nothing more then.
+    /// The read was short, so the socket was empty.
     pub drained: bool,
 }
 
 impl Inbox {
-    /// Begins with bytes that were received already.
+    /// An inbox that starts with the bytes read beyond the handshake.
     pub fn new(opener: Option<Opener>, early: &[u8], buffers: &Buffers) -> Inbox {
         let mut buffer = BytesMut::new();
         if !early.is_empty() {
@@ -79,18 +78,18 @@ impl Inbox {
         Inbox { buffer, apart: None, piece: None, opener, frames: 0, bulk: false }
     }
 
-    /// Bytes of memory that it holds.
+    /// The capacity of the buffer that it holds.
     #[cfg(test)]
     pub fn held_bytes(&self) -> usize {
         self.buffer.capacity()
     }
 
-    /// Frames that came whole.
+    /// The number of complete frames received.
     pub fn frames(&self) -> u64 {
         self.frames
     }
 
-    /// Receives once.
+    /// Reads from the socket once.
     ///
     /// # Errors
     /// recv(2).
@@ -146,17 +145,17 @@ impl Inbox {
         }
     }
 
-    /// Gives the buffer back if nothing is in it.
+    /// Returns the buffer to the pool if it is empty.
     pub fn rest(&mut self, buffers: &Buffers) {
         if self.buffer.is_empty() && self.buffer.capacity() > 0 {
             buffers.give_receive(std::mem::take(&mut self.buffer));
         }
     }
 
-    /// Hands on all that is whole.
+    /// Delivers all complete frames to the sink.
     ///
     /// # Errors
-    /// The other end broke the protocol.
+    /// The other end violated the protocol.
     pub fn digest(&mut self, sink: &mut dyn Sink) -> Result<(), WireError> {
         let tag = if self.opener.is_some() { TAG_BYTES } else { 0 };
         loop {
@@ -183,7 +182,7 @@ impl Inbox {
         }
     }
 
-    /// A record that lies in the buffer whole.
+    /// Processes a record that lies entirely in the shared buffer.
     fn shared(
         &mut self,
         prefix: [u8; PREFIX_BYTES],
@@ -211,7 +210,7 @@ impl Inbox {
                     Some(span) if self.opener.is_none() => {
                         span.part(piece.done, record.length).map(Into::Span)
                     }
-                    // What is sealed comes into the region when it has been opened: another link may have brought the same bytes by then.
+                    // Ciphertext must not be read into the region: another link may already have placed the same bytes there.
                     _ => None,
                 }
             }
@@ -225,7 +224,7 @@ impl Inbox {
         Ok(())
     }
 
-    /// A record that came whole elsewhere; its tag is in the buffer.
+    /// Processes a complete detached record; its tag is in the shared buffer.
     fn finish(&mut self, mut apart: Apart, sink: &mut dyn Sink) -> Result<(), WireError> {
         if let Some(opener) = &mut self.opener {
             let tag = self.buffer.first_chunk().copied().unwrap_or_default();
@@ -242,7 +241,7 @@ impl Inbox {
         self.piece_grown(apart.record.length, sink)
     }
 
-    /// Copies the next bytes of the piece to where they belong, unless they belong nowhere any more.
+    /// Copies payload to the piece's destination, unless it is being discarded.
     fn fill_piece(&self, bytes: &[u8]) {
         let part = self.piece.as_ref().and_then(|piece| piece.place.as_ref()?.part(piece.done, bytes.len()));
         if let Some(part) = part {
@@ -263,7 +262,7 @@ impl Inbox {
         }
     }
 
-    /// The frames of a record.
+    /// Delivers the frames of a record.
     fn unpack(&mut self, mut body: Bytes, sink: &mut dyn Sink) -> Result<(), WireError> {
         if self.piece.is_some() {
             return Err(WireError("a frame where transfer data was expected"));
@@ -320,7 +319,7 @@ impl Inbox {
         }
     }
 
-    /// Writes no more where `is_meant` says so of the piece that is on its way; the rest of it is received and forgotten.
+    /// If the arriving piece matches the predicate, stops placing it; the rest is read and discarded.
     pub fn forsake(&mut self, is_meant: impl Fn(&Access, &Arc<Memory>) -> bool) {
         let Some(piece) = &mut self.piece else { return };
         if !piece.place.as_ref().is_some_and(|span| is_meant(&piece.access, span.memory().0)) {
@@ -329,7 +328,7 @@ impl Inbox {
         piece.place = None;
         let Some(apart) = &mut self.apart else { return };
         if let Into::Span(span) = &apart.into {
-            // The record still has to open, so what came of it moves to where the rest will go.
+            // The record must still be read to its end, so continue in a private buffer.
             let mut fresh = BytesMut::with_capacity(apart.record.length);
             fresh.resize(apart.filled, 0);
             if let Some(came) = span.part(0, apart.filled) {
@@ -341,13 +340,13 @@ impl Inbox {
 }
 
 impl Apart {
-    /// Takes what of its body lies in the buffer.
+    /// Moves body bytes out of the shared buffer.
     fn take_from(&mut self, buffer: &mut BytesMut) {
         let took = self.put(buffer);
         buffer.advance(took);
     }
 
-    /// Takes the next bytes of its body, and gives back how many.
+    /// Appends bytes to the body, and returns how many it took.
     fn put(&mut self, bytes: &[u8]) -> usize {
         let took = bytes.len().min(self.record.length - self.filled);
         if took == 0 {

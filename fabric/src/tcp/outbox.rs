@@ -1,14 +1,14 @@
-//! What a link was given to send and the socket has not taken yet.
+//! The send side of a TCP link: packs frames into records, and buffers them until the socket takes them.
 //!
 //! ```text
 //!  push: | prefix header body | prefix header head ^ |      copied bytes, in `copied`
-//!        parts:  Copied(n) .................... Held(bulk), Piece(span): memory that is lent, sent from where it is
+//!        parts:  Copied(n) .................... Held(bulk), Piece(span): referenced memory, sent without a copy
 //! ```
 //!
-//! Small frames are copied behind each other into one open record, which ends when it is full, when something long follows, or when it is
-//! flushed. Sealed, everything is copied, because sealing copies anyway, and sealed where it lies.
+//! Small frames are appended to one open record, which ends when it is full, when a large frame follows, or on a flush. With
+//! encryption everything is copied, and then encrypted in place.
 //!
-//! Invariant: records stand in the parcel in the order in which they were begun, and only the last one may still grow.
+//! Invariant: records lie in the send buffer in the order in which they were begun, and only the last one may still grow.
 
 use super::parcel::{Parcel, Part};
 use super::record::{
@@ -23,22 +23,22 @@ use crate::region::Span;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// The most bytes that wait in a link for its socket, but for what the last frame went over it.
+/// The size of a link's send buffer; the last frame may exceed it.
 pub const ROOM_BYTES: usize = 256 << 10;
-/// Bytes of a message that are worth a part of their own instead of a copy.
+/// A message part of at least this size is referenced instead of copied.
 const HELD_BYTES_MIN: usize = 4 << 10;
-/// Bytes of a piece in one sealed record: what the other end receives and opens while it is in a cache.
+/// Payload bytes in one encrypted direct record: few enough for the receiver to decrypt them while they are cached.
 const SEALED_PIECE_BYTES: usize = 64 << 10;
 
-/// A record that still grows.
+/// The record to which frames are being appended.
 struct Open {
-    /// Where its prefix is in `copied`.
+    /// The offset of its prefix in `copied`.
     at: usize,
     /// Bytes of its body so far.
     length: usize,
 }
 
-/// What a link sends.
+/// The send state of a link.
 pub struct Outbox {
     parcel: Parcel,
     open: Option<Open>,
@@ -49,7 +49,6 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// Nothing to send.
     pub fn new(sealer: Option<Sealer>, buffers: Arc<Buffers>) -> Outbox {
         Outbox { parcel: Parcel::default(), open: None, sealer, queued: 0, blocked: false, buffers }
     }
@@ -59,18 +58,18 @@ impl Outbox {
         if self.blocked { 0 } else { ROOM_BYTES.saturating_sub(self.queued) }
     }
 
-    /// Bytes of memory that it holds.
+    /// The capacity of the buffer that it holds.
     #[cfg(test)]
     pub fn held_bytes(&self) -> usize {
         self.parcel.copied.capacity()
     }
 
-    /// Says that the socket takes no more for now.
+    /// Records that the socket is full.
     pub fn block(&mut self) {
         self.blocked = true;
     }
 
-    /// Takes a frame.
+    /// Appends a frame.
     pub fn push(&mut self, frame: Frame) {
         let header = frame.header.encode();
         match frame.body {
@@ -129,7 +128,7 @@ impl Outbox {
         }
     }
 
-    /// Makes sure that a record is open which has room for so many bytes.
+    /// Ensures that a record with room for `bytes` is open.
     fn room_in_record(&mut self, bytes: usize) {
         if self.open.as_ref().is_some_and(|open| open.length + bytes > SHARED_BYTES_MAX) {
             self.end();
@@ -147,7 +146,7 @@ impl Outbox {
         self.copy(&[0; PREFIX_BYTES]);
     }
 
-    /// Ends the open record, if one is: its prefix says how long it became, and it is sealed.
+    /// Closes the open record, if any: writes its length into the prefix, and encrypts it.
     pub fn end(&mut self) {
         let Some(open) = self.open.take() else { return };
         let prefix = Record { length: open.length, direct: false }.encode(self.tag_bytes());
@@ -189,7 +188,7 @@ impl Outbox {
         }
     }
 
-    /// The bytes of a piece, in records of their own.
+    /// Appends a one-sided payload as direct records.
     fn direct(&mut self, span: Span) {
         let Some(sealer) = &mut self.sealer else {
             self.copy(&Record { length: span.length(), direct: true }.encode(0));
@@ -228,12 +227,12 @@ impl Outbox {
         self.parcel.copied_more(bytes);
     }
 
-    /// What goes next; nothing if all is sent.
+    /// The I/O vector for the next send; empty if all is sent.
     pub fn gather(&self) -> Gather<'_> {
         self.parcel.gather()
     }
 
-    /// Says that so many bytes more were sent.
+    /// Consumes bytes that have been sent.
     pub fn advance(&mut self, bytes: usize) {
         self.queued -= bytes;
         self.parcel.advance(bytes);

@@ -1,30 +1,30 @@
-//! Bytes on their way into a socket: copied ones, and memory that is lent.
+//! A link's send buffer: copied bytes, interleaved with references to large payloads.
 //!
-//! Invariant: `parts` names every byte of `copied` that was not sent, in order, and no part is empty.
+//! Invariant: `parts` covers every unsent byte of `copied`, in order, and no part is empty.
 
 use super::sys::{GATHER_MAX, Gather, Stretch};
 use crate::region::Span;
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 
-/// Bytes that go out one after the other.
+/// A contiguous run of outgoing bytes.
 pub enum Part {
-    /// The next so many of `copied`.
+    /// This many bytes of `copied`.
     Copied(usize),
-    /// These.
+    /// A referenced part of a message.
     Held(Bytes),
-    /// These of a region.
+    /// A referenced part of a region.
     Piece(Span),
 }
 
-/// What is to be sent, and the memory that it lies in.
+/// The unsent bytes of a link.
 #[derive(Default)]
 pub struct Parcel {
-    /// Bytes that were copied, and are sent from here.
+    /// Storage of the `Copied` parts.
     pub copied: Vec<u8>,
     /// Bytes at the beginning of `copied` that were sent.
     sent: usize,
-    /// What goes out, in order.
+    /// The parts in sending order.
     pub parts: VecDeque<Part>,
 }
 
@@ -44,17 +44,17 @@ impl Parcel {
         lent.sum()
     }
 
-    /// Says that so many bytes were appended to `copied`.
+    /// Records that `bytes` were appended to `copied`.
     pub fn copied_more(&mut self, bytes: usize) {
         match self.parts.back_mut() {
-            // A part of no bytes would never be sent, and so never be done.
+            // An empty part would never be sent, and so never be removed.
             _ if bytes == 0 => {}
             Some(Part::Copied(length)) => *length += bytes,
             _ => self.parts.push_back(Part::Copied(bytes)),
         }
     }
 
-    /// What is to be sent, from where it lies.
+    /// The unsent bytes as slices, in order.
     pub fn places(&self) -> impl Iterator<Item = Stretch<'_>> {
         let mut copied = &self.copied[self.sent..];
         self.parts.iter().map(move |part| match part {
@@ -68,7 +68,7 @@ impl Parcel {
         })
     }
 
-    /// What goes next in one call; nothing if all is sent.
+    /// The I/O vector for the next send; empty if all is sent.
     pub fn gather(&self) -> Gather<'_> {
         let mut gather = Gather::new();
         for stretch in self.places().take(GATHER_MAX) {
@@ -77,7 +77,7 @@ impl Parcel {
         gather
     }
 
-    /// Says that so many bytes more were sent.
+    /// Consumes bytes that have been sent.
     pub fn advance(&mut self, bytes: usize) {
         let mut left = bytes;
         while left > 0 {
@@ -103,7 +103,7 @@ impl Parcel {
         }
     }
 
-    /// Forgets what it holds, and gives back the memory of what was copied.
+    /// Clears the buffer, and returns the allocation of `copied` for reuse.
     pub fn empty(&mut self) -> Vec<u8> {
         self.parts.clear();
         self.sent = 0;

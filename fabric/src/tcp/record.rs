@@ -1,25 +1,25 @@
-//! What stands between the frames and the stream: records.
+//! The record layer between frames and the TCP stream.
 //!
 //! ```text
 //!  0          3       4                            4 + length
 //!  | length   | flags | body                       |
 //!
-//!  plain   body = frames, whole; or, with flag DIRECT, bytes of the piece that the frame before announced
-//!  sealed  body = the same, encrypted, and a tag of 16 bytes at the end; the four bytes in front are authenticated too
+//!  plain   body = whole frames; or, with flag DIRECT, payload of the preceding one-sided frame
+//!  sealed  body = the same, encrypted, followed by a 16-byte tag; the four-byte prefix is authenticated too
 //! ```
 //!
-//! Small frames share a record. The bytes of a piece of [`DIRECT_BYTES_MIN`] or more follow its frame in records of their own, so that
-//! whoever receives them knows where they go before they come; a shorter piece travels in its frame.
+//! Small frames share a record. A one-sided payload of [`DIRECT_BYTES_MIN`] or more follows its frame in direct records, so that
+//! the receiver knows its destination before it arrives; a shorter one travels in its frame.
 //!
-//! Invariant: no length is believed that a rightful sender would not send.
+//! Invariant: a length that no correct sender would produce is rejected.
 
 use crate::frame::{ACCESS_BYTES, CHUNK_BYTES, HEADER_BYTES, WireError};
 
 /// Bytes in front of a record's body.
 pub const PREFIX_BYTES: usize = 4;
-/// A piece of so many bytes or more goes in records of its own.
+/// A one-sided payload of at least this size goes in direct records.
 pub const DIRECT_BYTES_MIN: usize = 4 << 10;
-/// A message that carries more than this goes in a record of its own, from and into memory of its own.
+/// A larger message gets a record and a buffer of its own.
 pub const SMALL_BYTES_MAX: usize = 16 << 10;
 /// The most bytes of frames that share a record.
 pub const SHARED_BYTES_MAX: usize = SMALL_BYTES_MAX + HEADER_BYTES + ACCESS_BYTES;
@@ -29,27 +29,27 @@ pub const RECORD_BYTES_MAX: usize = CHUNK_BYTES + HEADER_BYTES;
 const LENGTH_BITS: u32 = 24;
 const DIRECT: u32 = 1 << LENGTH_BITS;
 
-/// What the bytes in front of a record say.
+/// A decoded record prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
     /// Bytes of the body, without a tag.
     pub length: usize,
-    /// True if the body is a part of a piece.
+    /// True if the body is one-sided payload instead of frames.
     pub direct: bool,
 }
 
 impl Record {
-    /// As bytes, for a stream whose records end with `tag` bytes.
+    /// Encodes the prefix, for a stream whose records end with `tag` bytes.
     pub fn encode(self, tag: usize) -> [u8; PREFIX_BYTES] {
         let length = (self.length + tag) as u32;
         debug_assert!(length < DIRECT, "a record is shorter than its length field can say");
         (length | if self.direct { DIRECT } else { 0 }).to_le_bytes()
     }
 
-    /// From bytes.
+    /// Decodes a prefix.
     ///
     /// # Errors
-    /// A flag that does not exist, or a length that no record has.
+    /// An unknown flag, or an invalid length.
     pub fn decode(bytes: [u8; PREFIX_BYTES], tag: usize) -> Result<Record, WireError> {
         let word = u32::from_le_bytes(bytes);
         if word >> LENGTH_BITS > 1 {

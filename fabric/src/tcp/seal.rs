@@ -1,10 +1,10 @@
-//! Sealing records: AES-256-GCM, one key and one counter for each direction.
+//! Record encryption: AES-256-GCM, with one key and one counter for each direction.
 //!
-//! A record's nonce is its number in its direction, and the bytes in front of it are authenticated with it: a record that was left out,
-//! doubled, swapped, cut or changed does not open. Both ends replace the key by its own encryption of nothing (as Noise does) after
-//! [`KEY_RECORDS_MAX`] records, so that no key sees more than the cipher is good for.
+//! A record's nonce is its sequence number, and its prefix is the associated data, so a dropped, replayed, reordered, truncated
+//! or modified record fails to decrypt. After [`KEY_RECORDS_MAX`] records both ends replace the key by its encryption of zeroes
+//! (the Noise rekey), to stay within the cipher's data limit.
 //!
-//! Invariant: no number is used twice with one key.
+//! Invariant: no nonce is used twice with one key.
 
 use super::record::PREFIX_BYTES;
 use crate::frame::WireError;
@@ -14,7 +14,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, Tag, UnboundKe
 pub const TAG_BYTES: usize = 16;
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 32;
-/// Records that are sealed with one key: 64 GiB of the longest.
+/// Records encrypted with one key: 64 GiB at the maximum record size.
 const KEY_RECORDS_MAX: u64 = 1 << 18;
 
 /// A key and the number of the next record.
@@ -28,7 +28,7 @@ impl Counter {
         Counter { key: cipher(key), next: 0 }
     }
 
-    /// The nonce of the next record, under the key that is its.
+    /// The next record's nonce; rekeys first if that is due.
     fn nonce(&mut self) -> Nonce {
         if self.next == KEY_RECORDS_MAX {
             let mut key = [0; KEY_BYTES];
@@ -52,16 +52,15 @@ fn numbered(number: u64) -> Nonce {
     Nonce::assume_unique_for_key(nonce)
 }
 
-/// Seals this end's records.
+/// Encrypts outgoing records.
 pub struct Sealer(Counter);
 
 impl Sealer {
-    /// Begins with record 0.
     pub fn new(key: &[u8; KEY_BYTES]) -> Sealer {
         Sealer(Counter::new(key))
     }
 
-    /// Encrypts `body` where it is; its tag and `prefix` belong to it.
+    /// Encrypts `body` in place, and returns the tag, which also covers `prefix`.
     pub fn seal(&mut self, prefix: [u8; PREFIX_BYTES], body: &mut [u8]) -> [u8; TAG_BYTES] {
         let nonce = self.0.nonce();
         let tag = self.0.key.seal_in_place_separate_tag(nonce, Aad::from(prefix), body);
@@ -72,19 +71,18 @@ impl Sealer {
     }
 }
 
-/// Opens the other end's records.
+/// Decrypts incoming records.
 pub struct Opener(Counter);
 
 impl Opener {
-    /// Begins with record 0.
     pub fn new(key: &[u8; KEY_BYTES]) -> Opener {
         Opener(Counter::new(key))
     }
 
-    /// Decrypts `body` where it is.
+    /// Decrypts `body` in place.
     ///
     /// # Errors
-    /// It was not sealed by the other end as its next record. What `body` holds then is nothing to use.
+    /// It is not the other end's next record. The contents of `body` are then undefined.
     pub fn open(
         &mut self,
         prefix: [u8; PREFIX_BYTES],

@@ -1,4 +1,4 @@
-//! The system calls that move bytes from and into memory which is no Rust slice: regions, and room that holds nothing yet.
+//! Socket system calls on memory that is not a Rust slice: regions and uninitialised buffers.
 #![allow(unsafe_code)]
 
 pub mod uring;
@@ -14,11 +14,11 @@ use std::time::Duration;
 pub const GATHER_MAX: usize = 32;
 const NOTHING: libc::iovec = libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 };
 
-/// Bytes that lie behind each other in memory.
+/// A contiguous piece of memory to send.
 pub enum Stretch<'a> {
-    /// In Rust's.
+    /// Ordinary memory.
     Bytes(&'a [u8]),
-    /// In a region's.
+    /// A region's memory.
     Span(&'a Span),
 }
 
@@ -32,7 +32,7 @@ impl Stretch<'_> {
     }
 }
 
-/// Parts of memory that are sent one after the other. They stay where they are as long as it lives.
+/// An I/O vector for sending, which borrows the memory it points to.
 pub struct Gather<'a> {
     parts: [libc::iovec; GATHER_MAX],
     count: usize,
@@ -41,17 +41,16 @@ pub struct Gather<'a> {
 }
 
 impl<'a> Gather<'a> {
-    /// No parts.
     pub fn new() -> Gather<'a> {
         Gather { parts: [NOTHING; GATHER_MAX], count: 0, bytes: 0, memory: PhantomData }
     }
 
-    /// Bytes in all.
+    /// The total length.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// One more part; at most [`GATHER_MAX`].
+    /// Appends a slice; at most [`GATHER_MAX`] fit.
     pub fn add(&mut self, stretch: Stretch<'a>) {
         let part = stretch.iovec();
         self.parts[self.count] = part;
@@ -72,7 +71,7 @@ pub fn send(socket: BorrowedFd<'_>, gather: &Gather<'_>) -> io::Result<usize> {
             // SAFETY: the part is memory that `gather` borrows; the kernel only reads it, before the call returns.
             return unsafe { libc::send(socket.as_raw_fd(), part.iov_base, part.iov_len, FLAGS) };
         }
-        // SAFETY: a message header of zeroes is one without address, parts and control data.
+        // SAFETY: a zeroed msghdr is valid: it has no address, I/O vector or control data.
         let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
         message.msg_iov = gather.parts.as_ptr().cast_mut();
         message.msg_iovlen = gather.count;
@@ -81,18 +80,18 @@ pub fn send(socket: BorrowedFd<'_>, gather: &Gather<'_>) -> io::Result<usize> {
     })
 }
 
-/// Where received bytes go first.
+/// The first destination of a read, before the shared buffer.
 pub enum Area<'a> {
-    /// Nowhere: all of them go to the buffer behind.
+    /// All bytes go to the shared buffer.
     None,
-    /// Into this part of a region.
+    /// This part of a region.
     Span(&'a Span),
-    /// To the end of this buffer, so many.
+    /// The end of this buffer, for this many bytes.
     Fresh(&'a mut BytesMut, usize),
 }
 
-/// Receives into the area, and behind it at most `more` bytes to the end of `buffer`, which has room for them. Gives back how many came
-/// for the area, and how many behind it.
+/// Reads into `area`, and then at most `more` bytes to the end of `buffer`, which must have room for them. Returns the bytes read
+/// into each.
 ///
 /// # Errors
 /// recv(2); `WouldBlock` if there is nothing.
@@ -122,7 +121,7 @@ pub fn receive(
             };
         }
         let mut parts = [first, behind];
-        // SAFETY: a message header of zeroes is one without address, parts and control data.
+        // SAFETY: a zeroed msghdr is valid: it has no address, I/O vector or control data.
         let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
         (message.msg_iov, message.msg_iovlen) = (parts.as_mut_ptr(), parts.len());
         // SAFETY: the first part is a region's memory (kept alive by the span, written only as raw memory) or spare room of a buffer
@@ -139,13 +138,13 @@ pub fn receive(
     Ok((there, got - there))
 }
 
-/// The round trip that the kernel has measured on a TCP connection; `None` of another stream, or before the first measure.
+/// The kernel's round-trip estimate of a TCP connection; `None` for another stream, or before the first sample.
 pub fn round_trip(socket: BorrowedFd<'_>) -> Option<Duration> {
     let info = tcp_info(socket).filter(|info| info.tcpi_rtt > 0)?;
     Some(Duration::from_micros(info.tcpi_rtt.into()))
 }
 
-/// True if the kernel sends something again, or finds no route for it, and nothing at all has come back for so long.
+/// True if the kernel is retransmitting or probing, and has received no acknowledgement for this long.
 pub fn is_unheard(socket: BorrowedFd<'_>, patience: Duration) -> bool {
     tcp_info(socket).is_some_and(|info| {
         let is_repeated = info.tcpi_retransmits > 0 || info.tcpi_probes > 0;
@@ -153,9 +152,9 @@ pub fn is_unheard(socket: BorrowedFd<'_>, patience: Duration) -> bool {
     })
 }
 
-/// What the kernel knows of a TCP connection; `None` of another stream.
+/// A connection's TCP_INFO; `None` for another kind of stream.
 fn tcp_info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
-    // SAFETY: all of it are numbers, for which zeroes are good.
+    // SAFETY: the struct holds only integers, for which zero is valid.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes into `info`, which lives for the call.
@@ -166,7 +165,7 @@ fn tcp_info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
     (result == 0).then_some(info)
 }
 
-/// Runs a system call again while a signal interrupts it.
+/// Retries a system call on EINTR.
 fn retried(mut call: impl FnMut() -> isize) -> io::Result<usize> {
     loop {
         match usize::try_from(call()) {
@@ -184,8 +183,8 @@ fn retried(mut call: impl FnMut() -> isize) -> io::Result<usize> {
 /// Copies a part of a region to the end of `out`.
 pub fn append(span: &Span, out: &mut Vec<u8>) {
     out.reserve(span.length());
-    // SAFETY: `out` has room for so many bytes behind its end, all of which are written before its length says so; a region and a Rust
-    // allocation never overlap.
+    // SAFETY: `out` has reserved room for the span, and those bytes are written before `set_len`; a region and a Rust allocation
+    // never overlap.
     unsafe {
         let end = out.as_mut_ptr().add(out.len());
         std::ptr::copy_nonoverlapping(span.address(), end, span.length());

@@ -1,4 +1,4 @@
-//! Proofs about links over sockets: pairs of them, and links whose other end is a test that holds the bytes.
+//! Helpers for testing TCP links: pairs of links, and links whose other end is a raw socket.
 
 mod broken;
 mod flow;
@@ -19,20 +19,20 @@ use std::os::unix::net::UnixStream;
 const A: [u8; 32] = [1; 32];
 const B: [u8; 32] = [2; 32];
 
-/// What one end uses; `first` says which end.
+/// The keys of one end; `first` selects which.
 fn protection(sealed: bool, first: bool) -> Protection {
     let (send, receive) = if first { (A, B) } else { (B, A) };
     if sealed { Protection::Sealed { send, receive } } else { Protection::Plain }
 }
 
-/// What a link handed over.
+/// What a link delivered to its sink.
 #[derive(Clone, Debug, PartialEq)]
 enum Heard {
     Frame(Header, Vec<u8>),
     Placed(Header, Access),
 }
 
-/// A sink that remembers, and places pieces into its regions.
+/// A sink that records frames, and places pieces into its regions.
 #[derive(Default)]
 struct Ear {
     heard: Vec<Heard>,
@@ -87,7 +87,7 @@ impl Sink for Ear {
     }
 }
 
-/// A link, and the socket that is its other end.
+/// A link with its reactor and sink.
 struct End {
     link: TcpLink,
     reactor: Reactor,
@@ -113,14 +113,14 @@ impl End {
         End { link, reactor, ear: Ear::default() }
     }
 
-    /// A link, and the test as its other end.
+    /// A link, and the raw socket at its other end.
     fn alone(io: Io, sealed: bool, first: bool) -> (End, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         theirs.set_nonblocking(true).unwrap();
         (End::new(io, ours, protection(sealed, first), Vec::new()), theirs)
     }
 
-    /// Two links that are each other's end.
+    /// Two connected links.
     fn pair(io: Io, sealed: bool) -> (End, End) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let first = End::new(io, ours, protection(sealed, true), Vec::new());
@@ -131,7 +131,7 @@ impl End {
         self.link.flush(&mut self.reactor).unwrap();
     }
 
-    /// Receives until there is nothing more now.
+    /// Receives everything available.
     fn receive(&mut self) -> Result<(), LinkError> {
         while self.link.receive(&mut self.reactor, &mut self.ear, usize::MAX)? {}
         Ok(())
@@ -158,7 +158,7 @@ fn wire(frames: &[Frame], sealed: bool) -> Vec<u8> {
     }
 }
 
-/// A wire cut into its records.
+/// Splits a byte stream into its records.
 fn records(wire: &[u8]) -> Vec<Vec<u8>> {
     let mut records = Vec::new();
     let mut rest = wire;
@@ -180,7 +180,7 @@ fn request(slot: u16, head: &[u8], bulk: &[u8]) -> Frame {
     Frame { header, body: Body::Message(Bytes::copy_from_slice(head), Bytes::copy_from_slice(bulk)) }
 }
 
-/// A piece of a write into region `region` at `at`, of so many bytes that are all `fill`.
+/// A write frame for `region` at offset `at`, with `length` bytes of `fill`.
 fn piece(region: u64, at: u64, length: usize, fill: u8) -> Frame {
     let memory = Memory::new(length.max(1)).unwrap();
     let span = Span::of(&memory, 0, length).unwrap();
@@ -192,7 +192,7 @@ fn piece(region: u64, at: u64, length: usize, fill: u8) -> Frame {
     Frame { header, body: Body::Piece(access, span) }
 }
 
-/// What the other end hears of a frame that is not skipped.
+/// What the sink should get for a frame that is not skipped.
 fn heard_of(frame: &Frame) -> Heard {
     match &frame.body {
         Body::Message(head, bulk) => Heard::Frame(frame.header, [&head[..], &bulk[..]].concat()),
@@ -202,7 +202,7 @@ fn heard_of(frame: &Frame) -> Heard {
     }
 }
 
-/// Writes to a link's end whatever it takes.
+/// Writes as many bytes as the socket takes, and returns how many.
 fn give(wire: &mut UnixStream, bytes: &[u8]) -> usize {
     match wire.write(bytes) {
         Ok(bytes) => bytes,
@@ -211,7 +211,7 @@ fn give(wire: &mut UnixStream, bytes: &[u8]) -> usize {
     }
 }
 
-/// The bytes of a frame that only counts.
+/// A frame without payload.
 fn empty(kind: Kind) -> Frame {
     Frame { header: Header::new(kind, Priority::Control), body: Body::Empty }
 }

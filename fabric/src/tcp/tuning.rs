@@ -7,11 +7,11 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-/// Sets a TCP connection up: nothing waits for more to send, and an end that fell silent for `silence` is noticed. Of a stream that is
-/// not TCP nothing is asked.
+/// Sets TCP_NODELAY, and keepalive and user timeouts that detect a peer that is unresponsive for `silence`. Does nothing for a
+/// stream that is not TCP.
 ///
 /// # Errors
-/// The operating system's, when the connection is gone already.
+/// setsockopt(2), when the connection is already gone.
 pub fn tune(stream: impl AsFd, silence: Duration) -> io::Result<()> {
     const PROBES: u32 = 4;
     let stream = stream.as_fd();
@@ -29,14 +29,14 @@ pub fn tune(stream: impl AsFd, silence: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// A peer whose answer takes no longer is near.
+/// The longest round-trip time of a nearby peer.
 const NEAR: Duration = Duration::from_micros(150);
-/// Bytes of the send buffer to a near peer.
+/// The socket send buffer size for a nearby peer.
 const NEAR_SEND_BYTES: usize = 256 << 10;
 
-/// Fits the send buffer to how far the other end is. What the kernel would let it grow to is measured for far ends: to a near one it
-/// only puts megabytes between sender and receiver, which have left every cache when they are read. (Measured on one host: a third less
-/// processor time for each byte.) True if it is near.
+/// Limits the socket's send buffer for a nearby peer. The kernel's autotuning suits distant peers; for a near one it queues
+/// megabytes, which have left the CPU caches when they are read. (Measured on one host: a third less CPU time per byte.) True if
+/// the peer is near.
 pub fn fit(stream: impl AsFd) -> bool {
     let stream = stream.as_fd();
     let near = sys::round_trip(stream).is_some_and(|trip| trip <= NEAR);

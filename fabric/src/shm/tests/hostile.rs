@@ -1,4 +1,4 @@
-//! An other end that does not keep to anything: the link ends, and nothing else happens.
+//! A peer that violates the protocol can end the link, but do no other harm.
 
 use super::super::bell::Bell;
 use super::super::passing;
@@ -10,7 +10,7 @@ use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, ftruncate, memfd_create
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::Ordering::SeqCst;
 
-/// Where the ring to the accepting end, and the one back, begin in the memory.
+/// Offsets of the ring to the accepting end and of the ring back.
 const RINGS: [usize; 2] = [4096, 4096 + RING_BYTES];
 
 fn memory_file(length: usize, seals: SealFlags) -> OwnedFd {
@@ -26,7 +26,7 @@ fn offer(length: usize) -> [u8; 16] {
     message
 }
 
-/// Has an accepting end take this offer.
+/// Sends this offer to an accepting end.
 fn accept(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> (OwnedFd, std::io::Result<Side>) {
     let (ours, theirs) = sockets();
     passing::send(&ours, message, descriptors).unwrap();
@@ -40,7 +40,7 @@ fn accept(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> (OwnedFd, std::io::
     (ours, step.map(|link| Side { reactor, link, seen }))
 }
 
-/// A link whose other end is nobody but this mapping.
+/// A link whose other end is a raw mapping that the test writes to.
 fn prey() -> (OwnedFd, Shared, Side) {
     let length = Track::memory_bytes(RING_BYTES);
     let file = memory_file(length, SealFlags::SHRINK | SealFlags::GROW);
@@ -74,7 +74,7 @@ fn an_offer_that_cannot_be_used_is_refused() {
     assert!(refused(b"short", &[&good, &bell, &bell]));
 }
 
-/// Lends `file` as number 0 and names a part of it.
+/// Lends a file as number 0, and sends a record that refers to a part of it.
 fn lend(length: u64, seals: SealFlags, offset: u64) -> Result<(Header, Bytes), LinkError> {
     let (socket, shared, mut side) = prey();
     let file = memory_file(8192, seals);
@@ -106,7 +106,7 @@ fn lent_memory_must_be_sealed_and_long_enough() {
     assert!(matches!(lend(8192, SealFlags::GROW, 0), Err(LinkError::Lost(_))));
 }
 
-/// A word of the memory: most of them such as records have, but for the number of the line.
+/// A random word, usually a plausible control word without its line number.
 fn word() -> impl Strategy<Value = u64> {
     prop_oneof![
         3 => (0u64..7, 0u64..200).prop_map(|(form, length)| form << 16 | length),
@@ -116,7 +116,7 @@ fn word() -> impl Strategy<Value = u64> {
     ]
 }
 
-/// A header that means something, for a record's content.
+/// A plausible frame header, as a record's content.
 fn header_bytes() -> impl Strategy<Value = [u8; 32]> {
     (0u8..11, 0u32..300, any::<bool>()).prop_map(|(kind, bulk, access)| {
         let mut bytes = Header::new(Kind::Done, Priority::Data).encode();
@@ -149,7 +149,7 @@ proptest! {
                 side.link.push(request(sequence as u64, line * 100));
             }
             let flushed = side.link.flush(&mut side.reactor);
-            // However it is tricked, it comes back.
+            // Whatever the memory holds, the calls must return.
             let received = (0..4).try_for_each(|_| side.link.receive(&mut side.reactor, &mut side.seen, usize::MAX).map(drop));
             let armed = side.link.arm(&mut side.reactor);
             over |= flushed.is_err() || received.is_err() || armed.is_err();

@@ -1,9 +1,9 @@
-//! Two real processes, and what is left in one when links are gone.
+//! Tests with two real processes, and checks for leaked descriptors and mappings.
 
 use super::*;
 use std::process::{Child, Command, Stdio};
 
-/// Says to a test that it runs in a process of its own.
+/// Set in the environment of a test that is re-run as a child process.
 const ALONE: &str = "SSI_TEST_SHM_ALONE";
 
 /// Runs this test again in a process of its own, with the socket as its standard input.
@@ -21,7 +21,7 @@ fn is_alone() -> bool {
     std::env::var_os(ALONE).is_some()
 }
 
-/// A child that dies with its test.
+/// Kills the child when the test ends.
 struct Guard(Child);
 
 impl Drop for Guard {
@@ -71,7 +71,7 @@ fn another_process_answers_and_its_death_is_seen_at_once() {
         let (header, bytes) = side.next().unwrap();
         assert!(header.kind == Kind::ReadData && bytes == body(&sent));
     }
-    // It sleeps, and so does this end, when it is killed.
+    // Both ends are asleep when the child is killed.
     let mut ready = Vec::new();
     while !side.link.arm(&mut side.reactor).unwrap() {
         side.reactor.wait(Some(Duration::ZERO), &mut ready).unwrap();

@@ -1,9 +1,9 @@
-//! Whatever comes: an error ends the link, and nothing panics.
+//! Malformed input ends the link with an error, and never panics.
 
 use super::*;
 use proptest::prelude::*;
 
-/// What a link says to these bytes, in order.
+/// Feeds these bytes to a link, and returns it with the result.
 fn outcome(sealed: bool, bytes: &[u8]) -> (End, Result<(), LinkError>) {
     outcome_by(Io::Epoll, sealed, bytes)
 }
@@ -45,7 +45,7 @@ fn a_record_that_was_changed_swapped_replayed_or_left_out_ends_the_link() {
             let mut changed = whole.clone();
             changed[at][offset] ^= 1;
             let (end, result) = outcome(true, &changed.concat());
-            // A length that grew waits for more bytes than come: nothing of it is believed.
+            // With an increased length the link waits for more bytes, and delivers nothing.
             assert!(is_wire_error(&result) || result.is_ok() && offset < 4, "record {at}, byte {offset}");
             assert_eq!(end.ear.heard.len(), heard_before, "record {at}, byte {offset}");
         }
@@ -105,7 +105,7 @@ fn an_end_that_closes_is_lost_and_what_came_before_is_heard() {
         let mut ready = Vec::new();
         end.reactor.wait(None, &mut ready).unwrap();
         assert!(ready[0].readable);
-        // One report for the bytes and the end together: both must be found.
+        // A single event covers both the data and the hang-up: both must be noticed.
         assert!(matches!(end.receive(), Err(LinkError::Lost(_))), "cut at {cut}");
         assert_eq!(end.ear.heard.len(), usize::from(cut == 5000), "cut at {cut}");
         assert!(matches!(end.receive(), Err(LinkError::Lost(_))));
@@ -118,7 +118,7 @@ proptest! {
     fn any_bytes_end_in_frames_or_an_error(
         bytes in prop::collection::vec(any::<u8>(), 0..3000), lengths in prop::collection::vec(0u8..120, 0..8), sealed in any::<bool>(),
     ) {
-        // Records of a legal length, so that what is in them is looked at.
+        // Use valid record lengths, so that the contents are parsed.
         let mut wire = Vec::new();
         let mut rest = &bytes[..];
         for length in lengths {

@@ -1,4 +1,4 @@
-//! How bytes flow: few system calls, full sockets, and no memory while nothing flows.
+//! Batching of system calls, back-pressure from full sockets, and the release of idle buffers.
 
 use super::super::ROOM_BYTES;
 use super::*;
@@ -7,7 +7,7 @@ use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, recv, socke
 #[test]
 fn what_is_pushed_before_a_flush_is_one_record_and_one_call() {
     for (io, sealed) in WAYS {
-        // Of this kind of socket each send is one packet.
+        // On a SEQPACKET socket each send is one packet.
         let (ours, theirs) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::NONBLOCK, None).unwrap();
         let mut reactor = reactor(io);

@@ -1,10 +1,10 @@
-//! Several links of one reactor: by the ring they share its buffers and its completions.
+//! Several links that share one reactor.
 
 use super::*;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::time::Duration;
 
-/// Links of one reactor, and the tests' ends of them. The token of each is its place.
+/// Links of one reactor, and the raw sockets at their other ends. A link's token is its index.
 struct Many {
     reactor: Reactor,
     links: Vec<TcpLink>,
@@ -45,7 +45,7 @@ fn news_of_one_link_that_come_while_another_is_asked_are_not_lost() {
         many.turn(None);
         give(&mut many.wires[1], &wire(&[request(1, b"for the second", b"")], false));
         assert!(!many.links[0].receive(&mut many.reactor, &mut many.ears[0], usize::MAX).unwrap());
-        // Whoever sleeps on the reactor's own descriptor is woken.
+        // A thread that polls the reactor's own descriptor is woken.
         let mut watched = [PollFd::new(&many.reactor, PollFlags::IN)];
         assert_eq!(poll(&mut watched, None).unwrap(), 1);
         many.turn(None);
@@ -129,7 +129,7 @@ fn closing_a_link_ends_it_for_the_other_end_whatever_is_under_way() {
         let mut all = Vec::new();
         let ended = many.wires[0].read_to_end(&mut all);
         assert!(ended.is_ok() && !all.is_empty(), "what was sent comes, then the end: {ended:?}");
-        // A number that is used again means the new link only.
+        // A reused token refers only to the new link.
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let again = TcpLink::new(ours.into(), Token(0), &mut many.reactor, Protection::Plain, Vec::new());
         many.links.insert(0, again.unwrap());

@@ -1,4 +1,4 @@
-//! Frames come whole and in order, however the stream is cut.
+//! Frames arrive whole and in order, however the stream is split.
 
 use super::*;
 use proptest::prelude::*;
@@ -39,7 +39,7 @@ fn frames() -> impl Strategy<Value = Vec<Frame>> {
     prop::collection::vec(prop_oneof![3 => message(), 2 => one_sided(), 2 => bare()], 1..20)
 }
 
-/// Delivers the bytes in parts of these sizes, in turn, and says what was heard.
+/// Delivers the bytes in parts of these sizes, cyclically.
 fn deliver(end: &mut End, wire: &mut UnixStream, mut bytes: &[u8], cuts: &[usize]) {
     let mut cuts = cuts.iter().cycle();
     while !bytes.is_empty() {
@@ -141,7 +141,7 @@ fn a_piece_that_was_forsaken_touches_nothing_and_what_follows_comes() {
             end.ear.regions[&REGION].fill(&[1; 20_000]);
             assert_eq!(give(&mut socket, &bytes[cut..]), bytes.len() - cut);
             end.receive().unwrap();
-            // Before its frame has come there is no piece to forsake: the sink is asked where it goes when it comes.
+            // If the frame header has not arrived yet, there is nothing to detach: the sink is asked for a destination later.
             let asked = cut < if sealed { 100 } else { 84 };
             let meant = if asked { 8 } else { 1 };
             assert!(
