@@ -1,4 +1,4 @@
-//! What an endpoint tells about itself, for operators and tests.
+//! An endpoint's status report, for operators and tests.
 
 use crate::provider::{Provider, Traffic};
 use crate::session::Lane;
@@ -8,78 +8,78 @@ use std::net::SocketAddr;
 /// A snapshot of an endpoint.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// Who it is.
+    /// The endpoint's identity.
     pub local: Peer,
-    /// Where it listens.
+    /// The primary listening address.
     pub address: SocketAddr,
-    /// Its peers, by name.
+    /// The outbound peers, sorted.
     pub peers: Vec<PeerStatus>,
-    /// Connections that others opened to it and that have proved the key.
+    /// Authenticated inbound connections.
     pub accepted: usize,
-    /// Connections that others opened to it and that have not proved the key yet.
+    /// Inbound connections that are not authenticated yet.
     pub half_open: usize,
     /// Connections that were refused, by cause.
     pub refused: Refusals,
 }
 
-/// What is known about one peer.
+/// The status of one outbound peer.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
     /// The peer.
     pub peer: Peer,
-    /// Where it is dialled.
+    /// The peer's first configured address.
     pub address: Option<SocketAddr>,
-    /// True while the link to it is up.
+    /// True while the link to the peer is up.
     pub connected: bool,
-    /// True while it is declared down.
+    /// True while the peer is marked down.
     pub down: bool,
-    /// Calls to it that wait for a reply, or for their turn.
+    /// Calls to the peer that are queued or wait for a reply.
     pub in_flight: usize,
-    /// Calls to it so far.
+    /// Total of calls to the peer.
     pub calls: u64,
-    /// Bytes sent to it so far, on links that this end dialled, as they were on the wire.
+    /// Total of bytes sent on the wire, on links that this end dialled.
     pub bytes_sent: u64,
-    /// Bytes received from it so far, on links that this end dialled.
+    /// Total of bytes received, on links that this end dialled.
     pub bytes_received: u64,
-    /// The ways to it, each with its two lanes.
+    /// Both lanes of each path to the peer.
     pub links: Vec<LinkStatus>,
-    /// What it grants this end on each channel at the moment.
+    /// The free slots and credit of each channel.
     pub channels: Vec<ChannelStatus>,
 }
 
-/// What one lane of one way to a peer is doing.
+/// The state of one lane of one path to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RailState {
-    /// Nobody needs it.
+    /// Not needed, so not dialled.
     Idle,
-    /// It is being set up.
+    /// Being set up.
     Connecting,
-    /// It failed and rests before the next try.
+    /// Failed, and in backoff before the next attempt.
     Failed,
-    /// It is up; a better provider carries.
+    /// Up, but a better provider is in use.
     Standby,
-    /// It carries its share of one-sided transfers.
+    /// Carries its share of one-sided transfers.
     Bulk,
-    /// It carries the lane's calls.
+    /// Carries the lane's calls.
     Calls,
 }
 
-/// One lane of one way to a peer.
+/// One lane of one path to a peer.
 #[derive(Clone, Debug)]
 pub struct LinkStatus {
-    /// What carries it.
+    /// The transport.
     pub provider: Provider,
-    /// Where it leads.
+    /// The address that the path dials.
     pub place: String,
     /// Urgent or bulk.
     pub lane: Lane,
-    /// What it is doing.
+    /// The lane's state.
     pub state: RailState,
-    /// What it has carried.
+    /// The traffic of the current link.
     pub traffic: Traffic,
 }
 
-/// What a peer grants on one channel at the moment.
+/// The free slots and credit of one channel to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChannelStatus {
     /// The channel.
@@ -110,13 +110,13 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// All of them together.
+    /// The sum over all causes.
     pub fn total(&self) -> u64 {
         let Refusals { stranger, wrong_key, wrong_cluster, version, garbage, too_slow, crowded } = self;
         stranger + wrong_key + wrong_cluster + version + garbage + too_slow + crowded
     }
 
-    /// Counts one more. Causes that do not concern a connection are not counted.
+    /// Counts a refusal. Causes that do not concern an inbound connection are ignored.
     pub(crate) fn count(&mut self, why: Refusal) {
         let counter = match why {
             Refusal::Stranger => &mut self.stranger,

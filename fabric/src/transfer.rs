@@ -1,28 +1,28 @@
-//! One-sided transfers: writes into and reads out of regions of another end, which is not asked and does nothing.
+//! One-sided transfers: reads and writes of a peer's regions that do not involve its services.
 //!
-//! Owns what one session has under way: [`Initiator`] at the end that asked, [`Target`] at the end whose memory it is. Both are pure:
-//! links ask them for the next frame, and tell them what came, what was placed and which link broke.
+//! Holds a session's transfers in flight: [`Initiator`] at the requesting end, [`Target`] at the memory's owner. Both are pure
+//! state machines: the engine pulls frames from them, and reports received frames, placed payload and lost links.
 //!
 //! ```text
 //!  Initiator                                    Target
-//!  Write(at 0), Write(at n), ..  --any link-->  place, placed; the last byte: count the arrival, once
-//!  over                          <--any link--  Done(verdict)
+//!  Write(at 0), Write(at n), ..  --any link-->  place, placed; after the last byte, count the arrival once
+//!  finished                      <--any link--  Done(verdict)
 //!
 //!  Read(at 0)                    ------------>  check
 //!  place, placed                 <------------  ReadData(at 0), ReadData(at n), .. on any link
-//!  over, when all is placed too  <------------  Done(verdict)
+//!  finished, once all is placed  <------------  Done(verdict)
 //! ```
 //!
-//! What is lost with a link is made good by the end that sent it there:
-//! - Initiator: pieces of a write, and the asking itself, go again (flag AGAIN) until `Done` is here.
-//! - Target: it says `Done` again; if data of a read was lost, `Done` with AGAIN says "ask again for what you lack", and the initiator
-//!   asks from the first byte on that it lacks. It does so too when it loses a link itself.
+//! The sender recovers what was lost with a link:
+//! - The initiator resends write pieces and read requests (flag AGAIN) until it has `Done`.
+//! - The target resends `Done`. If read data was lost, `Done` has the flag AGAIN, and the initiator repeats the read from its
+//!   first missing byte. It also does so when it loses a link itself.
 //!
-//! A transfer that is given up is said so by its own frame with ONE_WAY and without bytes; the slot is free when the `Done` for that
-//! is here, and until then no other transfer goes where a given up write may still be at work.
+//! A transfer is cancelled by a frame with ONE_WAY and without payload. Its slot is free once the `Done` for that arrives, and
+//! until then no other transfer starts on a range that a cancelled write may still modify.
 //!
-//! Invariants: every ticket finishes once; the target's memory changes only between the first piece and `Done`, within the access that was
-//! checked; the initiator's memory changes only until its ticket finishes; an arrival is counted once for each notifying write.
+//! Invariants: every ticket finishes once; the target's memory changes only between the first piece and `Done`, within the
+//! checked access; the initiator's memory changes only until its ticket finishes; each notifying write counts one arrival.
 
 mod initiator;
 mod job;
@@ -42,78 +42,79 @@ use crate::provider::DeviceAddress;
 use crate::region::{RemoteKey, Span};
 use crate::session::{LinkId, Ticket};
 
-/// Transfers of one session at once.
+/// Concurrent transfers per session.
 pub const SLOTS_MAX: u16 = 64;
 /// Transfers of one session that wait for a slot.
 pub const WAITING_MAX: usize = 1_024;
-/// Parts of memory that one transfer gathers or scatters.
+/// The longest scatter/gather list of a transfer.
 pub const PIECES_MAX: usize = 1_024;
-/// Bytes of one framed piece: what is copied or sealed in one go. Whole pages, so that what lies on pages goes by pages.
+/// The largest payload of a one-sided frame, which is copied or encrypted in one go. Whole pages, so that aligned transfers stay
+/// aligned.
 pub const PIECE_BYTES: u64 = 128 << 10;
-/// Bytes of one piece that a device carries out.
+/// The largest RDMA operation.
 pub const NATIVE_BYTES: u64 = 1 << 20;
-/// Gaps in what has been placed of one transfer. Links cannot be so far apart: an end that makes more is broken.
+/// Limit of disjoint placed ranges per transfer. Reordering between links cannot produce more, so a peer that does is faulty.
 const RANGES_MAX: usize = 2 * PIECES_MAX;
 
-/// What is to be transferred.
+/// The description of a transfer.
 #[derive(Clone, Debug)]
 pub struct TransferOp {
-    /// Into the remote region, or else out of it.
+    /// True for a write into the remote region, false for a read.
     pub write: bool,
-    /// The right to do so.
+    /// The key of the remote region.
     pub key: RemoteKey,
-    /// Where in the remote region it begins.
+    /// The byte offset in the remote region.
     pub offset: u64,
-    /// Memory of this end, in the order in which its bytes lie there.
+    /// The local scatter/gather list, in the order of the remote bytes.
     pub pieces: Vec<Span>,
     /// For a write: count an arrival at the remote region when all is placed.
     pub notify: bool,
 }
 
 impl TransferOp {
-    /// Bytes of the whole.
+    /// The total length in bytes.
     pub fn length(&self) -> u64 {
         self.pieces.iter().map(|span| span.length() as u64).sum()
     }
 }
 
-/// A transfer is over.
+/// A finished transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finished {
-    /// Which.
+    /// The engine's id for the transfer.
     pub ticket: Ticket,
-    /// `Answered`: all its bytes are there. `Unheard`: it was cancelled. `Denied`, `Revoked`, `OutOfBounds`: the owner's word.
+    /// `Answered`: all bytes are placed. `Unheard`: it was cancelled. `Denied`, `Revoked`, `OutOfBounds`: the owner refused it.
     pub verdict: Verdict,
 }
 
-/// Why a transfer was not taken.
+/// Why a transfer was not submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotTaken {
-    /// [`WAITING_MAX`] transfers wait already.
+    /// [`WAITING_MAX`] transfers are already queued.
     #[error("{WAITING_MAX} transfers to this peer are already queued")]
     Full,
     /// More than [`PIECES_MAX`] pieces.
     #[error("a transfer of more than {PIECES_MAX} pieces")]
     TooManyPieces,
-    /// The key itself says that it would be refused so.
+    /// The key's own rights or length show that the target would refuse with this status.
     #[error("the key does not allow it: {0:?}")]
     Refused(Verdict),
 }
 
-/// A piece for a device to carry out. Its end comes back through [`Initiator::posted`].
+/// An RDMA operation to post. Report its completion to [`Initiator::posted`].
 #[derive(Clone, Debug)]
 pub struct NativePiece {
-    /// What to call it.
+    /// The id to report with the completion.
     pub work: u64,
     /// True: from `span` to `remote`. False: from `remote` to `span`.
     pub write: bool,
-    /// Memory of this end.
+    /// The local memory.
     pub span: Span,
-    /// The other end's.
+    /// The remote memory.
     pub remote: DeviceAddress,
 }
 
-/// Bytes that a link is about to put into memory.
+/// A range that a link is currently writing into memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Placing {
     link: LinkId,
@@ -121,7 +122,7 @@ struct Placing {
     length: u64,
 }
 
-/// Takes out what `link` is placing at `at`; false if it is not.
+/// Removes this range of `link` from `placing`; false if it is not there.
 fn take_placing(placing: &mut Vec<Placing>, link: LinkId, at: u64, length: u64) -> bool {
     let known = placing.iter().position(|one| *one == Placing { link, at, length });
     known.map(|known| placing.swap_remove(known)).is_some()

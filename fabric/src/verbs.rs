@@ -1,16 +1,16 @@
-//! RDMA verbs: libibverbs.so.1 behind safe functions, loaded while the program runs.
+//! RDMA verbs: safe wrappers of libibverbs.so.1, which is loaded at run time, and the links built on them.
 //!
-//! Owns: devices, their queues and the memory that is registered with them. Decides nothing: no frames, credits or
-//! rails, no polling policy. A machine without library, kernel support or device gets `Error::Unavailable`.
+//! The wrappers own devices, their queues and their registered memory, and contain no policy for frames, credit, rails or
+//! polling. A machine without library, kernel support or device gets `Error::Unavailable`.
 //!
-//! Invariant: no function here has a contract that a safe caller could break. A device reaches memory through a
-//! registration only, and a registration holds its memory alive until the kernel has confirmed its end (`memory.rs`);
-//! everything that is made on something holds it alive (queue pair -> queues -> domain -> device).
+//! Invariant: a safe caller cannot violate the contract of any function here. A device accesses memory only through a
+//! registration, which keeps the memory alive until the kernel has confirmed deregistration (`memory.rs`); every object keeps
+//! alive what it was created on (queue pair -> queues -> domain -> device).
 //!
 //! ```text
 //!  Device -- ProtectionDomain -+- MemoryRegion (local, remote key)        requests: post -> sequence numbers
-//!    |                         +- SharedReceiveQueue (slots) <--+         completions: poll -> Work::Send{sequence},
-//!    +------ CompletionQueue (descriptor) <---- QueuePair ------+                              Work::Receive -> Received
+//!    |                         +- SharedReceiveQueue (slots) <--+         completions: poll -> WorkId::Send{sequence},
+//!    +------ CompletionQueue (descriptor) <---- QueuePair ------+                              WorkId::Receive -> Received
 //! ```
 
 mod adapter;
@@ -53,5 +53,5 @@ pub use queue_pair::{QueuePair, QueuePairConfig};
 pub use request::{Operation, Request, Source};
 pub use srq::{REPOST_BATCH, Received, SharedReceiveQueue};
 
-/// Bytes of a message of a link: what one receive buffer takes.
+/// The size of a link's largest RDMA message, and of a receive buffer.
 const SLOT_BYTES: usize = 8 << 10;

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Frames that one receive takes.
 const FRAMES_MAX: usize = 64;
 
-/// One end of a simulated cable.
+/// One end of a simulated connection.
 pub struct SimLink {
     wire: Arc<Mutex<Wire>>,
     end: End,
@@ -24,13 +24,12 @@ pub struct SimLink {
 }
 
 impl SimLink {
-    /// The link at this end of a cable.
     pub fn new(wire: Arc<Mutex<Wire>>, end: End) -> SimLink {
         SimLink { wire, end, pushed: Vec::new(), pushed_bytes: 0, traffic: Traffic::default() }
     }
 
     fn deliver(&mut self, frame: Frame, sink: &mut dyn Sink) -> Result<(), LinkError> {
-        // As on every wire: what decodes is what was encoded.
+        // Round-trip the header through its encoding, as a real link does.
         let header = Header::decode(&frame.header.encode())?;
         match frame.body {
             Body::Piece(access, span) => {
@@ -63,12 +62,12 @@ fn length(frame: &Frame) -> usize {
         }
 }
 
-/// The frame as it is now: the memory of a piece may change once it is on its way.
+/// Copies a piece's payload, since its memory may change once the frame is sent.
 fn snapshot(frame: Frame) -> Frame {
     let Body::Piece(access, span) = &frame.body else { return frame };
     let copy =
         crate::region::Memory::new(span.length()).ok().and_then(|memory| Span::of(&memory, 0, span.length()));
-    // Without memory for a copy the piece goes as it will be then, which the contract allows.
+    // If the copy cannot be allocated, the payload is read at delivery, which the contract allows.
     let Some(copy) = copy else { return frame };
     copy.copy_from(span);
     Frame { header: frame.header, body: Body::Piece(*access, copy) }
@@ -147,7 +146,7 @@ impl Link for SimLink {
     }
 
     fn close(&mut self, _reactor: &mut Reactor) {
-        // Dropping it tells the other end.
+        // Dropping the link notifies the other end.
     }
 }
 

@@ -1,4 +1,4 @@
-//! The simulated network's endpoints, its clock, and what runs in it.
+//! The simulated network's endpoints, clock and executor.
 
 use super::wire::{Faults, Wire};
 use crate::endpoint::{Endpoint, Simulated};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Notices that something can go on.
+/// A waker that sets a flag.
 #[derive(Default)]
 struct Woken(AtomicBool);
 
@@ -35,7 +35,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// An empty network; the same seed and the same use give the same run.
+    /// An empty network; the same seed and the same calls give the same run.
     pub fn new(seed: u64, faults: Faults) -> Network {
         Network {
             wire: Arc::new(Mutex::new(Wire::new(seed, faults))),
@@ -45,7 +45,7 @@ impl Network {
         }
     }
 
-    /// An endpoint at the address where its configuration says that it listens. It is driven by [`Network::run`] only.
+    /// Creates an endpoint at its configured listening address. It runs only while the network does ([`Network::run`]).
     ///
     /// # Errors
     /// The system gives no descriptors.
@@ -62,7 +62,7 @@ impl Network {
         self.wire.lock().now()
     }
 
-    /// A clock that shows the virtual time, for whoever outlives a borrow of the network.
+    /// A function that returns the virtual time, and does not borrow the network.
     pub fn clock(&self) -> impl Fn() -> Time + Clone + Send + Sync + 'static {
         let wire = self.wire.clone();
         move || wire.lock().now()
@@ -81,46 +81,46 @@ impl Network {
         })
     }
 
-    /// Runs something beside what [`Network::run`] waits for.
+    /// Adds a background future for [`Network::run`] to poll.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.arriving.lock().push(Box::pin(work));
     }
 
-    /// Changes how it misbehaves from now on.
+    /// Changes the fault parameters from now on.
     pub fn set_faults(&self, faults: Faults) {
         self.wire.lock().set_faults(faults);
     }
 
-    /// Cuts all links between two endpoints, and keeps them apart until [`Network::join`].
+    /// Partitions two endpoints: cuts all links between them until [`Network::join`].
     pub fn part(&self, one: SocketAddr, other: SocketAddr) {
         self.wire.lock().part(one, other);
     }
 
-    /// They can reach each other again.
+    /// Heals the partition between two endpoints.
     pub fn join(&self, one: SocketAddr, other: SocketAddr) {
         self.wire.lock().join(one, other);
     }
 
-    /// Whether what one sends reaches the other. What does not waits at the sender, as with TCP, until it does or the link breaks
-    /// ([`Faults::silence`]).
+    /// Opens or blocks one direction between two endpoints. Blocked data waits at the sender, as with TCP, until the direction
+    /// opens or the link times out ([`Faults::silence`]).
     pub fn set_way(&self, from: SocketAddr, to: SocketAddr, is_open: bool) {
         self.wire.lock().set_way(from, to, is_open);
     }
 
-    /// The power of an endpoint's machine. Without it, whatever becomes of the endpoint, nobody hears that its links have ended; with it they
-    /// do, from its new endpoint.
+    /// Switches an endpoint's machine on or off. While it is off, peers are not notified that its links have closed; when it is
+    /// on again, they are.
     pub fn set_power(&self, address: SocketAddr, is_on: bool) {
         self.wire.lock().set_power(address, is_on);
     }
 
-    /// An endpoint does nothing before this time (SIGSTOP): what arrives waits, and what it runs rests.
+    /// Suspends an endpoint until this time, as SIGSTOP would: its input waits, and its futures are not polled.
     pub fn pause(&self, address: SocketAddr, until: Time) {
         let mut endpoints = self.endpoints.lock();
         endpoints.iter_mut().filter(|simulated| simulated.is_at(address)).for_each(|one| one.pause(until));
     }
 
-    /// Runs the endpoints until this time, or until `is_done`, which is asked after every step: for a world with an agenda of its own. What
-    /// [`Network::spawn`] was given rests; what endpoints were given runs.
+    /// Runs the endpoints until this time, or until `is_done`, which is checked after every step. For a simulation with its own
+    /// event loop. Futures spawned on endpoints run; those from [`Network::spawn`] do not.
     pub fn run_until(&self, until: Time, is_done: impl Fn() -> bool) {
         while !is_done() {
             if !self.turn() && !self.step(Some(until)) {
@@ -129,14 +129,14 @@ impl Network {
         }
     }
 
-    /// Every endpoint does what it can do now. True if one of them can do more.
+    /// Runs one turn of every endpoint. True if any has more work.
     fn turn(&self) -> bool {
         let now = self.now();
         let mut endpoints = self.endpoints.lock();
         endpoints.iter_mut().fold(false, |more, simulated| simulated.turn(now) | more)
     }
 
-    /// Runs a future, and all else, until it is through: `None` if nothing can ever happen any more before that.
+    /// Runs the network until the future completes; `None` if no events are left before that.
     pub fn run<F: Future>(&self, future: F) -> Option<F::Output> {
         let mut future = pin!(future);
         let woken = Arc::new(Woken::default());
@@ -158,7 +158,7 @@ impl Network {
         }
     }
 
-    /// Moves the clock to what happens next, and lets it happen. False if nothing does before `end`.
+    /// Advances the clock to the next event, and delivers it. False if there is none before `end`.
     fn step(&self, end: Option<Time>) -> bool {
         let alarms = self.endpoints.lock().iter().filter_map(|simulated| simulated.earliest()).min();
         let sleeper = self.sleeping.lock().iter().map(|(until, _)| *until).min();
@@ -186,7 +186,7 @@ impl Network {
 }
 
 impl super::Arrival {
-    /// Nobody is at the address where this arrives.
+    /// Handles an event for an address at which no endpoint listens.
     fn nobody(self, wire: &mut Wire) {
         match self {
             super::Arrival::Dialled { path, setup, .. } => wire.refuse(path.from, setup),

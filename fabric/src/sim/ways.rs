@@ -1,63 +1,61 @@
-//! Which endpoints of a simulated network reach which.
+//! Reachability between the endpoints of a simulated network.
 //!
-//! Invariant: a way that is closed for longer than the silence that links bear is told once, by [`Ways::given_up`].
+//! Invariant: a hop that stays blocked beyond the silence timeout is reported once, by `next_timed_out`.
 
 use base::time::Time;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// From whom to whom.
+/// One direction between two endpoints: (from, to).
 type Way = (SocketAddr, SocketAddr);
 
-/// How what one endpoint sends gets to another.
+/// The route from one endpoint to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Path {
-    /// Who sends.
     pub from: SocketAddr,
-    /// Who passes it on, if somebody does.
+    /// The relay, if any.
     pub by: Option<SocketAddr>,
-    /// Who gets it.
     pub to: SocketAddr,
 }
 
 impl Path {
-    /// The way back.
+    /// The reverse path.
     pub fn back(self) -> Path {
         Path { from: self.to, to: self.from, ..self }
     }
 
-    /// The ways that it consists of.
+    /// The path's hops.
     pub fn ways(self) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
         let first = (self.from, self.by.unwrap_or(self.to));
         std::iter::once(first).chain(self.by.map(|by| (by, self.to)))
     }
 }
 
-/// The ways that are closed.
+/// The blocked hops and powered-off machines.
 #[derive(Default)]
 pub struct Ways {
-    /// Since when.
+    /// Blocked hops, and since when.
     closed: BTreeMap<Way, Time>,
-    /// Endpoints whose machine has no power, and since when.
+    /// Endpoints whose machine is off, and since when.
     dark: BTreeMap<SocketAddr, Time>,
-    /// When the links of a way break.
+    /// When the links over each blocked hop time out.
     patience: BTreeMap<Way, Time>,
 }
 
 impl Ways {
-    /// True if what one sends reaches the other.
+    /// True if data sent on this path arrives.
     pub fn carry(&self, path: Path) -> bool {
         self.closed_since(path).is_none()
     }
 
-    /// Since when nothing that is sent arrives; `None`: it does.
+    /// Since when the path has been blocked; `None` if it is open.
     pub fn closed_since(&self, path: Path) -> Option<Time> {
         let closed = path.ways().filter_map(|way| self.closed.get(&way));
         let dark = path.ways().flat_map(|(from, to)| [from, to]).filter_map(|end| self.dark.get(&end));
         closed.chain(dark).min().copied()
     }
 
-    /// Opens or closes a way; links break at `until`.
+    /// Opens or blocks a hop; its links time out at `until`.
     pub fn set(&mut self, from: SocketAddr, to: SocketAddr, is_open: bool, now: Time, until: Time) {
         let way = (from, to);
         if is_open {
@@ -68,7 +66,7 @@ impl Ways {
         }
     }
 
-    /// Takes or gives an endpoint's power; links of others to it break at `until`.
+    /// Switches an endpoint's machine on or off; the links of others to it time out at `until`.
     pub fn set_power(
         &mut self,
         address: SocketAddr,
@@ -85,12 +83,12 @@ impl Ways {
         }
     }
 
-    /// When links of some way break.
+    /// When the next hop times out.
     pub fn next(&self) -> Option<Time> {
         self.patience.values().min().copied()
     }
 
-    /// A way that has been closed for too long.
+    /// Removes and returns a hop that has timed out.
     pub fn given_up(&mut self, now: Time) -> Option<Way> {
         let way = self.patience.iter().find(|(_, until)| **until <= now).map(|(way, _)| *way)?;
         self.patience.remove(&way);

@@ -1,4 +1,4 @@
-//! What is under way in a simulated network, and when it arrives.
+//! The frames and events in flight in a simulated network, and their arrival times.
 
 use super::ways::{Path, Ways};
 use crate::Peer;
@@ -10,18 +10,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How a simulated network misbehaves.
+/// The latency and fault parameters of a simulated network.
 #[derive(Clone, Debug)]
 pub struct Faults {
-    /// The least time that a frame takes.
+    /// A frame's minimum latency.
     pub latency_min: Duration,
-    /// The most time that a frame takes, besides its length. Frames of one link keep their order all the same.
+    /// A frame's maximum latency, excluding transmission time. Frames of one link still arrive in order.
     pub latency_max: Duration,
     /// Bytes per second and link.
     pub bytes_per_second: u64,
-    /// A link breaks at one in so many frames, and what is under way on it is lost; 0: never.
+    /// A link breaks at one in this many frames, losing the frames in flight; 0: never.
     pub cut_one_in: u64,
-    /// A link on whose way nothing arrives any more breaks after so long.
+    /// A link whose path is blocked breaks after this long.
     pub silence: Duration,
 }
 
@@ -37,50 +37,47 @@ impl Default for Faults {
     }
 }
 
-/// What happens at an endpoint, by its address.
+/// An event for the endpoint at some address.
 #[derive(Debug)]
 pub enum Arrival {
-    /// Somebody dials it, or another one by way of it.
+    /// A connection request, for this endpoint or to be relayed by it.
     Dialled {
-        /// From where to where.
         path: Path,
-        /// Its name.
+        /// The dialling endpoint.
         peer: Peer,
-        /// Its setup.
+        /// The dialling endpoint's setup number.
         setup: u64,
-        /// What it wants.
+        /// The requested link parameters.
         open: Open,
     },
-    /// It is welcomed where it dialled, on this cable.
+    /// A dial of this endpoint was accepted.
     Welcomed {
-        /// Its setup.
+        /// This endpoint's setup number.
         setup: u64,
-        /// By whom.
+        /// The accepting endpoint.
         peer: Peer,
-        /// What he grants.
         welcome: Welcome,
-        /// Its end of the cable.
+        /// This endpoint's end of the new connection.
         end: End,
     },
-    /// Nobody is where it dialled.
+    /// A dial of this endpoint found no listener.
     Refused {
-        /// Its setup.
+        /// This endpoint's setup number.
         setup: u64,
     },
-    /// Something has come on a cable.
+    /// A connection has frames, has room again, or has closed.
     Frames {
-        /// Its end.
         end: End,
     },
 }
 
-/// Bytes that are under way to one end of a cable at most, but for the last frame.
+/// Limit of bytes in flight in one direction; the last frame may exceed it.
 const ROOM_BYTES: usize = 256 << 10;
 
-/// One end of a cable.
+/// One end of a simulated connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct End {
-    /// Which cable.
+    /// The connection's id.
     pub cable: u64,
     /// True for the end that dialled.
     pub dialled: bool,
@@ -92,23 +89,23 @@ impl End {
     }
 }
 
-/// What has been sent to one end of a cable.
+/// One direction of a connection: the frames in flight to one end.
 struct Lane {
-    /// From who sends to whose end it is.
+    /// From the sender to the receiving end.
     path: Path,
-    /// Frames and when they arrive.
+    /// Arrival time, frame and size.
     frames: VecDeque<(Time, Frame, usize)>,
-    /// Their bytes.
+    /// The total size of `frames`.
     bytes: usize,
-    /// Its sender waits for room.
+    /// The sender waits for room.
     full: bool,
-    /// When the last of them arrives: none overtakes another.
+    /// The last frame's arrival time, so that none overtakes another.
     last: Time,
-    /// The link is over.
+    /// The connection is broken.
     cut: bool,
 }
 
-/// All that is under way.
+/// The simulated network's clock, connections and event queue.
 pub struct Wire {
     now: Time,
     prng: Prng,
@@ -121,7 +118,6 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Nothing under way.
     pub fn new(seed: u64, faults: Faults) -> Wire {
         Wire {
             now: Time(0),
@@ -135,28 +131,27 @@ impl Wire {
         }
     }
 
-    /// The time.
+    /// The virtual time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// Changes how it misbehaves.
     pub fn set_faults(&mut self, faults: Faults) {
         self.faults = faults;
     }
 
-    /// A number for an endpoint's own use.
+    /// A seeded random number for an endpoint.
     pub fn random(&mut self) -> u64 {
         self.prng.next_u64()
     }
 
-    /// When something happens next.
+    /// The time of the next event.
     pub fn next(&self) -> Option<Time> {
         let arrival = self.arrivals.keys().next().map(|(at, _)| *at);
         [arrival, self.ways.next()].into_iter().flatten().min()
     }
 
-    /// Moves the clock.
+    /// Advances the clock, and cuts the connections that time out.
     pub fn advance(&mut self, to: Time) {
         self.now = self.now.max(to);
         while let Some((from, to)) = self.ways.given_up(self.now) {
@@ -164,30 +159,30 @@ impl Wire {
         }
     }
 
-    /// What happens next, if it is due.
+    /// Removes and returns the next event, if it is due.
     pub fn due(&mut self) -> Option<(SocketAddr, Arrival)> {
         let entry = self.arrivals.first_entry()?;
         (entry.key().0 <= self.now).then(|| entry.remove())
     }
 
-    /// Dials. While the two are apart nothing comes of it.
+    /// Sends a connection request, which is dropped if either direction is blocked.
     pub fn dial(&mut self, path: Path, peer: Peer, setup: u64, open: Open) {
         if self.ways.carry(path) && self.ways.carry(path.back()) {
             self.later(path.by.unwrap_or(path.to), Arrival::Dialled { path, peer, setup, open });
         }
     }
 
-    /// Who was dialled for another passes it on.
+    /// Forwards a connection request from the relay to its destination.
     pub fn pass_on(&mut self, path: Path, peer: Peer, setup: u64, open: Open) {
         self.later(path.to, Arrival::Dialled { path, peer, setup, open });
     }
 
-    /// An endpoint passes nothing on any more.
+    /// Cuts the connections that this endpoint relays.
     pub fn leave(&mut self, by: SocketAddr) {
         self.cut_cables(|path| path.by == Some(by));
     }
 
-    /// True if nothing that is sent from this end has arrived for so long, or no word of it has come back.
+    /// True if either direction of this connection has been blocked for this long.
     pub fn is_unheard(&self, end: End, patience: Duration) -> bool {
         let Some(lane) = self.lanes.get(&end.other()) else { return false };
         let closed =
@@ -195,12 +190,12 @@ impl Wire {
         closed.min().is_some_and(|since| self.now.since(since) >= patience)
     }
 
-    /// Nobody is there.
+    /// Refuses a connection request for lack of a listener.
     pub fn refuse(&mut self, from: SocketAddr, setup: u64) {
         self.later(from, Arrival::Refused { setup });
     }
 
-    /// Welcomes who dialled: a cable between the two; the accepting end's own is given back.
+    /// Accepts a connection request, and returns the accepting end of the new connection.
     pub fn welcome(&mut self, path: Path, setup: u64, peer: Peer, welcome: Welcome) -> End {
         self.cables += 1;
         let end = End { cable: self.cables, dialled: false };
@@ -212,7 +207,7 @@ impl Wire {
         end
     }
 
-    /// Sends a frame from one end of a cable to the other.
+    /// Sends a frame from one end of a connection to the other.
     pub fn send(&mut self, end: End, frame: Frame, bytes: usize) {
         let cut = self.faults.cut_one_in > 0 && self.prng.one_in(self.faults.cut_one_in);
         if cut {
@@ -231,7 +226,7 @@ impl Wire {
     /// The next frame that has arrived at this end.
     ///
     /// # Errors
-    /// The cable is cut.
+    /// The connection is cut.
     pub fn receive(&mut self, end: End) -> Result<Option<Frame>, ()> {
         let Some(lane) = self.lanes.get_mut(&end) else { return Err(()) };
         if lane.cut {
@@ -254,7 +249,7 @@ impl Wire {
         Ok(Some(frame))
     }
 
-    /// Bytes that may still be sent from this end; when there are none, the end is told as soon as there are some.
+    /// Bytes that this end may still send. If that is 0, the end gets an event once there is room.
     pub fn room(&mut self, end: End) -> usize {
         let Some(lane) = self.lanes.get_mut(&end.other()) else { return ROOM_BYTES };
         let room = ROOM_BYTES.saturating_sub(lane.bytes);
@@ -262,36 +257,36 @@ impl Wire {
         room
     }
 
-    /// This end has no link any more: the other end is told.
+    /// Closes this end, and notifies the other.
     pub fn close(&mut self, end: End) {
         self.lanes.remove(&end);
         if let Some(lane) = self.lanes.get_mut(&end.other()) {
-            // What was under way still arrives; then the end.
+            // Frames in flight still arrive before the close.
             let (owner, at) = (lane.path.to, (self.now + self.faults.latency_min).max(lane.last));
             self.arrive(at, owner, Arrival::Frames { end: end.other() });
         }
     }
 
-    /// True if the other end is gone, this one has been able to hear of it, and nothing is left to receive.
+    /// True if the other end has closed, the close could reach this end, and no frames are left.
     pub fn is_over(&self, end: End) -> bool {
         let is_told = |lane: &Lane| lane.frames.is_empty() && self.ways.carry(lane.path);
         !self.lanes.contains_key(&end.other()) && self.lanes.get(&end).is_none_or(is_told)
     }
 
-    /// Cuts all cables between two endpoints, and keeps them apart until [`Wire::join`].
+    /// Cuts all connections between two endpoints, and blocks both directions until `join`.
     pub fn part(&mut self, one: SocketAddr, other: SocketAddr) {
         self.set_way(one, other, false);
         self.set_way(other, one, false);
         self.cut_cables(|path| path.ways().any(|way| way == (one, other)));
     }
 
-    /// They can reach each other again.
+    /// Opens both directions between two endpoints.
     pub fn join(&mut self, one: SocketAddr, other: SocketAddr) {
         self.set_way(one, other, true);
         self.set_way(other, one, true);
     }
 
-    /// Whether what one endpoint sends reaches another. What does not is kept by the sender until it does, or its link breaks.
+    /// Opens or blocks one direction. Blocked frames wait until it opens or their link times out.
     pub fn set_way(&mut self, from: SocketAddr, to: SocketAddr, is_open: bool) {
         self.ways.set(from, to, is_open, self.now, self.now + self.faults.silence);
         if is_open {
@@ -299,7 +294,7 @@ impl Wire {
         }
     }
 
-    /// The power of an endpoint's machine. Without it nobody is told that its links are over; when it is back, everybody is.
+    /// Switches an endpoint's machine on or off. Peers learn that its links have closed only when it is on again.
     pub fn set_power(&mut self, address: SocketAddr, is_on: bool) {
         let others = self.lanes.values().map(|lane| lane.path.to).filter(|to| *to != address).collect();
         self.ways.set_power(address, is_on, others, self.now, self.now + self.faults.silence);
@@ -339,7 +334,7 @@ impl Wire {
         latency_min + Duration::from_nanos(jitter + length)
     }
 
-    /// It arrives at somebody who takes nothing before `at`.
+    /// Postpones an event for a paused endpoint until `at`.
     pub fn put_off(&mut self, at: Time, to: SocketAddr, arrival: Arrival) {
         self.arrive(at, to, arrival);
     }

@@ -1,7 +1,7 @@
-//! The end that asks: all transfers of one session to its peer.
+//! The requesting end: all transfers of one session to its peer.
 //!
-//! Owns their tickets, slots and sequences. Invariant: a slot that was in use for a write, or for a read that was given up, is used again
-//! only when the target has said `Done` for it; every ticket that was taken is given back exactly once, by `finished` or `drain`.
+//! Owns their tickets, slots and sequence numbers. Invariant: the slot of a write, or of a cancelled read, is reused only after
+//! the target's `Done`; every submitted ticket is returned exactly once, by `finished` or `drain`.
 
 use super::op::Op;
 use super::outgoing::Outgoing;
@@ -25,31 +25,31 @@ impl Default for Initiator {
     }
 }
 
-/// The transfers of one session, at the end that asked for them.
+/// The transfers of one session, at the requesting end.
 #[derive(Debug)]
 pub struct Initiator {
     slots: Vec<Slot>,
     idle: Vec<u16>,
     ops: Vec<Option<Op>>,
     free_ops: Vec<usize>,
-    /// Tickets with parts that have no slot yet.
+    /// Indices of operations with parts that have no slot yet.
     waiting: VecDeque<usize>,
-    /// Slots that may have something to send, in turn.
+    /// Slots that may have something to send, served round-robin.
     ready: VecDeque<u16>,
     finished: VecDeque<Finished>,
     works: u64,
-    /// Given up writes that the target has not confirmed.
+    /// The number of cancelled writes that the target has not confirmed.
     closing: usize,
     piece_bytes: u64,
 }
 
 impl Initiator {
-    /// Nothing under way.
+    /// An initiator without transfers.
     pub fn new() -> Initiator {
         Initiator::with_pieces(PIECE_BYTES)
     }
 
-    /// The same, but what is written is cut in shorter pieces: 1 to [`PIECE_BYTES`].
+    /// As `new`, but writes are split into pieces of at most `piece_bytes`: 1 to [`PIECE_BYTES`].
     pub fn with_pieces(piece_bytes: u64) -> Initiator {
         Initiator {
             slots: Vec::new(),
@@ -65,10 +65,10 @@ impl Initiator {
         }
     }
 
-    /// Takes a transfer. It comes back through [`Initiator::finished`].
+    /// Submits a transfer. [`Initiator::finished`] returns its result.
     ///
     /// # Errors
-    /// See [`NotTaken`]; the ticket does not come back then.
+    /// See `SubmitError`; the ticket is then never returned.
     pub fn submit(&mut self, ticket: Ticket, mut what: TransferOp) -> Result<(), NotTaken> {
         if self.waiting.len() >= WAITING_MAX {
             return Err(NotTaken::Full);
@@ -97,18 +97,17 @@ impl Initiator {
         Ok(())
     }
 
-    /// From here on what is written is cut in pieces no longer than this: 1 to [`PIECE_BYTES`].
+    /// Sets the size limit of further write pieces: 1 to [`PIECE_BYTES`].
     pub fn cut_at(&mut self, piece_bytes: u64) {
         self.piece_bytes = piece_bytes.clamp(1, PIECE_BYTES);
     }
 
-    /// The next frame for a link of the bulk lane; any of them may have it.
+    /// The next frame, which may go on any link of the bulk lane.
     pub fn next(&mut self, link: LinkId) -> Option<Frame> {
         self.next_beside(link, None)
     }
 
-    /// The next frame for a link of the bulk lane, of what the link's device does not take: what has not begun and can go over this rail
-    /// waits for it.
+    /// As `next`, for a link with a device on `rail`: skips transfers that have not begun and can use RDMA on that rail.
     pub fn next_beside(&mut self, link: LinkId, rail: Option<u8>) -> Option<Frame> {
         for _ in 0..self.ready.len() {
             let at = self.ready.pop_front()?;
@@ -130,9 +129,9 @@ impl Initiator {
         self.ready.iter().any(wants)
     }
 
-    /// The next piece for a device: of a transfer whose key knows this rail and of which nothing went by frames. Ask for these before
-    /// frames: whatever takes a transfer's first piece settles how the rest goes. When a device fails, the transfer goes by frames, so that
-    /// the target says why.
+    /// The next RDMA operation, of a transfer whose key has this rail and that has sent no frames. Call this before pulling
+    /// frames: the first piece decides how the rest of a transfer goes. After an RDMA failure the transfer falls back to frames,
+    /// so that the target reports the reason.
     pub fn take_native(&mut self, link: LinkId, rail: u8) -> Option<NativePiece> {
         for _ in 0..self.ready.len() {
             let at = self.ready.pop_front()?;
@@ -156,7 +155,7 @@ impl Initiator {
         None
     }
 
-    /// A device's piece is over: all of it is there, or (false) it failed and the device touches its memory no more.
+    /// Reports an RDMA completion. If `good` is false, the operation failed and the device no longer touches its memory.
     pub fn posted(&mut self, link: LinkId, work: u64, good: bool) {
         let at = (work & 0xffff) as u16;
         let transfer = self.slots.get_mut(usize::from(at)).and_then(|slot| slot.transfer.as_mut());
@@ -165,10 +164,10 @@ impl Initiator {
         }
     }
 
-    /// Where the bytes of a `ReadData` frame go.
+    /// Returns the destination of a `ReadData` frame's payload.
     ///
     /// # Errors
-    /// Nobody asked for them: the link ends.
+    /// The data was not requested: the link closes.
     pub fn place(&mut self, link: LinkId, header: &Header, access: &Access) -> Result<Place, WireError> {
         if header.kind != Kind::ReadData {
             return Err(WireError("unexpected data for an initiator"));
@@ -179,7 +178,7 @@ impl Initiator {
         }
     }
 
-    /// They are there.
+    /// Reports that a `ReadData` frame's payload has been placed.
     pub fn placed(&mut self, link: LinkId, header: &Header, access: &Access) {
         if let Ok(Some(transfer)) = self.named(header) {
             transfer.placed(link, access.at, u64::from(header.bulk));
@@ -187,10 +186,10 @@ impl Initiator {
         }
     }
 
-    /// A `Done` came.
+    /// Handles a `Done` frame.
     ///
     /// # Errors
-    /// The peer broke the protocol: the link ends.
+    /// The peer violated the protocol: the link closes.
     pub fn received(&mut self, header: &Header) -> Result<(), WireError> {
         if header.kind != Kind::Done {
             return Err(WireError("unexpected frame for an initiator"));
@@ -202,7 +201,7 @@ impl Initiator {
         Ok(())
     }
 
-    /// A link is over, and touches no memory any more. What was lost with it goes again.
+    /// Handles the loss of a link, which no longer touches any memory. What was lost with it is resent.
     pub fn link_lost(&mut self, link: LinkId) {
         for at in 0..self.slots.len() as u16 {
             if let Some(transfer) = &mut self.slots[usize::from(at)].transfer {
@@ -212,8 +211,8 @@ impl Initiator {
         }
     }
 
-    /// Gives a transfer up. It finishes as `Unheard`: at once, or when the links of [`Initiator::placing`] have placed
-    /// what they are about to place or are lost. Nothing, if it is over already. Links that hold pieces of a write may still send them.
+    /// Cancels a transfer, unless it has finished. It finishes as `Unheard`: at once, or when the links in [`Initiator::placing`]
+    /// have placed their current piece or are lost. Links that hold pieces of a write may still send them.
     pub fn cancel(&mut self, ticket: Ticket) {
         let Some(op) = self.ops.iter().position(|op| op.as_ref().is_some_and(|op| op.ticket == ticket))
         else {
@@ -237,8 +236,7 @@ impl Initiator {
         self.start();
     }
 
-    /// The links that are placing bytes into this end's memory, or reading them, for a ticket. Whoever cannot wait for a given up ticket
-    /// cuts them.
+    /// The links that are currently accessing local memory for a ticket. Close them if a cancelled transfer cannot be waited for.
     pub fn placing(&self, ticket: Ticket) -> Vec<LinkId> {
         let mut links = Vec::new();
         for slot in &self.slots {
@@ -253,12 +251,12 @@ impl Initiator {
         links
     }
 
-    /// The next ticket that is over. Ask after every call that takes `&mut self`.
+    /// The next finished transfer. Check after every call that takes `&mut self`.
     pub fn finished(&mut self) -> Option<Finished> {
         self.finished.pop_front()
     }
 
-    /// The session is over (all its links are): the tickets that never finish.
+    /// Ends the session, all of whose links must be closed, and returns the unfinished tickets.
     pub fn drain(&mut self) -> Vec<Ticket> {
         let tickets = self.ops.iter().flatten().map(|op| op.ticket).collect();
         let finished = std::mem::take(&mut self.finished);
@@ -266,12 +264,12 @@ impl Initiator {
         tickets
     }
 
-    /// Tickets that are not over.
+    /// The number of unfinished tickets.
     pub fn count(&self) -> usize {
         self.ops.len() - self.free_ops.len()
     }
 
-    /// True if nothing is under way, at neither end.
+    /// True if no transfer is in progress at either end.
     pub fn is_idle(&self) -> bool {
         self.count() == 0 && self.idle.len() == self.slots.len()
     }
@@ -280,7 +278,7 @@ impl Initiator {
         self.slots.get(usize::from(at))?.transfer.as_ref()
     }
 
-    /// The transfer that a frame of the target names; `None` if it is over.
+    /// The transfer that a target's frame refers to; `None` if it has ended.
     fn named(&mut self, header: &Header) -> Result<Option<&mut Outgoing>, WireError> {
         let slot = self.slots.get_mut(usize::from(header.slot));
         let slot = slot.ok_or(WireError("a transfer in a slot that was never used"))?;
@@ -291,7 +289,7 @@ impl Initiator {
         }
     }
 
-    /// Puts a slot that was taken out of the queue back at its end, if it has more to send.
+    /// Appends a slot to the ready queue if it has more to send.
     fn put_back(&mut self, at: u16) {
         let slot = &mut self.slots[usize::from(at)];
         let wants = |transfer: &Outgoing| transfer.wants_frame() || transfer.wants_device();
@@ -301,7 +299,7 @@ impl Initiator {
         }
     }
 
-    /// Draws the conclusions after something happened to a transfer.
+    /// After a change to a slot's transfer: reports its result, and frees or requeues the slot.
     fn settle(&mut self, at: u16) {
         let slot = &mut self.slots[usize::from(at)];
         let Some(transfer) = &mut slot.transfer else { return };
@@ -326,7 +324,7 @@ impl Initiator {
         let Some(op) = &mut self.ops[at] else { return };
         op.running -= 1;
         if verdict != Verdict::Answered && op.verdict == Verdict::Answered {
-            // The rest of it is not worth starting.
+            // Do not start the remaining parts.
             op.verdict = verdict;
             op.started = op.parts();
             self.waiting.retain(|waiting| *waiting != at);
@@ -340,7 +338,7 @@ impl Initiator {
         self.finished.push_back(Finished { ticket: op.ticket, verdict: op.verdict });
     }
 
-    /// Gives slots to what waits.
+    /// Assigns free slots to queued operations.
     fn start(&mut self) {
         let mut from = 0;
         while from < self.waiting.len() {

@@ -1,7 +1,7 @@
-//! One transfer at the end whose memory it is.
+//! One transfer at the target.
 //!
-//! Owns what has been placed or served of it, and its end. Invariant: once it has ended, nothing of it is placed; while a link is placing
-//! a piece, it does not end, but by [`Job::forsake`].
+//! Tracks what has been placed or sent, and the final status. Invariant: nothing is placed after the transfer has ended; while a
+//! link is placing a piece, only `abort` ends it.
 
 use super::ranges::Ranges;
 use super::{Placing, RANGES_MAX, take_placing};
@@ -12,7 +12,7 @@ use crate::session::LinkId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Running,
-    /// It ends so, when no link is placing a piece of it any more.
+    /// Ends with this status once no link is placing a piece.
     Ending(Verdict),
     Ended(Verdict),
 }
@@ -21,27 +21,27 @@ enum State {
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) write: bool,
-    /// What it may touch; `at` is 0.
+    /// The range that it may access; `at` is 0.
     pub(super) access: Access,
     state: State,
-    /// What a running read is served from.
+    /// The source of a running read.
     span: Option<Span>,
-    /// Where a read goes on.
+    /// The next offset of a read to send.
     cursor: u64,
-    /// Links that carried data of the read since it was asked for last.
+    /// Links that have carried the read's data since it was last requested.
     links: Vec<LinkId>,
     placed: Ranges,
     placing: Vec<Placing>,
-    /// The link on which `Done` went last.
+    /// The link on which `Done` was last sent.
     done_on: Option<LinkId>,
-    /// `Done` is to be said.
+    /// `Done` must be sent.
     pub(super) is_owed: bool,
-    /// `Done` asks the initiator to ask again.
+    /// `Done` must ask the initiator to repeat the read.
     pub(super) is_lossy: bool,
 }
 
 impl Job {
-    /// A transfer that nothing is known of but what it claims.
+    /// A transfer whose access has not been checked yet.
     pub(super) fn new(write: bool, access: &Access) -> Job {
         Job {
             write,
@@ -58,7 +58,7 @@ impl Job {
         }
     }
 
-    /// True if this is a frame of this transfer.
+    /// True if a frame with this direction and access belongs to this transfer.
     pub(super) fn is_named(&self, write: bool, access: &Access) -> bool {
         self.write == write && self.access == Access { at: 0, ..*access }
     }
@@ -71,7 +71,7 @@ impl Job {
         matches!(self.state, State::Ended(_))
     }
 
-    /// How it ended; of one that runs, that it does.
+    /// The final status; `Answered` while the transfer runs.
     pub(super) fn verdict(&self) -> Verdict {
         match self.state {
             State::Ended(verdict) => verdict,
@@ -84,10 +84,10 @@ impl Job {
         !self.write && self.is_running()
     }
 
-    /// A piece of a running write comes. True if it goes where it belongs; false if it need not.
+    /// Handles an arriving piece of a running write. True if it must be placed, false if it is a duplicate.
     ///
-    /// The initiator sends a piece again only when it has lost the link that had it. So of two links that place the same
-    /// bytes one is dead: the one without AGAIN, or else, as far as can be known, the elder. `given_up` gets it.
+    /// The initiator resends a piece only after losing the link that carried it. So if two links place the same bytes, one is
+    /// dead: the one without AGAIN, or else presumably the older. That link is added to the list of dead links.
     pub(super) fn take(
         &mut self,
         piece: Placing,
@@ -117,12 +117,12 @@ impl Job {
         }
     }
 
-    /// A read that was served is looked at once more.
+    /// Reopens a finished read.
     pub(super) fn restart(&mut self) {
         self.state = State::Running;
     }
 
-    /// It shall end so.
+    /// Starts to end the transfer with this status.
     pub(super) fn end(&mut self, verdict: Verdict) {
         if self.is_running() {
             self.state = State::Ending(verdict);
@@ -130,7 +130,7 @@ impl Job {
         }
     }
 
-    /// Ends it if it can end. True if a write is complete by this.
+    /// Ends the transfer if it can end. True if that completes a write.
     pub(super) fn settle(&mut self) -> bool {
         if !self.placing.is_empty() {
             return false;
@@ -156,7 +156,8 @@ impl Job {
         self.placed = Ranges::default();
     }
 
-    /// Its region is gone: it ends now, and what links were placing does not count, for they have been told to stop.
+    /// Ends the transfer at once because its region is revoked. Pieces being placed are ignored, as their links have been
+    /// detached.
     pub(super) fn forsake(&mut self) {
         if !self.is_ended() {
             self.placing.clear();
@@ -164,7 +165,7 @@ impl Job {
         }
     }
 
-    /// A read is served from `span`, from `at` on.
+    /// Starts to serve a read from `span`, at offset `at`.
     pub(super) fn serve(&mut self, span: Span, at: u64) {
         self.state = State::Running;
         self.span = Some(span);
@@ -174,11 +175,11 @@ impl Job {
         self.serve_end();
     }
 
-    /// The next piece of a running read, of at most so many bytes, for this link, and where it belongs.
+    /// The next piece of a running read for this link, of at most `longest` bytes, with its offset.
     pub(super) fn served(&mut self, link: LinkId, longest: u64) -> Option<(u64, Span)> {
         let at = self.cursor;
         let length = longest.min(self.access.length - at);
-        // Below the length of a span of this process.
+        // Both fit into `usize`: they are within the span's length.
         let span = self.span.as_ref()?.part(at as usize, length as usize)?;
         self.cursor += length;
         if !self.links.contains(&link) {
@@ -194,13 +195,13 @@ impl Job {
         }
     }
 
-    /// `Done` was given to this link.
+    /// Records that `Done` was sent on this link.
     pub(super) fn said(&mut self, link: LinkId) {
         self.done_on = Some(link);
         (self.is_owed, self.is_lossy) = (false, false);
     }
 
-    /// What this link was carrying is lost, and it touches our memory no more. True if a write is complete by this.
+    /// Handles the loss of a link, which no longer touches local memory. True if that completes a write.
     pub(super) fn link_lost(&mut self, link: LinkId) -> bool {
         self.placing.retain(|one| one.link != link);
         let complete = self.settle();

@@ -1,13 +1,13 @@
-//! What belongs to one ticket.
+//! A submitted operation: the transfers that belong to one ticket.
 //!
-//! Invariant: its parts are started in order, and together they are the whole, each byte once.
+//! Invariant: its parts are started in order, and together cover each byte once.
 
 use super::TransferOp;
 use super::pieces::Pieces;
 use crate::frame::{Access, Verdict};
 use crate::session::Ticket;
 
-/// A ticket's transfers: one write, or one read for each of its pieces (the target cuts what it sends, and does not know them).
+/// A ticket's transfers: one write, or one read for each local span (the target splits its data without knowing the spans).
 #[derive(Debug)]
 pub(super) struct Op {
     pub(super) ticket: Ticket,
@@ -22,7 +22,7 @@ pub(super) struct Op {
 }
 
 impl Op {
-    /// How many transfers it takes.
+    /// The number of transfers that the operation needs.
     pub(super) fn parts(&self) -> usize {
         if self.what.write { 1 } else { self.what.pieces.len().max(1) }
     }

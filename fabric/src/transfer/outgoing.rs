@@ -1,7 +1,8 @@
-//! One transfer at the end that asked for it.
+//! One transfer at the initiator.
 //!
-//! Owns what is still to be sent, what was sent where, and what has come. Invariant: everything that was sent on a link and is not
-//! known to have arrived is sent again when that link is lost; a piece comes into memory only while the transfer's part of its ticket runs.
+//! Tracks what is unsent, what was sent on which link, and what has arrived. Invariant: whatever was sent on a link and is not
+//! known to have arrived is resent when that link is lost; read data is placed only until the transfer has reported to its
+//! ticket.
 
 use super::pieces::Pieces;
 use super::ranges::Ranges;
@@ -12,16 +13,16 @@ use crate::provider::{Body, DeviceAddress, Frame, Place};
 use crate::region::{RemoteKey, Span};
 use crate::session::LinkId;
 
-/// How its bytes travel.
+/// How a transfer's bytes travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
-    /// Not settled: by whatever takes the first piece.
+    /// Whichever takes the first piece, frames or RDMA, decides.
     Open,
-    /// By frames.
+    /// In frames.
     Framed,
-    /// By devices.
+    /// By RDMA operations.
     Native,
-    /// By frames, as soon as the devices have let go of it.
+    /// In frames, once all outstanding RDMA operations have completed.
     Falling,
 }
 
@@ -36,21 +37,20 @@ struct Work {
 /// One transfer in its slot.
 #[derive(Debug)]
 pub(super) struct Outgoing {
-    /// Whose it is, until its part of that is over.
+    /// Index of the operation that it belongs to, until its result is reported.
     pub(super) op: Option<usize>,
     pub(super) write: bool,
     access: Access,
     key: RemoteKey,
     pieces: Pieces,
     route: Route,
-    /// It is given up.
     cancelled: bool,
-    /// A frame without bytes is to be sent: an asking, a write of nothing, a giving up.
+    /// A frame without payload must be sent: a read request, an empty write, or a cancel.
     to_say: bool,
-    /// The link on which such a frame went last.
+    /// The link on which the last frame without payload was sent.
     said_on: Option<LinkId>,
     said_before: bool,
-    /// Bytes from here on were not sent yet.
+    /// The offset of the first unsent byte.
     cursor: u64,
     again: Ranges,
     sent: Vec<(LinkId, Ranges)>,
@@ -89,11 +89,11 @@ impl Outgoing {
     pub(super) fn wants_frame(&self) -> bool {
         let by_frames = matches!(self.route, Route::Open | Route::Framed);
         let bytes = self.write && (self.cursor < self.access.length || self.again.count() > 0);
-        // A `Done` that was on its way already takes back no asking again: what it speaks of may be lost.
+        // A `Done` that was already in flight does not cancel a repeated request: the data that it refers to may be lost.
         by_frames && (self.to_say || bytes && !self.cancelled && self.done.is_none())
     }
 
-    /// True while a device could take a piece.
+    /// True while an RDMA operation could be posted.
     pub(super) fn wants_device(&self) -> bool {
         let by_device = matches!(self.route, Route::Open | Route::Native);
         by_device
@@ -102,13 +102,13 @@ impl Outgoing {
             && self.key.devices.iter().any(Option::is_some)
     }
 
-    /// True if it has not begun and a device on this rail can carry it out.
+    /// True if the transfer has not begun and can use RDMA on this rail.
     pub(super) fn waits_for_device(&self, rail: Option<u8>) -> bool {
         let known = rail.is_some_and(|rail| self.key.device(rail).is_some());
         known && self.route == Route::Open && self.wants_device()
     }
 
-    /// The next frame for this link, with at most so many bytes of memory.
+    /// The next frame for this link, with at most `longest` bytes of payload.
     pub(super) fn frame(&mut self, link: LinkId, longest: u64) -> Option<Frame> {
         if !self.wants_frame() {
             return None;
@@ -161,7 +161,7 @@ impl Outgoing {
         &mut self.sent[at].1
     }
 
-    /// The next piece for a device on this link and rail, to be called `work`.
+    /// The next RDMA operation for this link and rail, with the id `work`.
     pub(super) fn native(&mut self, link: LinkId, rail: u8, work: u64) -> Option<(Span, DeviceAddress)> {
         let base = self.key.device(rail).filter(|_| self.wants_device())?;
         let at = self.cursor;
@@ -177,7 +177,7 @@ impl Outgoing {
         Some((span, DeviceAddress { address, ..base }))
     }
 
-    /// A device is done with a piece, or has failed. False if it is none of ours (any more).
+    /// Handles an RDMA completion. False if the operation is not, or no longer, one of this transfer.
     pub(super) fn posted(&mut self, link: LinkId, work: u64, good: bool) -> bool {
         let known = self.works.iter().position(|one| one.work == work && one.link == link);
         let Some(known) = known else { return false };
@@ -191,7 +191,8 @@ impl Outgoing {
         true
     }
 
-    /// Goes over to frames when the devices have let go; says that all is there when it is, and is to be counted.
+    /// Once no RDMA operation is outstanding: falls back to frames after a failure, or sends the notification of a complete
+    /// write.
     fn settle_route(&mut self) {
         if !self.works.is_empty() || self.cancelled {
             return;
@@ -199,13 +200,13 @@ impl Outgoing {
         if self.route == Route::Falling {
             self.route = Route::Framed;
             if self.write {
-                // The target counts framed bytes only: they all go once more.
+                // The target counts only framed bytes, so all of them are resent.
                 self.cursor = 0;
                 self.placed.clear();
             }
         } else if self.route == Route::Native && self.access.notify && self.is_all_placed() {
-            // A device would count again what it carries out again. So the arrival is a write of nothing of its own, which has a
-            // sequence that the target knows.
+            // A repeated RDMA operation would be counted twice. So the notification is a separate empty write, which the target
+            // deduplicates by its sequence number.
             self.route = Route::Framed;
             self.access.length = 0;
             self.to_say = true;
@@ -222,7 +223,7 @@ impl Outgoing {
             && (access.offset, access.length) == (offset, length)
     }
 
-    /// Where data that was read goes.
+    /// Returns the destination of arriving read data.
     pub(super) fn place(
         &mut self,
         link: LinkId,
@@ -254,7 +255,7 @@ impl Outgoing {
         }
     }
 
-    /// `Done` came.
+    /// Handles a `Done` frame.
     pub(super) fn done(&mut self, verdict: Verdict, again: bool) -> Result<(), WireError> {
         use Verdict::{Answered, Denied, OutOfBounds, Revoked, Unheard};
         let known = matches!(verdict, Answered | Denied | OutOfBounds | Revoked);
@@ -273,7 +274,7 @@ impl Outgoing {
         Ok(())
     }
 
-    /// What this link was carrying is lost, and it touches our memory no more.
+    /// Handles the loss of a link, which no longer touches local memory.
     pub(super) fn link_lost(&mut self, link: LinkId) {
         self.placing.retain(|one| one.link != link);
         self.works.retain(|one| one.link != link);
@@ -289,7 +290,7 @@ impl Outgoing {
         let lacking = asked && !(self.is_all_placed() && self.done.is_some());
         let refused = self.done.is_some_and(|verdict| verdict != Verdict::Answered);
         if lacking && !refused {
-            // What the target sent there is lost, and only we know what came.
+            // The target's data on that link is lost, and only this end knows what has arrived.
             (self.done, self.to_say) = (None, true);
         }
         if self.said_on == Some(link) && self.done.is_none() {
@@ -298,36 +299,35 @@ impl Outgoing {
         self.settle_route();
     }
 
-    /// Gives it up.
     pub(super) fn cancel(&mut self) {
         self.cancelled = true;
-        // A new frame, not the one that may have been said before.
+        // Send a cancel frame, even if another frame without payload was sent before.
         self.to_say = self.done.is_none() && self.is_known_there();
     }
 
-    /// True if the target may have heard of it.
+    /// True if any frame of the transfer may have reached the target.
     fn is_known_there(&self) -> bool {
         self.said_before || !self.sent.is_empty() || self.again.count() > 0
     }
 
-    /// True for a write that was given up and that the target may still carry out.
+    /// True for a cancelled write, which the target may still carry out.
     pub(super) fn is_closing(&self) -> bool {
         self.cancelled && self.write
     }
 
-    /// True if it is so, and in these bytes of that region.
+    /// True for a cancelled write that overlaps this range of the region.
     pub(super) fn is_in_the_way(&self, region: u64, start: u64, end: u64) -> bool {
         let mine = &self.access;
         let apart = mine.offset + mine.length <= start || end <= mine.offset;
         self.is_closing() && mine.region == region && !apart
     }
 
-    /// Links and devices that may touch our memory for it right now.
+    /// The links that may be accessing local memory for this transfer, directly or by RDMA.
     pub(super) fn placing_links(&self) -> impl Iterator<Item = LinkId> {
         self.placing.iter().map(|one| one.link).chain(self.works.iter().map(|work| work.link))
     }
 
-    /// How it ended for its ticket, once nothing touches our memory for it any more.
+    /// The result for the ticket, once nothing writes local memory for this transfer any more.
     pub(super) fn verdict(&self) -> Option<Verdict> {
         let untouched = self.placing.is_empty() && self.works.is_empty();
         if !self.write && !untouched {
@@ -348,7 +348,7 @@ impl Outgoing {
         }
     }
 
-    /// True when nobody, here or at the target, works for it any more: the slot may be used again.
+    /// True when neither end works on the transfer any more, so that its slot may be reused.
     pub(super) fn is_over(&self) -> bool {
         let quiet = self.works.is_empty() && self.placing.is_empty();
         let closed = self.cancelled && (self.done.is_some() || !self.is_known_there());

@@ -1,14 +1,14 @@
-//! The memory of this end that a transfer gathers from or scatters to.
+//! The local scatter/gather list of a transfer.
 //!
-//! Invariant: bytes `[0, length)` of the transfer are the spans one after another; none of them is empty.
+//! Invariant: bytes `[0, length)` of the transfer are the concatenated spans; none of them is empty.
 
 use crate::region::Span;
 
-/// Parts of memory, one after another.
+/// Spans that are addressed as one contiguous range.
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
     spans: Vec<Span>,
-    /// Where each ends in the whole.
+    /// Each span's end offset in the transfer.
     ends: Vec<u64>,
 }
 
@@ -23,17 +23,17 @@ impl Pieces {
         pieces
     }
 
-    /// Bytes of the whole.
+    /// The total length.
     pub(super) fn length(&self) -> u64 {
         self.ends.last().copied().unwrap_or(0)
     }
 
-    /// What lies at `at`: at most `longest` bytes, and not beyond the span's end.
+    /// The memory at offset `at`: at most `longest` bytes, within one span.
     pub(super) fn at(&self, at: u64, longest: u64) -> Option<Span> {
         let index = self.ends.partition_point(|end| *end <= at);
         let (span, end) = (self.spans.get(index)?, *self.ends.get(index)?);
         let start = end - span.length() as u64;
-        // All below the length of a span of this process.
+        // Both fit into `usize`: they are within the span's length.
         span.part((at - start) as usize, longest.min(end - at) as usize)
     }
 }

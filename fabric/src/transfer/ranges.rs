@@ -1,18 +1,18 @@
-//! Which bytes of a transfer: a set of ranges.
+//! A set of byte ranges of a transfer.
 //!
-//! Invariant: in order, none empty, none touching the next.
+//! Invariant: the ranges are sorted, non-empty, and neither overlap nor touch.
 
 /// A set of ranges `[start, end)`.
 #[derive(Debug, Default)]
 pub(super) struct Ranges(Vec<(u64, u64)>);
 
 impl Ranges {
-    /// Adds a range; what is in it already stays.
+    /// Adds a range, merging it with its neighbours.
     pub(super) fn insert(&mut self, start: u64, end: u64) {
         if start >= end {
             return;
         }
-        // Those that touch it: from the first that ends at its start or later, to the last that starts at its end or earlier.
+        // Find the ranges that overlap or touch the new one.
         let from = self.0.partition_point(|range| range.1 < start);
         let to = from + self.0[from..].partition_point(|range| range.0 <= end);
         if from == to {
@@ -29,23 +29,22 @@ impl Ranges {
         other.0.iter().for_each(|(start, end)| self.insert(*start, *end));
     }
 
-    /// True if all of the range is in it. An empty range always is.
+    /// True if the set contains the whole range, or the range is empty.
     pub(super) fn covers(&self, start: u64, end: u64) -> bool {
         let at = self.0.partition_point(|range| range.1 < end);
         start >= end || self.0.get(at).is_some_and(|range| range.0 <= start)
     }
 
-    /// The first byte from 0 on that is not in it.
+    /// The lowest offset that is not in the set.
     pub(super) fn first_missing(&self) -> u64 {
         self.0.first().map_or(0, |range| if range.0 == 0 { range.1 } else { 0 })
     }
 
-    /// Its first range.
     pub(super) fn first(&self) -> Option<(u64, u64)> {
         self.0.first().copied()
     }
 
-    /// Takes out `length` bytes, which must not be more than its first range has, from its front.
+    /// Removes `length` bytes from the front; the first range must have that many.
     pub(super) fn take_front(&mut self, length: u64) {
         if let Some(first) = self.0.first_mut() {
             first.0 += length;
@@ -55,12 +54,12 @@ impl Ranges {
         }
     }
 
-    /// How many ranges.
+    /// The number of disjoint ranges.
     pub(super) fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// Empties it, and keeps its room.
+    /// Empties the set, keeping its capacity.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

@@ -1,7 +1,7 @@
-//! The end whose memory it is: all transfers of one session of its peer.
+//! The memory's owner: all transfers of one peer's session.
 //!
-//! Owns what it knows of each slot: the last transfer, and how it ended, for as long as the slot has no newer one. Invariant: a piece is
-//! placed only while its transfer runs and its key is good; `Done` is said only when no link is placing a piece of it.
+//! Keeps each slot's last transfer and its status until the slot is reused. Invariant: a piece is placed only while its transfer
+//! runs and its key is valid; `Done` is sent only when no link is placing a piece of the transfer.
 
 use super::job::Job;
 use super::{PIECE_BYTES, Placing, SLOTS_MAX};
@@ -17,33 +17,33 @@ use std::collections::VecDeque;
 struct Slot {
     sequence: u64,
     job: Option<Job>,
-    /// It stands in `owing`.
+    /// The slot is in `done_queue`.
     is_owing: bool,
-    /// It stands in `reading`.
+    /// The slot is in `reading`.
     is_reading: bool,
 }
 
-/// The transfers of one session, at the end whose memory they reach.
+/// The transfers of one session, at the end that owns the memory.
 #[derive(Debug)]
 pub struct Target {
     peer: Peer,
-    /// As many as were ever used.
+    /// Grows up to the highest slot ever used.
     slots: Vec<Slot>,
-    /// Slots whose `Done` is to be said.
+    /// Slots whose `Done` must be sent.
     owing: VecDeque<u16>,
-    /// Slots whose read is served, in turn.
+    /// Slots whose read is being served, round-robin.
     reading: VecDeque<u16>,
     given_up: Vec<LinkId>,
     piece_bytes: u64,
 }
 
 impl Target {
-    /// Nothing under way. `peer` is whose session it is, as its links have proved.
+    /// A target without transfers. `peer` is the session's authenticated peer.
     pub fn new(peer: Peer) -> Target {
         Target::with_pieces(peer, PIECE_BYTES)
     }
 
-    /// The same, but what is read is cut in shorter pieces: 1 to [`PIECE_BYTES`].
+    /// As `new`, but reads are split into pieces of at most `piece_bytes`: 1 to [`PIECE_BYTES`].
     pub fn with_pieces(peer: Peer, piece_bytes: u64) -> Target {
         Target {
             peer,
@@ -55,10 +55,10 @@ impl Target {
         }
     }
 
-    /// Where the bytes of a `Write` frame go.
+    /// Returns the destination of a `Write` frame's payload.
     ///
     /// # Errors
-    /// The peer broke the protocol: the link ends.
+    /// The peer violated the protocol: the link closes.
     pub fn place(
         &mut self,
         link: LinkId,
@@ -84,7 +84,7 @@ impl Target {
             self.settle(header.slot);
             return Ok(Place::Skip);
         }
-        // For each piece: an epoch that has ended ends the transfer, whoever forgot to tell us.
+        // Check every piece, so that a revocation ends the transfer even if `forsake` was not called.
         let span = match regions.check(self.peer, access, true) {
             Ok(span) => span,
             Err(verdict) => {
@@ -95,12 +95,12 @@ impl Target {
             }
         };
         let wanted = job.take(Placing { link, at, length }, again, &mut self.given_up)?;
-        // Both below the length of the span.
+        // Both fit into `usize`: they are within the span's length.
         let part = span.part(at as usize, length as usize).filter(|_| wanted);
         Ok(part.map_or(Place::Skip, Place::Span))
     }
 
-    /// They are there. With the last of them the write is complete.
+    /// Reports that a `Write` frame's payload has been placed. The last piece completes the write.
     pub fn placed(&mut self, link: LinkId, header: &Header, access: &Access, regions: &mut Regions) {
         let slot = self.slots.get_mut(usize::from(header.slot));
         let Some(slot) = slot.filter(|slot| slot.sequence == header.sequence) else { return };
@@ -112,10 +112,10 @@ impl Target {
         self.settle(header.slot);
     }
 
-    /// A `Read` came, or a `Write` without bytes: one of length 0, or one that is given up.
+    /// Handles a `Read`, or a `Write` without payload: an empty write, or a cancel.
     ///
     /// # Errors
-    /// The peer broke the protocol: the link ends.
+    /// The peer violated the protocol: the link closes.
     pub fn received(
         &mut self,
         header: &Header,
@@ -150,12 +150,12 @@ impl Target {
         Ok(())
     }
 
-    /// From here on what is read is cut in pieces no longer than this: 1 to [`PIECE_BYTES`].
+    /// Sets the size limit of further read pieces: 1 to [`PIECE_BYTES`].
     pub fn cut_at(&mut self, piece_bytes: u64) {
         self.piece_bytes = piece_bytes.clamp(1, PIECE_BYTES);
     }
 
-    /// The next frame for a link of the bulk lane; any of them may have it. Reads take turns, piece by piece.
+    /// The next frame, which may go on any link of the bulk lane. Reads are served round-robin, piece by piece.
     pub fn next(&mut self, link: LinkId) -> Option<Frame> {
         while let Some(at) = self.owing.pop_front() {
             let slot = &mut self.slots[usize::from(at)];
@@ -191,7 +191,7 @@ impl Target {
             || self.reading.iter().any(|at| job(at).is_some_and(Job::is_serving))
     }
 
-    /// A link is over, and touches no memory any more. What was lost with it is made good.
+    /// Handles the loss of a link, which no longer touches any memory, and schedules recovery of what was lost with it.
     pub fn link_lost(&mut self, link: LinkId, regions: &mut Regions) {
         self.given_up.retain(|known| *known != link);
         for at in 0..self.slots.len() as u16 {
@@ -203,14 +203,14 @@ impl Target {
         }
     }
 
-    /// A link that the peer has given up: it sends again what this link was placing. Close it and tell [`Target::link_lost`]: the
-    /// write cannot end before.
+    /// A link that the peer has abandoned: it is resending what this link was placing. Close it and call [`Target::link_lost`];
+    /// the write cannot end before that.
     pub fn given_up(&mut self) -> Option<LinkId> {
         self.given_up.pop()
     }
 
-    /// After [`Regions::revoke`] or [`Regions::unregister`], and after every link has been told [`crate::provider::Link::forsake`]:
-    /// transfers into and out of the region end with `Revoked`, and nothing of them is placed any more.
+    /// Ends all transfers of a region with `Revoked`. Call it after [`Regions::revoke`] or [`Regions::unregister`], and after
+    /// [`crate::provider::Link::forsake`] on every link.
     pub fn forsake(&mut self, region: RegionId) {
         for at in 0..self.slots.len() as u16 {
             let job = self.slots[usize::from(at)].job.as_mut();
@@ -221,13 +221,13 @@ impl Target {
         }
     }
 
-    /// True if nothing is under way.
+    /// True if no transfer is in progress.
     pub fn is_idle(&self) -> bool {
         let ended = |slot: &Slot| slot.job.as_ref().is_none_or(Job::is_ended);
         !self.has_next() && self.slots.iter().all(ended)
     }
 
-    /// Brings a slot to the transfer that a frame names.
+    /// Compares a frame's sequence number with its slot's, and starts a new transfer if it is newer.
     fn turn(&mut self, header: &Header, access: &Access, write: bool) -> Result<Turn, WireError> {
         if header.slot >= SLOTS_MAX || header.sequence == 0 {
             return Err(WireError("a transfer in a slot that does not exist"));
@@ -243,7 +243,7 @@ impl Target {
                 Ok(Turn::Same)
             }
             Ordering::Equal => Err(WireError("a transfer changed its parameters")),
-            // A read may be over for the initiator while data is sent that it has already.
+            // The initiator may have finished a read while this end is still resending its data.
             Ordering::Greater if slot.job.as_ref().is_none_or(|job| job.is_ended() || !job.write) => {
                 slot.sequence = header.sequence;
                 slot.job = Some(Job::new(write, access));
@@ -253,7 +253,7 @@ impl Target {
         }
     }
 
-    /// Queues a slot where it belongs.
+    /// Adds a slot to the `Done` and read queues, as needed.
     fn settle(&mut self, at: u16) {
         let slot = &mut self.slots[usize::from(at)];
         let Some(job) = &slot.job else { return };
@@ -280,15 +280,15 @@ fn header(kind: Kind, slot: u16, sequence: u64) -> Header {
     Header { slot, sequence, ..Header::new(kind, Priority::Data) }
 }
 
-/// A write has become complete.
+/// Counts the arrival of a completed notifying write.
 fn complete(job: &Job, regions: &mut Regions) {
     if job.access.notify {
-        // The region may be gone by now; then nobody counts.
+        // If the region is gone by now, nothing is counted.
         regions.notify(RegionId(job.access.region));
     }
 }
 
-/// A write of no bytes.
+/// Handles a write of length 0.
 fn wrote_nothing(job: &mut Job, peer: Peer, again: bool, regions: &mut Regions) {
     if !job.is_running() {
         job.is_owed |= again && job.is_ended();
@@ -302,7 +302,7 @@ fn wrote_nothing(job: &mut Job, peer: Peer, again: bool, regions: &mut Regions) 
     }
 }
 
-/// A read is asked for, or again from `access.at` on.
+/// Handles a read request, which starts at `access.at` if it is repeated.
 fn asked(job: &mut Job, peer: Peer, access: &Access, regions: &Regions) {
     if !job.is_running() && job.verdict() != Verdict::Answered {
         job.is_owed = true;

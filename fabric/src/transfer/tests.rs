@@ -1,4 +1,4 @@
-//! Transfers in a world made of seeds.
+//! Tests of initiator and target together: a seeded simulation, scripted cases, and fuzzing.
 
 mod asking;
 mod book;

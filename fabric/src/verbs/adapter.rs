@@ -1,11 +1,11 @@
 //! One RDMA device at one of its addresses, as an endpoint uses it.
 //!
-//! Owns: the open device, its protection domain, the pools of receive buffers, the registrations that it hangs on memory, and which of
-//! its connections the device has declared failed. Invariant: memory that peers may reach is known to the device only as an exposed
-//! attachment, one for each set of rights, so that taking those away is all it takes to conceal it.
+//! Owns the open device, its protection domain, the receive buffer pools, and the failure state of its connections, and attaches
+//! registrations to memory. Invariant: peers can access memory only through its exposed registrations, one for each set of
+//! rights, so ending those revokes all remote access.
 //!
-//! Whom a device key was given to is not known to the device: any connected peer that knew it could use it. So it is told to one peer only,
-//! over a channel that is authenticated and sealed, and closed for every other name (`RemoteKey::turned`).
+//! The device does not know to which peer an rkey was given: any connected peer that knew it could use it. So it is sent to one
+//! peer only, over an authenticated channel, and masked with that peer's identity (`RemoteKey::turned`).
 
 use super::attached::Attached;
 use super::memory::{Access, ProtectionDomain};
@@ -37,7 +37,7 @@ pub struct Adapter {
     number: u32,
     pub(super) pools: Pools,
     draining: Mutex<Vec<Draining>>,
-    /// Its connections, by the number of their queue pair.
+    /// The status of its connections, by queue pair number.
     connections: Mutex<Vec<(u32, Weak<Status>)>>,
     pub(super) counters: Arc<Counters>,
     /// The first failure to register a region.
@@ -51,12 +51,12 @@ pub(super) struct Counters {
     pub written: AtomicU64,
 }
 
-/// What a device's events come to.
+/// A summary of a device's asynchronous events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct News {
-    /// Some connections have failed: their links know it at the next look.
+    /// Some connections have failed; their links notice at the next poll.
     pub failed: bool,
-    /// The port carries packets again.
+    /// The port has come up.
     pub up: bool,
 }
 
@@ -110,7 +110,7 @@ impl Adapter {
         Ok(QueuePairConfig { pkey_index, service_level, traffic_class, ..QueuePairConfig::default() })
     }
 
-    /// The address.
+    /// The listening address that this adapter serves.
     pub fn ip(&self) -> IpAddr {
         self.ip
     }
@@ -124,10 +124,10 @@ impl Adapter {
         &self.domain
     }
 
-    /// Where new connections begin: the address as the device has it now.
+    /// The adapter's current GID entry, for new connections.
     ///
     /// # Errors
-    /// `NoAddress` if it has it no more, `Unavailable` if its port is down.
+    /// `NoAddress` if the device no longer has it, `Unavailable` if its port is down.
     pub(super) fn address(&self) -> Result<PortAddress, Error> {
         // A RoCE GID may move in the table, and an InfiniBand GID may get another prefix.
         let is_ours = |now: &PortAddress| {
@@ -169,7 +169,7 @@ impl Adapter {
         self.draining.lock().retain_mut(|connection| !connection.finish());
     }
 
-    /// Remembers a connection: what the device says of it is found in the status.
+    /// Registers a connection, and returns the status through which device events are reported to it.
     pub(super) fn enter(&self, queue_pair: u32) -> Arc<Status> {
         let status = Arc::default();
         let mut connections = self.connections.lock();
@@ -178,7 +178,7 @@ impl Adapter {
         status
     }
 
-    /// Takes the events that wait.
+    /// Processes the pending asynchronous events.
     ///
     /// # Errors
     /// `Device` if the device is gone.
@@ -227,10 +227,11 @@ impl Adapter {
         !statuses.is_empty()
     }
 
-    /// Lets peers reach the first bytes of a memory in these ways, until it is concealed: where it begins for them.
+    /// Registers the first `length` bytes of a memory for remote access with these rights, until `Memory::conceal`. Returns their
+    /// RDMA address.
     ///
     /// # Errors
-    /// `Device` if the device takes no more.
+    /// `Device` if the registration fails.
     pub fn expose(&self, memory: &Arc<Memory>, length: u64, rights: Rights) -> Result<DeviceAddress, Error> {
         let access = Access { read: rights.read, write: rights.write, ..Access::LOCAL };
         let length = usize::try_from(length).unwrap_or(usize::MAX).min(memory.length());
@@ -238,7 +239,7 @@ impl Adapter {
         Ok(DeviceAddress { address, rkey })
     }
 
-    /// What requests of this end need of a memory.
+    /// A memory's registration for local access.
     pub(super) fn known(&self, memory: &Arc<Memory>) -> Result<Arc<Attached>, Error> {
         self.attached(memory, memory.length(), Access::LOCAL, false)
     }
@@ -250,12 +251,12 @@ impl Adapter {
         access: Access,
         exposed: bool,
     ) -> Result<Arc<Attached>, Error> {
-        // A device counts once for each set of rights.
+        // Each set of rights has a registration of its own.
         let ways = u32::from(access.read) | u32::from(access.write) << 1;
         let which = DeviceUse { device: self.number << 2 | ways, exposed };
         if let Some(attached) = memory.attached(which) {
             let attached: Arc<dyn Any + Send + Sync> = attached;
-            // One that could not be ended must not be used again, though it may still be there.
+            // A registration whose deregistration failed may still be attached, but must not be reused.
             return attached
                 .downcast::<Attached>()
                 .ok()
@@ -271,7 +272,7 @@ impl Adapter {
         })?;
         if !memory.attach(which, attached.clone()) {
             if !attached.end() {
-                // The device may still know it: it must never be unmapped.
+                // The memory may still be registered, so it must never be unmapped.
                 std::mem::forget(memory.clone());
             }
             return Err(Error::TooMuch { what: "registrations of one memory", value: 1, limit: 0 });
@@ -281,7 +282,7 @@ impl Adapter {
 }
 
 impl AsFd for Adapter {
-    /// Readable when the device tells something.
+    /// Readable when the device has an asynchronous event.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.device.as_fd()
     }

@@ -1,8 +1,8 @@
-//! A device's registration of a memory that the memory itself keeps.
+//! An RDMA registration that is owned by the memory it registers.
 //!
-//! Owns: one registration. Invariant: the device knows the memory only while the registration has not ended, and the memory stays mapped
-//! until it has: `region::Memory` holds its attachments, ends them before it is unmapped, and stays mapped for ever if one does not end.
-//! So this holds no share of the memory, as a [`super::MemoryRegion`] does: the memory would never be freed.
+//! Invariant: the memory stays mapped until the registration has ended. `region::Memory` holds its attachments, ends them before
+//! it is unmapped, and leaks the mapping if one does not end. So unlike a [`super::MemoryRegion`], this holds no reference to the
+//! memory, which would form a cycle.
 #![allow(unsafe_code)]
 
 use super::Error;
@@ -15,18 +15,17 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 enum State {
-    /// The device knows the memory.
     Known(NonNull<Mr>),
-    /// It does not know it any more.
+    /// Deregistered.
     Ended,
-    /// The kernel did not confirm: the device may still know it.
+    /// Deregistration failed: the device may still access the memory.
     Stuck,
 }
 
-// SAFETY: see `Device`: the library serves any thread.
+// SAFETY: see `Device`: libibverbs may be called from any thread.
 unsafe impl Send for State {}
 
-/// A registration that hangs on its memory.
+/// A registration attached to its memory.
 pub struct Attached {
     state: Mutex<State>,
     start: u64,
@@ -37,7 +36,8 @@ pub struct Attached {
 }
 
 impl Attached {
-    /// Registers the first bytes of a memory, which the caller has to keep until [`Attachment::end`] says true: best by [`Memory::attach`].
+    /// Registers the first `length` bytes of a memory. The caller must keep the memory until [`Attachment::end`] returns true,
+    /// best by [`Memory::attach`].
     ///
     /// # Errors
     /// As [`super::MemoryRegion::register`].
@@ -71,20 +71,20 @@ impl Attached {
         }))
     }
 
-    /// True until it is ended.
+    /// True until `end` is called.
     pub(super) fn is_known(&self) -> bool {
         matches!(*self.state.lock(), State::Known(_))
     }
 
-    /// What a peer must know to reach it: address and key.
+    /// The address and rkey for remote access.
     pub fn place(&self) -> (u64, u32) {
         (self.start, self.remote_key)
     }
 
-    /// A part of the memory, for a request. Keep the span until the request is over.
+    /// The scatter/gather entry of a span. Keep the span until the request has completed.
     ///
     /// # Errors
-    /// `Outside` if it is a part of another memory.
+    /// `Outside` if the span is not within this registration.
     pub(super) fn segment<'a>(&'a self, span: &'a Span) -> Result<Segment<'a>, Error> {
         let (address, length) = (span.address().addr() as u64, span.length());
         let offset = address.wrapping_sub(self.start);
@@ -104,7 +104,7 @@ impl Attachment for Attached {
         let mut state = self.state.lock();
         let State::Known(raw) = *state else { return matches!(*state, State::Ended) };
         let device = self.domain.device();
-        // SAFETY: deregistered once: whatever comes of it, the state is another from here on.
+        // SAFETY: deregistered only once: the state changes below, whatever the result.
         let status = unsafe { (device.library().dereg_mr)(raw.as_ptr()) };
         let outcome = device.destroyed(status, "deregister memory");
         *state = if outcome.is_ok() { State::Ended } else { State::Stuck };

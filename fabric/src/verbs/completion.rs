@@ -1,11 +1,10 @@
-//! Completion queues: what a device has done, and being woken when there is more.
+//! Completion queues and their event channels.
 //!
-//! Owns: the queue and its channel. Invariant: every completion comes out of `drain` once and is not copied, so whoever
-//! holds a `Completion` is the only one who may act on it; every event that was read from the channel is acknowledged at
-//! once, so destroying the queue never waits.
+//! Invariant: `drain` yields each completion once, and a `Completion` cannot be copied, so only its holder can act on it. Every
+//! event read from the channel is acknowledged at once, so destroying the queue never blocks.
 //!
-//! Waiting, without losing a wake-up: `poll` until empty, `arm`, `poll` once more, sleep until the descriptor is readable,
-//! `acknowledge`. How long to poll before sleeping is the caller's affair.
+//! To wait without losing a wake-up: `poll` until empty, `arm`, `poll` once more, sleep until the descriptor is readable,
+//! `acknowledge`. The caller decides how long to poll before sleeping.
 #![allow(unsafe_code)]
 
 use super::ffi::{self, CompChannel, Cq, Wc};
@@ -16,25 +15,25 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-/// Completions that are taken from a queue at a time.
+/// The most completions that one poll takes.
 pub const COMPLETIONS_MAX: usize = 32;
 
-/// A request's identity with this bit belongs to a receive queue, without it to a send queue.
+/// This bit of a `wr_id` is set for a receive queue and clear for a send queue.
 const RECEIVE: u64 = 1 << 63;
 
-/// What a completion is the end of.
+/// The work request that a completion belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     /// A request of a send queue, and all before it.
     Send {
-        /// Its place among all requests of its queue pair.
+        /// The request's sequence number in its queue pair.
         sequence: u64,
     },
-    /// A message that arrived, or a buffer that will receive none.
+    /// A receive buffer, which holds a message or was flushed.
     Receive {
         /// Identity of the shared receive queue.
         queue: u32,
-        /// The buffer's number in it.
+        /// The buffer's index in that queue.
         slot: u32,
     },
 }
@@ -58,34 +57,34 @@ impl Work {
     }
 }
 
-/// Why a request ended without being done. The queue pair is in the error state after any of them.
+/// Why a work request failed. The queue pair is then in the error state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// The queue pair had failed before; a remote write may or may not have been carried out.
     Flushed,
-    /// The peer's memory is not (any more) to be reached with that key, at that place, in that way.
+    /// The peer's key is not, or no longer, valid for this address and operation.
     RemoteAccess,
     /// The peer refused the request as malformed.
     RemoteRequest,
     /// The peer could not carry it out.
     RemoteOperation,
-    /// Our own memory is not (any more) registered, or not for that.
+    /// The local memory is not, or no longer, registered for this operation.
     LocalProtection,
-    /// Our own device could not carry it out (some say so where `LocalProtection` is meant).
+    /// The local device could not carry it out (some devices report this instead of `LocalProtection`).
     LocalOperation,
-    /// A buffer was too short for what came.
+    /// A receive buffer was too short for the message.
     LocalLength,
-    /// The peer, or the network, did not answer.
+    /// The retries were exhausted without an acknowledgement.
     NoAnswer,
-    /// The peer had no receive buffer for too long.
+    /// The peer had no receive buffer for too long (RNR).
     NotReady,
-    /// It is no completion of this receive queue.
+    /// The completion does not belong to this receive queue.
     Foreign,
     /// Anything else: the library's status and the vendor's code.
     Other {
         /// `enum ibv_wc_status`.
         status: u32,
-        /// The vendor's.
+        /// The vendor's error code.
         vendor: u32,
     },
 }
@@ -128,7 +127,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// One piece of news from a device.
+/// A work completion.
 pub struct Completion {
     pub(super) raw: Wc,
 }
@@ -139,15 +138,15 @@ impl Completion {
         self.raw.qp_num
     }
 
-    /// What has ended.
+    /// The work request that completed.
     pub fn work(&self) -> Work {
         Work::of_identity(self.raw.wr_id)
     }
 
-    /// Whether it was done.
+    /// The completion's status.
     ///
     /// # Errors
-    /// Why not.
+    /// The work request failed.
     pub fn outcome(&self) -> Result<(), Failure> {
         Failure::of(&self.raw).map_or(Ok(()), Err)
     }

@@ -1,4 +1,4 @@
-//! What is asked for: transfers to random places, with good keys and false ones.
+//! The simulation's workload: transfers at random offsets, with valid and invalid keys.
 
 use super::book::{BAD, BLANK, CELL_BYTES, Entry, Expected, REGION_BYTES};
 use super::world::{ASKER, DEVICE_START, LOCAL_BYTES, TICKETS_MAX, World};
@@ -44,7 +44,7 @@ impl World {
         self.initiator.submit(ticket, op).expect("there is room for it");
     }
 
-    /// A key: good, or false in one way.
+    /// A key that is valid, or invalid in one respect, and the expected result.
     fn key(&mut self, offset: usize, length: usize) -> (RemoteKey, Expected) {
         let (denied, beyond) = (Expected::Refused(Verdict::Denied), Expected::Refused(Verdict::OutOfBounds));
         let [mine, read_only, other] =
@@ -78,7 +78,7 @@ impl World {
         (key, expected)
     }
 
-    /// Memory of this end, and `length` bytes of it in up to four parts with gaps between.
+    /// A local buffer, and `length` bytes of it as up to four spans with gaps between them.
     fn local(&mut self, length: usize) -> (Span, Vec<Span>) {
         let start = self.book.entries.len() * LOCAL_BYTES;
         let local = Span::of(&self.ours, start, LOCAL_BYTES).unwrap();

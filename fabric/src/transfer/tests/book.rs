@@ -1,4 +1,4 @@
-//! What must be true: which bytes may be where, how each ticket may end, how many arrivals there are.
+//! The simulation's checker: the permitted memory contents, transfer results and arrival counts.
 
 use crate::frame::Verdict;
 use crate::region::{Memory, Span};
@@ -10,12 +10,12 @@ pub const REGION_BYTES: usize = 4096;
 pub const GUARD_BYTES: usize = 512;
 /// One transfer at a time goes to each cell.
 pub const CELL_BYTES: usize = 512;
-/// What no memory of the target may ever hold.
+/// A byte value that must never reach the target's memory.
 pub const BAD: u8 = 0xee;
-/// Where nothing was read to.
+/// The initial value of local buffers.
 pub const BLANK: u8 = 0x11;
 
-/// A set of values of a byte.
+/// A set of byte values.
 #[derive(Clone, Copy, Default)]
 struct Bytes([u64; 4]);
 
@@ -35,7 +35,7 @@ impl Bytes {
     }
 }
 
-/// What should become of a transfer.
+/// The expected result of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     Good,
@@ -46,24 +46,24 @@ pub struct Entry {
     pub write: bool,
     pub notify: bool,
     pub expected: Expected,
-    /// In the region.
+    /// The offset in the region.
     pub offset: usize,
     pub content: Vec<u8>,
-    /// Its part of the memory at the end that asks.
+    /// The transfer's buffer at the initiator.
     pub local: Span,
     pub spans: Vec<Span>,
     pub verdict: Option<Verdict>,
     pub is_cancelled: bool,
-    /// Its part of the local memory when it was over.
+    /// The contents of `local` when the transfer finished.
     after: Vec<u8>,
 }
 
 pub struct Book {
     pub entries: Vec<Entry>,
-    /// What each byte of the region may be.
+    /// The permitted values of each byte of the region.
     allowed: Vec<Bytes>,
     theirs: Arc<Memory>,
-    /// Writes whose end was said: (slot, sequence).
+    /// The transfers whose `Done` was sent: (slot, sequence).
     pub done: HashSet<(u16, u64)>,
     pub revocations: u32,
 }
@@ -96,7 +96,7 @@ impl Book {
         !self.entries.iter().any(|entry| there(&entry))
     }
 
-    /// A transfer begins; its number is its ticket.
+    /// Records a new transfer, and returns its ticket.
     pub fn begin(&mut self, entry: Entry) -> u64 {
         if entry.write && entry.expected == Expected::Good {
             for (at, byte) in entry.content.iter().enumerate() {
@@ -107,7 +107,7 @@ impl Book {
         self.entries.len() as u64 - 1
     }
 
-    /// A ticket is over.
+    /// Checks the result of a finished transfer.
     pub fn finish(&mut self, ticket: u64, verdict: Verdict) -> Result<(), String> {
         let revoked = self.revocations > 0;
         let entry = self.entries.get_mut(ticket as usize).ok_or(format!("ticket {ticket} from nowhere"))?;
@@ -139,14 +139,14 @@ impl Book {
         Ok(())
     }
 
-    /// The region is revoked: nothing changes it any more but what begins from here on.
+    /// Records a revocation: from now on only new transfers may change the region.
     pub fn revoke(&mut self) {
         self.revocations += 1;
         let now = bytes(&self.theirs, 0, REGION_BYTES);
         self.allowed.iter_mut().zip(now).for_each(|(allowed, byte)| *allowed = Bytes::only(byte));
     }
 
-    /// The memory of the target is what it may be.
+    /// Checks that the target's memory holds only permitted values.
     pub fn check_memory(&self) -> Result<(), String> {
         let now = bytes(&self.theirs, 0, REGION_BYTES + GUARD_BYTES);
         let wrong = self.allowed.iter().zip(&now).position(|(allowed, byte)| !allowed.has(*byte));
@@ -157,7 +157,7 @@ impl Book {
         if outside { Err("a byte behind the region has changed".into()) } else { Ok(()) }
     }
 
-    /// At the end of the world.
+    /// The checks at the end of a simulation.
     pub fn check_end(&self, arrivals: u64) -> Result<(), String> {
         self.check_memory()?;
         let mut surely = 0;
@@ -182,7 +182,7 @@ impl Book {
         Err(format!("{arrivals} arrivals, but {surely} notifying writes (and perhaps {perhaps})"))
     }
 
-    /// What is around the pieces of a read is as it was.
+    /// Checks that a read has changed nothing outside its spans.
     fn check_local(&self, ticket: usize, entry: &Entry) -> Result<(), String> {
         if entry.write {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Whatever the other end says: an error at most.
+//! Fuzzing: arbitrary frames cause an error at worst.
 
 use crate::frame::{Access, Flags, Header, Kind, Verdict};
 use crate::provider::Place;

@@ -1,4 +1,4 @@
-//! Many seeds, and canaries that must die.
+//! Runs the simulation with many seeds, and with injected bugs that the checker must catch.
 
 use super::world::{Faults, Tally, World};
 

@@ -1,4 +1,4 @@
-//! Single trips, step by step.
+//! Scripted tests of single transfers, step by step.
 
 use super::super::*;
 use crate::frame::{Access, Flags, Header, Kind};
@@ -136,7 +136,7 @@ fn a_link_that_breaks_between_two_pieces_loses_none_and_no_arrival_is_counted_tw
     assert!(!ends.arrive(B, &again[0]), "it is there already");
     assert!(ends.arrive(B, &again[1]));
     let done = ends.answered(B);
-    // The done is lost as well: the target says it again on the next link.
+    // The `Done` is lost as well: the target resends it on the next link.
     ends.target.link_lost(B, &mut ends.regions);
     ends.initiator.link_lost(B);
     let third = ends.sent(A);
@@ -287,7 +287,7 @@ fn a_device_carries_a_transfer_and_frames_take_over_when_it_fails() {
     assert_eq!((piece.write, piece.span.length(), piece.remote.address), (true, 200, 1008));
     assert!(!ends.initiator.has_next() && ends.initiator.next(A).is_none());
     ends.initiator.posted(A, piece.work, true);
-    // All is there; the arrival is a frame of its own, for it must not be counted twice.
+    // All bytes are placed; the notification is a separate frame, so that it is never counted twice.
     let frames = ends.sent(B);
     assert_eq!((frames.len(), access(&frames[0]).length), (1, 0));
     ends.arrive(B, &frames[0]);

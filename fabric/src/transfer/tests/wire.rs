@@ -1,5 +1,5 @@
-//! A simulated link: two queues of encoded frames, two ends that learn of a break at different times, and pieces that are placed in
-//! two halves, so that anything may happen while one is being placed.
+//! A simulated link: two queues of encoded frames, and two ends that detect a failure at different times. Pieces are placed in
+//! two halves, so that other events can occur in between.
 
 use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header};
 use crate::provider::{Body, Frame};
@@ -8,7 +8,7 @@ use crate::session::LinkId;
 use crate::transfer::NativePiece;
 use std::collections::VecDeque;
 
-/// A frame under way, as bytes.
+/// An encoded frame in flight.
 pub struct Wire {
     header: [u8; HEADER_BYTES],
     access: Option<[u8; ACCESS_BYTES]>,
@@ -64,7 +64,7 @@ impl Piece {
 #[derive(Default)]
 pub struct End {
     pub is_lost: bool,
-    /// What comes to this end.
+    /// The frames in flight to this end.
     pub coming: VecDeque<Wire>,
     pub placing: Option<Piece>,
 }

@@ -1,4 +1,4 @@
-//! Two ends, up to three links, and everything that can go wrong between them, from one seed.
+//! Deterministic simulation of an initiator and a target, with up to three links and random faults.
 
 use super::book::{BAD, Book, GUARD_BYTES, REGION_BYTES};
 use super::wire::{Piece, SimLink, Wire};
@@ -19,10 +19,10 @@ pub(super) const TICKETS_MAX: usize = 24;
 pub(super) const DEVICE_START: u64 = 1 << 20;
 pub(super) const LOCAL_BYTES: usize = 1024;
 
-/// Canaries: worlds that are broken, so that the checkers must find it.
+/// Bugs that are injected to test the checker.
 #[derive(Clone, Copy, Default)]
 pub struct Faults {
-    /// A link does not stop placing when its region is forsaken.
+    /// A link keeps placing after its region was revoked.
     pub deaf_link: bool,
     /// Frames vanish without their link breaking.
     pub lost_frames: bool,
@@ -30,7 +30,7 @@ pub struct Faults {
     pub untold_target: bool,
 }
 
-/// What came to pass, over all seeds.
+/// Event counts, to verify that the simulation covers enough.
 #[derive(Debug, Default)]
 pub struct Tally {
     pub answered: u64,
@@ -87,7 +87,7 @@ impl World {
         world
     }
 
-    /// Runs to the end of the world.
+    /// Runs the simulation and its final checks.
     pub fn run(&mut self) -> Outcome {
         for _ in 0..400 {
             self.step()?;
@@ -217,7 +217,7 @@ impl World {
         }
     }
 
-    /// A device takes a piece, or is done with one.
+    /// Posts or completes an RDMA operation.
     fn work(&mut self) -> Outcome {
         let Some(at) = self.any_link() else { return Ok(()) };
         let link = &mut self.links[at];
@@ -239,7 +239,7 @@ impl World {
         Ok(())
     }
 
-    /// True if the owner's device knows the key.
+    /// Executes an RDMA operation. False if its rkey has been revoked.
     fn carry_out(&mut self, piece: &NativePiece) -> Result<bool, String> {
         let offset = (piece.remote.address - DEVICE_START) as usize;
         let theirs = Span::of(&self.theirs, offset, piece.span.length()).ok_or("a device went too far")?;
@@ -264,7 +264,7 @@ impl World {
         self.bury();
     }
 
-    /// As a cable that is pulled: the end that asks notices while a piece is being placed, the other one waits for the rest.
+    /// Models a pulled cable: the initiator detects it while a piece is being placed, and the target still waits for the rest.
     fn lose_one_end(&mut self) {
         let halfway = |link: &SimLink| link.owner.placing.is_some() && !link.asker.is_lost;
         if let Some(at) = self.links.iter().position(halfway) {
@@ -323,7 +323,7 @@ impl World {
         let is_quiet = self.initiator.placing(Ticket(ticket as u64)).is_empty();
         self.initiator.cancel(Ticket(ticket as u64));
         if entry.write && is_quiet {
-            // The memory serves another use: nothing of that may go out as a part of this write.
+            // Reuse the buffer: its new contents must not be sent as part of the cancelled write.
             entry.local.fill(&[BAD; LOCAL_BYTES]);
         }
     }
@@ -340,7 +340,7 @@ impl World {
         self.book.revoke();
     }
 
-    /// Takes in what the cores have to say.
+    /// Processes the outputs of both state machines: dead links and finished transfers.
     fn gather(&mut self) -> Outcome {
         while let Some(link) = self.target.given_up() {
             self.tally.given_up += 1;
@@ -362,7 +362,7 @@ impl World {
         Ok(())
     }
 
-    /// No more faults: everything comes to its end.
+    /// Runs without further faults until all transfers have ended.
     fn heal(&mut self) -> Outcome {
         for _ in 0..20_000 {
             self.notice();
