@@ -63,7 +63,7 @@ pub struct Way {
     pub renewals: [Option<u64>; 2],
     /// The backoff after the next failure.
     pub rest: Duration,
-    /// The peer cannot or will not use this path, so it is not dialled again until the peer is a new incarnation.
+    /// The peer cannot or will not use this path, so it is not dialled again.
     pub useless: bool,
     /// The last dial found no listener, or a different endpoint.
     pub deserted: bool,

@@ -158,20 +158,20 @@ impl fmt::Debug for Completion {
     }
 }
 
-/// Room for completions between the queue and whoever acts on them; kept and used again.
+/// A reusable buffer for polled completions.
 pub struct Completions {
     raw: [Wc; COMPLETIONS_MAX],
     length: usize,
 }
 
 impl Completions {
-    /// Empty.
+    /// An empty buffer.
     pub fn new() -> Self {
-        // SAFETY: numbers only, for which zeros are values.
+        // SAFETY: only integers, for which zero is valid.
         Self { raw: unsafe { std::mem::zeroed() }, length: 0 }
     }
 
-    /// Takes all of them out, in order.
+    /// Removes and yields all completions, in order.
     pub fn drain(&mut self) -> impl Iterator<Item = Completion> + '_ {
         let length = std::mem::take(&mut self.length);
         self.raw[..length].iter().map(|raw| Completion { raw: *raw })
@@ -197,12 +197,11 @@ unsafe impl Send for CompletionQueue {}
 unsafe impl Sync for CompletionQueue {}
 
 impl CompletionQueue {
-    /// A queue for at least `depth` completions: there must never be more waiting than that, or the queue fails. Of a
-    /// queue pair all requests of its send queue may complete (in the error state also unsignalled ones do), of a
-    /// shared receive queue all buffers.
+    /// Creates a queue for at least `depth` completions; it fails if it overflows. Size it for every request of each send queue
+    /// (in the error state unsignalled ones complete too) and every buffer of a shared receive queue.
     ///
     /// # Errors
-    /// `TooMuch` if the device has no such queue, `Device` if there are too many.
+    /// `TooMuch` if `depth` exceeds the device's limit, `Device` if there are too many queues.
     pub fn create(device: &Arc<Device>, depth: u32, vector: u32) -> Result<Arc<Self>, Error> {
         let limit = device.limits().completions;
         if depth > limit {
@@ -238,21 +237,23 @@ impl CompletionQueue {
         self.raw.as_ptr()
     }
 
-    /// Takes completions into the free places of `into`; tells how many. Fewer than there was room for: the queue is empty.
+    /// Polls completions into the free space of `into`, and returns their number. If it is less than the free space, the queue is
+    /// empty.
     ///
     /// # Errors
     /// `Device` if the queue has failed.
     pub fn poll(&self, into: &mut Completions) -> Result<usize, Error> {
         let Some(poll) = self.device.ops().poll_cq else { return Err(self.unsupported()) };
         let room = &mut into.raw[into.length..];
-        // SAFETY: a live queue, and room for as many completions as is said.
+        // SAFETY: a live queue, and room for the stated number of completions.
         let count = unsafe { poll(self.raw.as_ptr(), room.len() as i32, room.as_mut_ptr()) };
         let count = usize::try_from(count).map_err(|_| self.device.failed("poll a completion queue"))?;
         into.length += count.min(room.len());
         Ok(count)
     }
 
-    /// The next completion after now makes the descriptor readable. What is in the queue already does not: poll once more.
+    /// Makes the next new completion signal the descriptor. Completions already in the queue do not, so poll once more
+    /// afterwards.
     ///
     /// # Errors
     /// `Device` if the queue has failed.
@@ -263,7 +264,7 @@ impl CompletionQueue {
         self.device.outcome(status, "arm a completion queue")
     }
 
-    /// Takes the wake-ups that wait in the channel; tells how many there were. Does not block.
+    /// Reads and acknowledges the channel's pending events, and returns their number. Does not block.
     ///
     /// # Errors
     /// `Device` if the device is gone.
@@ -272,7 +273,7 @@ impl CompletionQueue {
         let mut count = 0;
         let outcome = loop {
             let (mut queue, mut context) = (std::ptr::null_mut(), std::ptr::null_mut());
-            // SAFETY: a live channel, valid places for what it tells.
+            // SAFETY: a live channel and valid output pointers.
             let status = unsafe { (library.next_cq_event)(self.channel.as_ptr(), &mut queue, &mut context) };
             if status != 0 {
                 let error = io::Error::last_os_error();
@@ -320,7 +321,7 @@ impl Drop for CompletionQueue {
     }
 }
 
-/// For `ffi` completions that carry an immediate value.
+/// A completion's immediate data, if it has any.
 pub(super) fn immediate_of(raw: &Wc) -> Option<u32> {
     (raw.wc_flags & ffi::WC_WITH_IMM != 0).then(|| u32::from_be(raw.imm_data))
 }
@@ -340,7 +341,7 @@ mod tests {
 
         #[test]
         fn only_status_0_is_success(status: u32) {
-            // SAFETY: numbers only, for which zeros are values.
+            // SAFETY: only integers, for which zero is valid.
             let mut wc: Wc = unsafe { std::mem::zeroed() };
             wc.status = status;
             prop_assert_eq!(Completion { raw: wc }.outcome().is_ok(), status == 0);

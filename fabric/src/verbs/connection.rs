@@ -1,7 +1,7 @@
-//! A queue pair's connection: from being made to being connected, and to its end.
+//! The state transitions of a queue pair: connecting it, and moving it to the error state.
 //!
-//! Owns: nothing; the states are the device's. Invariant: a pair goes Made, Receiving, Connected, Failed, never back; both
-//! ends agree on packet size and on reads under way, because each takes the lesser of its own and the peer's.
+//! The state lives in the device. Invariant: a queue pair goes `Made`, `Receiving`, `Connected`, `Failed` (INIT, RTR, RTS, ERR),
+//! never back. Both ends agree on the MTU and on outstanding reads, because each takes the lesser of its own and the peer's.
 #![allow(unsafe_code)]
 
 use super::ffi::{self, AhAttr, Gid, QpAttr, QpInitAttr};
@@ -10,36 +10,36 @@ use super::port::{Mtu, PortAddress, PortStatus};
 use super::queue_pair::{PACKET_MASK, QueuePair, QueuePairConfig, RawQueuePair};
 use super::{Atomics, Device, Error};
 
-/// How far a packet may be routed.
+/// The hop limit of packets.
 const HOPS_MAX: u8 = 64;
 
-/// What the other end must know to connect.
+/// What the peer needs to connect to a queue pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coordinates {
-    /// Number of the queue pair.
+    /// The queue pair number (QPN).
     pub number: u32,
-    /// Number of its first packet.
+    /// The initial packet sequence number (PSN).
     pub first_packet: u32,
-    /// Address of its port.
+    /// The port's global identifier (GID).
     pub gid: [u8; 16],
-    /// InfiniBand's local address; 0 on Ethernet.
+    /// The port's local identifier (LID) on InfiniBand; 0 on Ethernet.
     pub lid: u16,
-    /// The largest packets it takes.
+    /// The port's active MTU.
     pub mtu: Mtu,
-    /// Reads and atomics that it answers at a time.
+    /// Concurrent reads and atomics that the queue pair serves.
     pub reads_served: u8,
 }
 
-/// Where a queue pair is in its life.
+/// The state of a queue pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Made, not connected.
+    /// Created but not connected (RESET or INIT).
     Made,
-    /// Receives, but does not send yet.
+    /// Ready to receive (RTR).
     Receiving,
-    /// Connected.
+    /// Ready to send (RTS).
     Connected,
-    /// Failed: all requests are flushed, and there is no way back.
+    /// The error state, which is final: all requests are flushed.
     Failed,
 }
 
@@ -63,18 +63,17 @@ impl Coordinates {
 }
 
 impl QueuePair {
-    /// Connects to the peer's queue pair, which must do the same with this one's coordinates. Requests may be posted as soon as
-    /// both have.
+    /// Connects to the peer's queue pair, which must connect to this one too. Requests may be posted once both have.
     ///
     /// # Errors
-    /// `Device` if the peer's address cannot be reached from this port, or the pair is connected already.
+    /// `Device` if the peer's address cannot be reached from this port, or the pair is already connected.
     pub fn connect(&self, peer: &Coordinates) -> Result<(), Error> {
         self.begin_receiving(peer)?;
         self.begin_sending(peer)
     }
 
-    /// Ends the connection: every request that is not done completes as `Flushed`, later ones too; the peer notices at its
-    /// next request. Take the completions before dropping the pair, or those of received messages (and their slots) are lost.
+    /// Moves the queue pair to the error state: outstanding and later requests complete as `Flushed`, and the peer notices at its
+    /// next request. Poll the completions before dropping the pair, or those of received messages (and their slots) are lost.
     ///
     /// # Errors
     /// `Device` if the device is gone.
@@ -82,13 +81,13 @@ impl QueuePair {
         self.raw.fail()
     }
 
-    /// Where it is in its life, by the device's own account.
+    /// Queries the queue pair's state from the device.
     ///
     /// # Errors
     /// `Device` if the device is gone.
     pub fn state(&self) -> Result<State, Error> {
         let mut attr = empty_attr();
-        // SAFETY: pointers and numbers, for which zeros are values.
+        // SAFETY: only pointers and integers, for which zero is valid.
         let mut init: QpInitAttr = unsafe { std::mem::zeroed() };
         // SAFETY: a live queue pair and structures of the header's sizes.
         let status = unsafe {
@@ -185,6 +184,6 @@ impl RawQueuePair {
 }
 
 fn empty_attr() -> QpAttr {
-    // SAFETY: numbers only, for which zeros are values.
+    // SAFETY: only integers, for which zero is valid.
     unsafe { std::mem::zeroed() }
 }

@@ -1,7 +1,7 @@
-//! RDMA devices: which there are, opening one, what it can do.
+//! RDMA devices: listing them, opening one, and querying its limits.
 //!
-//! Owns: an open device's context. Invariant: everything that is made on a device holds its `Arc<Device>`, so the context
-//! is closed after the last of them is gone.
+//! Owns an open device's context. Invariant: every object created on a device holds its `Arc<Device>`, so the context is closed
+//! after the last of them.
 #![allow(unsafe_code)]
 
 use super::Error;
@@ -29,18 +29,18 @@ unsafe impl Send for Device {}
 // SAFETY: as above.
 unsafe impl Sync for Device {}
 
-/// How well a device's atomic operations hold.
+/// The scope of a device's atomic operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Atomics {
-    /// It says that it has none.
+    /// The device reports no atomics.
     None,
     /// Atomic against other operations through the same device.
     WithinDevice,
-    /// Atomic against the processor's, too.
+    /// Also atomic against the CPU's operations.
     WithProcessor,
 }
 
-/// What a device says of itself. Numbers are the most there may be.
+/// The limits that a device reports. All numbers are maxima.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Ports, numbered from 1.
@@ -63,11 +63,11 @@ pub struct Limits {
     pub shared_queues: u32,
     /// Buffers in one shared receive queue.
     pub shared_queue_depth: u32,
-    /// Reads and atomics that one queue pair answers at a time.
+    /// Concurrent reads and atomics that one queue pair serves.
     pub reads_served: u8,
-    /// Reads and atomics that one queue pair has under way at a time.
+    /// Outstanding reads and atomics that one queue pair initiates.
     pub reads_sent: u8,
-    /// What it says of its atomics; only a trial shows whether it is true.
+    /// The reported support for atomics; only `probe` shows whether they work.
     pub atomics: Atomics,
 }
 
@@ -95,7 +95,7 @@ impl Device {
         // SAFETY: the entry is of a list that is not freed yet.
         let context = NonNull::new(unsafe { (library.open_device)(*entry) })
             .ok_or_else(|| device_error(name, "open it", io::Error::last_os_error()))?;
-        // From here on, dropping it closes the context. The limits are filled in before anybody sees them.
+        // From here on, dropping the device closes the context. The limits are filled in before it is returned.
         let mut device =
             Self { context, library, name: name.to_owned(), limits: Limits::NONE, is_gone: false.into() };
         device.limits = device.read_limits()?;
@@ -103,12 +103,12 @@ impl Device {
         Ok(Arc::new(device))
     }
 
-    /// Its kernel name.
+    /// The kernel's name for the device.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What it says of itself.
+    /// The limits that the device reports.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -126,7 +126,7 @@ impl Device {
         unsafe { &(*self.context.as_ptr()).ops }
     }
 
-    /// The descriptor that is readable when an event waits.
+    /// The descriptor that is readable when an asynchronous event is pending.
     pub(super) fn event_descriptor(&self) -> BorrowedFd<'_> {
         // SAFETY: the context owns the descriptor and closes it when it is closed itself, after `self`'s last use.
         unsafe { BorrowedFd::borrow_raw((*self.context.as_ptr()).async_fd) }
@@ -139,7 +139,7 @@ impl Device {
         count_of(count)
     }
 
-    /// The error for something that was tried on this device and that set `errno`.
+    /// The error of a call on this device that has just set `errno`.
     pub(super) fn failed(&self, action: &'static str) -> Error {
         device_error(&self.name, action, io::Error::last_os_error())
     }
@@ -156,7 +156,7 @@ impl Device {
         }
     }
 
-    /// The outcome of a function that returns 0 or the error's number.
+    /// Converts the result of a function that returns 0 or an error number.
     pub(super) fn outcome(&self, status: c_int, action: &'static str) -> Result<(), Error> {
         match status {
             0 => Ok(()),
@@ -166,7 +166,7 @@ impl Device {
         }
     }
 
-    /// The outcome of destroying something. Once the kernel has taken the device away it has destroyed everything, and answers EIO.
+    /// Converts the result of a destroy call. EIO from a removed device is success: the kernel has already destroyed everything.
     pub(super) fn destroyed(&self, status: c_int, action: &'static str) -> Result<(), Error> {
         match self.outcome(status, action) {
             Err(Error::Device { source, .. })
@@ -178,7 +178,7 @@ impl Device {
         }
     }
 
-    /// True after a fatal event, or when its events have ended.
+    /// True after a fatal event, or once reading events has failed.
     pub(crate) fn is_gone(&self) -> bool {
         self.is_gone.load(Ordering::Relaxed)
     }
@@ -193,7 +193,7 @@ impl Device {
     }
 
     fn read_limits(&self) -> Result<Limits, Error> {
-        // SAFETY: numbers only, for which zeros are values.
+        // SAFETY: only integers, for which zero is valid.
         let mut attr: DeviceAttr = unsafe { std::mem::zeroed() };
         // SAFETY: an open context and a structure of the header's size.
         let status = unsafe { (self.library.query_device)(self.context(), &mut attr) };
@@ -204,7 +204,7 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        // SAFETY: whatever was made on the context held an `Arc` of `self`, so nothing is left of it.
+        // SAFETY: every object created on the context held an `Arc` of `self`, so none is left.
         let status = unsafe { (self.library.close_device)(self.context.as_ptr()) };
         if let Err(error) = self.outcome(status, "close it") {
             tracing::warn!("{error}");
@@ -213,7 +213,7 @@ impl Drop for Device {
 }
 
 impl Limits {
-    /// Of a device that has not been asked yet.
+    /// The placeholder until the device has been queried.
     const NONE: Self = Self {
         ports: 0,
         queue_pairs: 0,
@@ -242,7 +242,7 @@ impl Limits {
             windows: count_of(attr.max_mw),
             shared_queues: count_of(attr.max_srq),
             shared_queue_depth: count_of(attr.max_srq_wr),
-            // More than a byte can say cannot be agreed upon: it is a byte in a queue pair's attributes.
+            // Saturate: the queue pair attributes hold these in a byte.
             reads_served: u8::try_from(count_of(attr.max_qp_rd_atom)).unwrap_or(u8::MAX),
             reads_sent: u8::try_from(count_of(attr.max_qp_init_rd_atom)).unwrap_or(u8::MAX),
             atomics: match attr.atomic_cap {
@@ -264,7 +264,7 @@ struct List {
 impl List {
     fn read(library: &'static Library) -> Result<Self, Error> {
         let mut length: c_int = 0;
-        // SAFETY: a valid place for the length.
+        // SAFETY: a valid output pointer for the length.
         let first = unsafe { (library.device_list)(&mut length) };
         let Some(first) = NonNull::new(first) else {
             let why = io::Error::last_os_error();
@@ -275,7 +275,7 @@ impl List {
     }
 
     fn entries(&self) -> &[*mut DeviceEntry] {
-        // SAFETY: the library gave so many entries, and the list is freed with `self`.
+        // SAFETY: the library returned this many entries, and the list is freed with `self`.
         unsafe { std::slice::from_raw_parts(self.first.as_ptr(), self.length) }
     }
 
@@ -297,7 +297,7 @@ fn device_error(device: &str, action: &'static str, source: io::Error) -> Error 
     Error::Device { device: device.to_owned(), action, source }
 }
 
-/// A number that the library keeps in an `int` although it counts something.
+/// Converts a count that the library stores in an `int`.
 fn count_of(number: c_int) -> u32 {
     u32::try_from(number).unwrap_or(0)
 }

@@ -1,11 +1,11 @@
-//! What the verbs can fail with.
+//! Errors of the verbs layer.
 //!
-//! Invariant: a message names the device or the limit, what was tried, and what can be done about it.
+//! Invariant: a message names the device or the limit, the attempted action, and the remedy.
 
 use std::io;
 use std::net::IpAddr;
 
-/// Why something of the verbs did not work.
+/// An error of the verbs layer.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// This machine has no library, no kernel support or no device.
@@ -17,11 +17,11 @@ pub enum Error {
     /// A request to the library or the kernel failed.
     #[error("RDMA device {device}: cannot {action}: {source}")]
     Device {
-        /// Its kernel name.
+        /// The device's kernel name.
         device: String,
-        /// What was tried.
+        /// The attempted action.
         action: &'static str,
-        /// The reason that was given.
+        /// The underlying error.
         source: io::Error,
     },
     /// No port of the device carries the address.
@@ -29,9 +29,9 @@ pub enum Error {
         "RDMA device {device} has no port with the address {address}: give the address to its network interface"
     )]
     NoAddress {
-        /// Its kernel name.
+        /// The device's kernel name.
         device: String,
-        /// The address that was asked for.
+        /// The requested address.
         address: IpAddr,
     },
     /// No port was found for a listening address.
@@ -45,9 +45,9 @@ pub enum Error {
     /// The device lacks something that links need.
     #[error("RDMA device {device} has no {what}")]
     Unsupported {
-        /// Its kernel name.
+        /// The device's kernel name.
         device: String,
-        /// What it lacks.
+        /// The missing feature.
         what: &'static str,
     },
     /// Memory could not be pinned under a finite `RLIMIT_MEMLOCK`.
@@ -56,48 +56,48 @@ pub enum Error {
          `ulimit -l unlimited` (systemd: LimitMEMLOCK=infinity)"
     )]
     Memlock {
-        /// Its kernel name.
+        /// The device's kernel name.
         device: String,
         /// The soft limit.
         limit_kib: u64,
     },
-    /// A part of a region that reaches beyond its end, or that is not aligned as it must be.
+    /// A range of a region that is out of bounds or misaligned.
     #[error("bytes {offset}..{offset}+{length} are no usable part of a region of {size} bytes")]
     Outside {
-        /// Where the part begins.
+        /// The range's offset.
         offset: usize,
-        /// Its length in bytes.
+        /// The range's length in bytes.
         length: usize,
         /// Length of the region.
         size: usize,
     },
-    /// The region has been revoked: the device does not know it any more.
+    /// The region has been deregistered.
     #[error("the memory region has been revoked")]
     Revoked,
-    /// More than the device or the queue pair takes.
+    /// A limit of the device or the queue pair is exceeded.
     #[error("{what}: {value} exceeds the limit of {limit}")]
     TooMuch {
-        /// Of what.
+        /// The limited resource.
         what: &'static str,
-        /// How much was asked for.
+        /// The requested amount.
         value: usize,
-        /// What there may be.
+        /// The maximum.
         limit: usize,
     },
     /// The send queue has no room: wait for completions.
     #[error("the send queue of {capacity} requests is full")]
     Full {
-        /// Requests that it holds.
+        /// The queue's depth.
         capacity: u32,
     },
     /// The device refused a request in the midst of a batch.
     #[error("RDMA device {device}: took {taken} requests and refused the next: {source}")]
     Post {
-        /// Its kernel name.
+        /// The device's kernel name.
         device: String,
-        /// Requests of the batch that are under way.
+        /// Requests of the batch that were posted.
         taken: usize,
-        /// The reason that was given.
+        /// The underlying error.
         source: io::Error,
     },
 }

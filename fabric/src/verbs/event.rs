@@ -1,7 +1,7 @@
-//! What a device reports by itself: ports that go down and come up, things that have failed.
+//! A device's asynchronous events: port state changes and failures.
 //!
-//! Owns: nothing. Invariant: an event is acknowledged before it is handed out, so destroying what it names never waits; it
-//! names things by number, so it may outlive them.
+//! Invariant: an event is acknowledged before it is returned, so destroying the object that it names never blocks. It names
+//! objects by number, so it may outlive them.
 #![allow(unsafe_code)]
 
 use super::ffi::{self, AsyncEvent, Qp};
@@ -9,42 +9,42 @@ use super::{Device, Error};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// What a device reports.
+/// An asynchronous event of a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeviceEvent {
-    /// A port carries packets (again).
+    /// A port has become active.
     PortUp {
-        /// From 1.
+        /// The port number, from 1.
         port: u8,
     },
-    /// A port carries no packets.
+    /// A port has gone down.
     PortDown {
-        /// From 1.
+        /// The port number, from 1.
         port: u8,
     },
     /// The addresses of a port have changed.
     AddressesChanged {
-        /// From 1.
+        /// The port number, from 1.
         port: u8,
     },
-    /// The device is of no more use: close all that is on it.
+    /// The device is unusable: close all its objects.
     Fatal,
-    /// A queue pair has failed by itself.
+    /// A queue pair has entered the error state by itself.
     QueuePairFailed {
-        /// Its number.
+        /// The queue pair number.
         queue_pair: u32,
     },
-    /// A queue pair that failed takes no more buffers from its shared receive queue: once its completions
-    /// are taken, it can be dropped.
+    /// A failed queue pair takes no more buffers from its shared receive queue. It can be dropped once its completions are
+    /// polled.
     QueuePairDrained {
-        /// Its number.
+        /// The queue pair number.
         queue_pair: u32,
     },
     /// A completion queue has overflowed or failed.
     CompletionQueueFailed,
     /// A shared receive queue has failed.
     SharedReceiveQueueFailed,
-    /// Something that needs no action; the library's number.
+    /// An event that needs no action.
     Other {
         /// `enum ibv_event_type`.
         number: u32,
@@ -52,7 +52,7 @@ pub enum DeviceEvent {
 }
 
 impl Device {
-    /// The next event that waits, if any. Does not block: the device's descriptor (`AsFd`) is readable when there is one.
+    /// The next pending event, if any. Does not block; the device's descriptor (`AsFd`) is readable when there is one.
     ///
     /// # Errors
     /// `Device` if the device is gone.
@@ -95,7 +95,7 @@ impl AsFd for Device {
 /// The event has been read and is not acknowledged yet, so that what it names still exists: destroying it waits for the
 /// acknowledgement.
 unsafe fn event_of(raw: &AsyncEvent) -> DeviceEvent {
-    // Of the union with a pointer, a port's number is the first four bytes.
+    // The port number is the first four bytes of the union.
     let bytes = (raw.element.addr() as u64).to_ne_bytes();
     let port = i32::from_ne_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
     let port = u8::try_from(port).unwrap_or(0);

@@ -1,8 +1,8 @@
-//! What libibverbs.so.1 lays out in memory: the structures and numbers of its public interface that the fabric uses.
+//! The structures and constants of libibverbs.so.1 that the fabric uses.
 //!
-//! Owns: nothing. Written after rdma-core's `infiniband/verbs.h` (BSD licence); the names are the header's.
-//! Invariant: sizes and offsets are those of the header, proved by the tests below as numbers. Of what the library
-//! allocates itself (`Context`, `Qp`, ...) only the beginning is drawn, and it is only ever used behind a pointer.
+//! Written after rdma-core's `infiniband/verbs.h` (BSD licence); the names are the header's.
+//! Invariant: sizes and offsets are those of the header; the tests below check them against fixed numbers. Structures that the
+//! library allocates (`Context`, `Qp`, ...) are declared only up to the last field used, and are used only behind pointers.
 
 use std::ffi::{c_char, c_int, c_void};
 
@@ -164,7 +164,7 @@ pub struct GidEntry {
     pub ndev_ifindex: u32,
 }
 
-/// `union ibv_gid`: 16 bytes in network order, aligned like the numbers that the header also sees in them.
+/// `union ibv_gid`: 16 bytes in network order, aligned like the union's 64-bit members.
 #[repr(C, align(8))]
 #[derive(Clone, Copy)]
 pub struct Gid(pub [u8; 16]);
@@ -198,7 +198,7 @@ pub struct QpInitAttr {
 
 pub const QPT_RC: c_int = 2;
 
-/// `struct ibv_ah_attr`, with its `struct ibv_global_route` drawn in.
+/// `struct ibv_ah_attr`, with its `struct ibv_global_route` inlined.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct AhAttr {
@@ -287,8 +287,8 @@ pub struct Sge {
     pub lkey: u32,
 }
 
-/// `struct ibv_send_wr`. Of the first union the largest member, `atomic`; `rdma` is its `remote_addr` and the word
-/// after it, so it has a constructor of its own (`Target::rdma`).
+/// `struct ibv_send_wr`. The `wr` union is declared as its largest member, `atomic`; the constructor `rdma` overlays the `rdma`
+/// member on it.
 #[repr(C)]
 pub struct SendWr {
     pub wr_id: u64,
@@ -309,7 +309,7 @@ pub struct SendWr {
 #[derive(Clone, Copy)]
 pub struct Target {
     remote_addr: u64,
-    /// `atomic.compare_add`; its lower half is `rdma.rkey` (both by address, so by byte order).
+    /// `atomic.compare_add`; its first four bytes are `rdma.rkey`.
     second: [u32; 2],
     swap: u64,
     rkey: u32,
@@ -319,12 +319,12 @@ impl Target {
     /// No target: sends have none.
     pub const NONE: Self = Self::rdma(0, 0);
 
-    /// What `wr.rdma` says.
+    /// The `wr.rdma` member.
     pub const fn rdma(address: u64, key: u32) -> Self {
         Self { remote_addr: address, second: [key, 0], swap: 0, rkey: 0 }
     }
 
-    /// What `wr.atomic` says.
+    /// The `wr.atomic` member.
     pub fn atomic(address: u64, key: u32, compare_add: u64, swap: u64) -> Self {
         let bytes = compare_add.to_ne_bytes();
         let half = |at: usize| u32::from_ne_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);

@@ -1,23 +1,23 @@
-//! The receiving half of a link: messages into frames.
+//! The receiving half of an RDMA link: reassembles frames from messages.
 //!
-//! A message is the next at most [`SLOT_BYTES`](super::SLOT_BYTES) bytes of the frames on their way, one behind the other. A header, and
-//! the access behind it, are never cut. Its immediate number says how many messages its sender has taken so far (wrapping), so that this
-//! end knows how many buffers are there; a message without bytes says only that.
+//! A message holds the next at most [`SLOT_BYTES`](super::SLOT_BYTES) bytes of the frame stream. A header and its access header
+//! are never split. A message's immediate data is a credit update: the wrapping count of messages that its sender has consumed.
+//! An empty message carries only that.
 //!
-//! Invariant: there are never more messages than were promised; a region's memory is touched only where `Sink::place` told, until the
-//! piece is placed or its region forsaken.
+//! Invariant: the peer never exceeds its window; a region's memory is touched only where `Sink::place` directed, until the piece
+//! is placed or the region is detached.
 
 use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header, Kind, WireError};
 use crate::provider::{Place, Sink};
 use crate::region::Span;
 use bytes::{Bytes, BytesMut};
 
-/// Bodies up to this length share blocks, so that a small one that is kept does not keep a large block.
+/// Bodies up to this length share small blocks, so that a long-lived one does not pin a large allocation.
 const SMALL_BYTES_MAX: usize = 2 << 10;
-/// Bytes of such a block.
+/// The size of a block for small bodies.
 const BLOCK_BYTES: usize = 8 << 10;
 
-/// A frame whose first bytes have come.
+/// A partly received frame.
 enum Partial {
     Frame { header: Header, body: BytesMut },
     Piece { header: Header, access: Access, place: Option<Span>, done: usize },
@@ -27,43 +27,43 @@ enum Partial {
 pub struct Incoming {
     partial: Option<Partial>,
     small: BytesMut,
-    /// Messages that the other end may send before it is told of more.
+    /// Messages that the peer may send without a credit update.
     promised: u32,
-    /// Messages that were taken.
+    /// Messages consumed so far.
     taken: u32,
-    /// Of these the other end knows.
+    /// The count of consumed messages that was last sent to the peer.
     told: u32,
     frames: u64,
     bytes: u64,
 }
 
 impl Incoming {
-    /// Nothing came yet, and so many messages may come.
+    /// A receiver with a window of this many messages.
     pub fn new(promised: u32) -> Incoming {
         let (partial, small) = (None, BytesMut::new());
         Incoming { partial, small, promised, taken: 0, told: 0, frames: 0, bytes: 0 }
     }
 
-    /// Frames and bytes that came.
+    /// Frames and bytes received.
     pub fn traffic(&self) -> (u64, u64) {
         (self.frames, self.bytes)
     }
 
-    /// What the other end is told with each message. It is told.
+    /// The credit update for an outgoing message; marks it as sent.
     pub fn tell(&mut self) -> u32 {
         self.told = self.taken;
         self.taken
     }
 
-    /// True if the other end must be told, or it may have to wait.
+    /// True if half the window is consumed, so that a credit update must be sent.
     pub fn must_tell(&self) -> bool {
         self.taken.wrapping_sub(self.told) >= self.promised.div_ceil(2)
     }
 
-    /// Takes a message.
+    /// Processes a message.
     ///
     /// # Errors
-    /// The other end broke the protocol.
+    /// The other end violated the protocol.
     pub fn take(&mut self, mut message: &[u8], sink: &mut dyn Sink) -> Result<(), WireError> {
         if message.is_empty() {
             return Ok(());
@@ -174,7 +174,7 @@ impl Incoming {
         self.small.split().freeze()
     }
 
-    /// Writes no more into this region of this end.
+    /// Stops writing into this local region.
     pub fn forsake(&mut self, region: u64) {
         if let Some(Partial::Piece { header, access, place, .. }) = &mut self.partial
             && header.kind == Kind::Write

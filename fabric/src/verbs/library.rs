@@ -1,7 +1,7 @@
-//! libibverbs.so.1, opened while the program runs.
+//! Loads libibverbs.so.1 at run time.
 //!
-//! Owns: the loaded library, for the life of the process. Invariant: it is never unloaded, so its functions may be called
-//! at any time; a machine without it, or with one that is too old, gets one clear `Unavailable`.
+//! Invariant: the library is never unloaded, so its functions may be called at any time. A machine without it, or with one that
+//! is too old, gets one clear `Unavailable`.
 #![allow(unsafe_code)]
 
 use super::Error;
@@ -45,10 +45,10 @@ pub struct Library {
 }
 
 impl Library {
-    /// The library of this machine, opened at the first call.
+    /// The library, loaded at the first call.
     ///
     /// # Errors
-    /// `Unavailable`, with the same words at each call.
+    /// `Unavailable`, with the same message at each call.
     pub fn of_this_machine() -> Result<&'static Self, Error> {
         static LOADED: OnceLock<Result<Library, String>> = OnceLock::new();
         let loaded = LOADED.get_or_init(|| Self::open(NAME));
@@ -71,7 +71,7 @@ impl Library {
     /// # Safety
     /// `library` is libibverbs.so.1.
     unsafe fn functions(library: &'static libloading::Library) -> Result<Self, libloading::Error> {
-        // SAFETY: (all of them) the caller's promise: each name has the type of its field.
+        // SAFETY: the caller guarantees that this is libibverbs, so each symbol has the type of its field.
         unsafe {
             Ok(Self {
                 device_list: function(library, c"ibv_get_device_list")?,
@@ -104,8 +104,8 @@ impl Library {
         }
     }
 
-    /// Before Linux 5.12 a fork may move pinned pages away from their device; the library can prevent it if it is told
-    /// before anything else. Newer kernels need nothing, and then it does nothing.
+    /// Before Linux 5.12 a fork may move pinned pages away from their device; `ibv_fork_init` prevents that if it is called
+    /// first. On newer kernels it does nothing.
     fn allow_fork(&self, library: &'static libloading::Library) {
         // SAFETY: the header's type; called before any other function of the library.
         let status = unsafe {
@@ -123,7 +123,7 @@ unsafe fn function<F: Copy>(
     library: &'static libloading::Library,
     name: &CStr,
 ) -> Result<F, libloading::Error> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees the symbol's type.
     unsafe { library.get::<F>(name.to_bytes_with_nul()) }.map(|symbol| *symbol)
 }
 

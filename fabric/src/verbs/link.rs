@@ -1,10 +1,10 @@
 //! A link through an RDMA device.
 //!
-//! Frames go as messages through a reliable connection; writes and reads of regions are carried out by the devices alone. The TCP
-//! connection over which the link was set up stays open: its end is the link's end. So is every request that fails, for a queue pair
-//! does not recover: the engine makes another link, and what was under way goes again.
+//! Frames are sent as messages over a reliable connection (RC); reads and writes of regions are RDMA operations. The TCP
+//! connection that set the link up stays open, and closing it ends the link. So does any failed request, since a queue pair does
+//! not recover: the engine makes a new link and retransmits.
 //!
-//! Invariant: whatever the device was given is kept until it is done with it, or until the queue pair is destroyed.
+//! Invariant: memory given to the device is kept until its request completes, or until the queue pair is destroyed.
 
 use super::adapter::{Adapter, Counters};
 use super::completion::{Completion, CompletionQueue, Completions, Work};
@@ -22,7 +22,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// How often one [`Link::receive`] asks for completions.
+/// The most polls of the completion queue in one [`Link::receive`].
 const POLLS_MAX: usize = 4;
 
 /// One end of a link through an RDMA device.
@@ -36,37 +36,37 @@ pub struct VerbsLink {
     their_rail: u8,
     armed: bool,
     over: Option<LinkError>,
-    /// Operations that could not be posted.
+    /// Ids of operations that could not be posted.
     unposted: Vec<u64>,
 }
 
-/// What completions concern.
+/// The part of a link that completions update.
 struct Ends {
     outgoing: Outgoing,
     incoming: Incoming,
     receiver: Receiver,
     works: Works,
     counters: Arc<Counters>,
-    /// The other end is ready to hear: the dialling end has seen so, the accepting end has been spoken to.
+    /// The peer is ready to receive: the path test has completed (dialling end) or has arrived (accepting end).
     heard: bool,
 }
 
-/// Operations that were carried out.
+/// Counters of one-sided operations.
 #[derive(Default)]
 struct Works {
     posted: u64,
     done: u64,
     written: u64,
     read: u64,
-    /// How many were done when somebody looked while some were under way.
+    /// The value of `done` at the last stall check that found operations outstanding.
     looked: Option<u64>,
 }
 
 impl VerbsLink {
-    /// A link over a connection that is set up, for as long as its life line is open. The reactor reports both as `token`.
+    /// Starts a link on a connected queue pair; it lasts as long as the TCP socket is open. The reactor reports both as `token`.
     ///
     /// # Errors
-    /// They cannot be watched.
+    /// They cannot be registered with the reactor.
     pub fn new(
         pending: Pending,
         life: OwnedFd,
@@ -115,14 +115,14 @@ impl VerbsLink {
             self.ends.completed(completion, sink)?;
         }
         for _ in 0..POLLS_MAX {
-            // What was seen when it was armed comes first.
+            // Completions that `arm` has polled are already in the buffer, and come first.
             self.completions.poll(&mut self.news).map_err(lost)?;
             let (mut count, mut outcome) = (0, Ok(()));
             for completion in self.news.drain() {
                 count += 1;
                 match &outcome {
                     Ok(()) => outcome = self.ends.completed(completion, sink),
-                    // Its buffer goes back at least.
+                    // After an error, only return the receive buffer.
                     Err(_) => drop(self.ends.receiver.queue().take(completion)),
                 }
             }
@@ -135,7 +135,7 @@ impl VerbsLink {
         Ok(true)
     }
 
-    /// Nothing more comes from the other end.
+    /// Fails if the queue pair has failed or the peer has closed the TCP socket.
     fn check_life(&self, reactor: &Reactor) -> Result<(), LinkError> {
         let gone = |what| Err(io::Error::new(io::ErrorKind::ConnectionReset, what).into());
         if self.ends.receiver.has_failed() {
@@ -147,7 +147,7 @@ impl VerbsLink {
         Ok(())
     }
 
-    /// Remembers why it is over.
+    /// Stores an error, so that later calls fail too.
     fn ended<T>(&mut self, result: Result<T, LinkError>) -> Result<T, LinkError> {
         if let Err(error) = &result {
             self.over = Some(error.clone());
@@ -197,7 +197,7 @@ impl Ends {
         Ok(())
     }
 
-    /// Sends what waits, as far as it can go, and what the other end must know.
+    /// Sends queued frames as far as credit allows, and a credit update if one is due.
     fn go_on(&mut self) -> Result<(), Error> {
         if !self.heard {
             return Ok(());
@@ -274,7 +274,7 @@ impl Link for VerbsLink {
     }
 
     fn forsake(&mut self, region: u64) {
-        // What devices write there ends with the memory's exposure.
+        // This covers only framed writes; RDMA writes stop when the memory is deregistered.
         self.ends.incoming.forsake(region);
     }
 
@@ -285,7 +285,7 @@ impl Link for VerbsLink {
     fn traffic(&self) -> Traffic {
         let (sent, received) = (self.ends.outgoing.traffic(), self.ends.incoming.traffic());
         let works = &self.ends.works;
-        // An operation counts as a frame that was sent, and when it is done as one that came.
+        // An RDMA operation counts as a sent frame when posted, and as a received one when it completes.
         Traffic {
             frames_sent: sent.0 + works.posted,
             frames_received: received.0 + works.done,
@@ -295,10 +295,10 @@ impl Link for VerbsLink {
     }
 
     fn close(&mut self, reactor: &mut Reactor) {
-        // They may never have been watched.
+        // They may never have been registered with the reactor.
         let _ = reactor.forget(&self.completions);
         let _ = reactor.forget_stream(&self.life, self.token);
-        // The other end notices by its life line.
+        // The peer notices through the TCP socket.
         let _ = self.ends.outgoing.pair().fail();
         self.ends.receiver.backlog.extend(self.news.drain());
         if self.ends.outgoing.has_works() {
@@ -335,7 +335,7 @@ impl OneSided for VerbsLink {
         notify: Option<u32>,
     ) -> Result<(), LinkError> {
         if notify.is_some() {
-            // It would take a buffer that was promised for a message.
+            // A write with immediate data would consume a receive buffer that is reserved for messages.
             return Err(io::Error::from(io::ErrorKind::Unsupported).into());
         }
         self.ends.works.written += from.length() as u64;

@@ -1,11 +1,10 @@
-//! Memory that a device may reach: protection domains, regions, their keys, and taking them away again.
+//! Protection domains and memory regions: registering memory, its keys, and revoking it.
 //!
-//! Owns: registrations. Invariant: **a device reaches memory through a registration only, and a registration holds its
-//! memory alive until the kernel has confirmed that it is gone.** So whatever was posted, by us or by a peer, and
-//! whatever is dropped or revoked in whatever order, no freed byte is touched: an operation that comes too late meets a
-//! key that is not known any more and ends with an error completion. If the kernel does not confirm, the memory is
-//! leaked. What an operation in flight reads or writes in memory that is alive is up to whoever posts: the bytes of a
-//! region may change at any time, so no reference to them is ever given out, only copies (`Span`) and atomic words.
+//! Invariant: **a device accesses memory only through a registration, which keeps the memory alive until the kernel has confirmed
+//! deregistration.** So whatever either side posts, and in whatever order things are dropped or revoked, no freed byte is
+//! touched: a late operation meets an invalid key and completes with an error. If the kernel does not confirm, the memory is
+//! leaked. A region's bytes may change at any time, so no reference to them is handed out, only copies (`Span`) and atomic words;
+//! races between operations on live memory are the poster's concern.
 #![allow(unsafe_code)]
 
 use super::ffi::{self, Mr, Pd};
@@ -17,19 +16,19 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-/// What regions and queue pairs must share to work together.
+/// A protection domain: a queue pair can use only the regions of its own.
 pub struct ProtectionDomain {
     raw: NonNull<Pd>,
     device: Arc<Device>,
 }
 
-// SAFETY: see `Device`: the library serves any thread.
+// SAFETY: see `Device`: libibverbs may be called from any thread.
 unsafe impl Send for ProtectionDomain {}
 // SAFETY: as above.
 unsafe impl Sync for ProtectionDomain {}
 
 impl ProtectionDomain {
-    /// A new one.
+    /// Allocates a protection domain.
     ///
     /// # Errors
     /// `Device` if there are too many.
@@ -40,7 +39,7 @@ impl ProtectionDomain {
         Ok(Arc::new(Self { raw, device: Arc::clone(device) }))
     }
 
-    /// Its device.
+    /// The domain's device.
     pub fn device(&self) -> &Arc<Device> {
         &self.device
     }
@@ -60,7 +59,7 @@ impl Drop for ProtectionDomain {
     }
 }
 
-/// What others may do with a region. The device of the region's owner may read and write it in any case.
+/// The remote access rights of a region. The local device may always read and write it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     /// Peers may read it.
@@ -72,11 +71,11 @@ pub struct Access {
 }
 
 impl Access {
-    /// Nobody but the owner.
+    /// No remote access.
     pub const LOCAL: Self = Self { read: false, write: false, atomic: false };
-    /// Peers may read and write, not change atomically.
+    /// Remote reads and writes, but no atomics.
     pub const READ_WRITE: Self = Self { read: true, write: true, atomic: false };
-    /// Peers may do all.
+    /// Remote reads, writes and atomics.
     pub const ALL: Self = Self { read: true, write: true, atomic: true };
 
     pub(super) fn flags(self) -> u32 {
@@ -88,7 +87,7 @@ impl Access {
     }
 }
 
-/// A place in a peer's memory, as that peer has told it: the address and key of a region, plus an offset.
+/// An address in a peer's registered memory, with the region's rkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemotePlace {
     /// Address in the peer's process.
@@ -98,22 +97,22 @@ pub struct RemotePlace {
 }
 
 impl RemotePlace {
-    /// The place `offset` bytes further on.
+    /// The address `offset` bytes further on.
     pub fn further(self, offset: u64) -> Self {
         Self { address: self.address.wrapping_add(offset), key: self.key }
     }
 }
 
-/// A part of a region that a request reads or writes.
+/// A scatter/gather entry: the part of a region that a request reads or writes.
 #[derive(Clone, Copy)]
 pub struct Segment<'a> {
     pub(super) raw: ffi::Sge,
-    /// The region cannot be dropped between here and the posting; from then on the registration guards.
+    /// Keeps the region borrowed until the request is posted; after that the registration protects the memory.
     _region: std::marker::PhantomData<&'a MemoryRegion>,
 }
 
 impl Segment<'_> {
-    /// A part of memory that whoever asks keeps registered.
+    /// Wraps an entry whose memory the caller keeps registered.
     pub(super) fn of(raw: ffi::Sge) -> Self {
         Self { raw, _region: std::marker::PhantomData }
     }
@@ -130,7 +129,7 @@ pub struct MemoryRegion {
     registration: Mutex<Option<Registration>>,
     local_key: u32,
     remote_key: u32,
-    /// For its address and words; the registration has a share of its own.
+    /// For addresses and atomic words; the registration holds a reference of its own.
     memory: Arc<Memory>,
 }
 
@@ -179,15 +178,15 @@ impl MemoryRegion {
         self.memory.length()
     }
 
-    /// What a peer must know to reach its first byte. To be told over an authenticated channel only.
+    /// The remote address and rkey of the first byte. Send them only over an authenticated channel.
     pub fn place(&self) -> RemotePlace {
         RemotePlace { address: self.memory.address().addr() as u64, key: self.remote_key }
     }
 
-    /// A part of it, for a request, as a span of its memory.
+    /// The scatter/gather entry of a span of this region's memory.
     ///
     /// # Errors
-    /// `Outside` if the span is one of other memory, `Revoked` if the device does not know the region any more.
+    /// `Outside` if the span belongs to other memory, `Revoked` if the region has been revoked.
     pub fn segment_of(&self, span: &Span) -> Result<Segment<'_>, Error> {
         let (memory, offset) = span.memory();
         match Arc::ptr_eq(memory, &self.memory) {
@@ -196,10 +195,10 @@ impl MemoryRegion {
         }
     }
 
-    /// A part of it, for a request.
+    /// The scatter/gather entry of a range of this region.
     ///
     /// # Errors
-    /// `Outside` if it reaches beyond the end, `Revoked` if the device does not know the region any more.
+    /// `Outside` if it is out of bounds, `Revoked` if the region has been revoked.
     pub fn segment(&self, offset: usize, length: usize) -> Result<Segment<'_>, Error> {
         let start = self.part(offset, length)?;
         if self.registration.lock().is_none() {
@@ -210,9 +209,9 @@ impl MemoryRegion {
         Ok(Segment { raw, _region: std::marker::PhantomData })
     }
 
-    /// Takes the region away from the device. When it returns, no operation of a peer or of our own can touch the
-    /// memory any more; those yet to come fail, those under way fail or, on a device that answers badly (Soft-RoCE under load),
-    /// are never answered: whoever posted them must have a deadline, and then end the connection. Revoking twice is no error.
+    /// Deregisters the region. On return no local or remote operation can touch the memory. Later operations fail; those in
+    /// flight fail or, on a faulty device (Soft-RoCE under load), never complete, so their poster needs a deadline after which it
+    /// ends the connection. Idempotent.
     ///
     /// # Errors
     /// `Device` if the kernel does not confirm; the memory is then never freed.
@@ -224,10 +223,10 @@ impl MemoryRegion {
         }
     }
 
-    /// An aligned word of it.
+    /// The aligned 64-bit word at `offset`.
     ///
     /// # Errors
-    /// `Outside` if it reaches beyond the end or is not aligned.
+    /// `Outside` if it is out of bounds or misaligned.
     pub fn word(&self, offset: usize) -> Result<&AtomicU64, Error> {
         let at = self.part(offset, size_of::<u64>())?.cast::<AtomicU64>();
         if !at.is_aligned() {
@@ -237,7 +236,7 @@ impl MemoryRegion {
         Ok(unsafe { at.as_ref() })
     }
 
-    /// The first byte of a part that lies within.
+    /// The address of a range, after a bounds check.
     fn part(&self, offset: usize, length: usize) -> Result<NonNull<u8>, Error> {
         let span = Span::of(&self.memory, offset, length).ok_or_else(|| self.outside(offset, length))?;
         NonNull::new(span.address()).ok_or_else(|| self.outside(offset, length))
@@ -248,16 +247,16 @@ impl MemoryRegion {
     }
 }
 
-/// The device's knowledge of a piece of memory.
+/// An `ibv_mr` and the memory that it keeps alive.
 struct Registration {
     raw: NonNull<Mr>,
     domain: Arc<ProtectionDomain>,
-    /// Not freed before the device has forgotten it.
+    /// Not freed before deregistration.
     memory: Arc<Memory>,
     ended: bool,
 }
 
-// SAFETY: see `Device`: the library serves any thread.
+// SAFETY: see `Device`: libibverbs may be called from any thread.
 unsafe impl Send for Registration {}
 
 impl Registration {
@@ -288,7 +287,7 @@ impl Registration {
         let status = unsafe { (device.library().dereg_mr)(self.raw.as_ptr()) };
         let outcome = device.destroyed(status, "deregister memory");
         if outcome.is_err() {
-            // The device may still know it.
+            // The memory may still be registered, so leak it.
             std::mem::forget(Arc::clone(&self.memory));
         }
         outcome

@@ -1,12 +1,12 @@
-//! The sending half of a link: frames into messages, and one-sided operations, both through one queue pair.
+//! The sending half of an RDMA link: packs frames into messages and posts one-sided operations, all on one queue pair.
 //!
 //! ```text
-//!  push: queue of frames --fill--> inline, if all that waits is short
-//!                           \----> slots of registered memory, up to 16 messages with one posting
+//!  push: queue of frames --fill--> inline, if everything queued is short
+//!                           \----> slots of registered memory, up to 16 messages per post
 //! ```
 //!
-//! Invariant: there are never more messages on their way than the other end has buffers for; a slot, or the memory of an operation, is
-//! kept until the device has told that it is done with it.
+//! Invariant: no more messages are in flight than the peer has buffers for; a slot, or an operation's memory, is kept until its
+//! request has completed.
 
 use super::attached::Attached;
 use super::memory::{MemoryRegion, RemotePlace};
@@ -19,30 +19,30 @@ use crate::region::Span;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-/// The most bytes that wait in a link, but for what the last frame went over it.
+/// The limit of queued bytes; the last frame may exceed it.
 const ROOM_BYTES: usize = 128 << 10;
 /// Messages that are posted at once.
 const BATCH: usize = 16;
-/// One-sided operations under way.
+/// Maximum of outstanding one-sided operations.
 pub const WORKS_MAX: usize = 32;
-/// Bytes of them, but for what the last went over it: enough for any wire, and few enough that rails share what is long.
+/// Limit of their bytes, which the last may exceed: enough to fill any link, and few enough that rails share a long transfer.
 const WORK_BYTES_MAX: usize = 2 << 20;
 
-/// What is under way and keeps memory.
+/// The memory that an outstanding request holds.
 enum Kept {
-    /// A message, in this slot.
+    /// The send slot of a message.
     Slot(u16),
-    /// An operation of this name, on this memory of this end.
+    /// The local memory of the operation with this id.
     Work { work: u64, write: bool, span: Span },
 }
 
-/// An operation that is done.
+/// A completed one-sided operation.
 pub struct Done {
-    /// Its name.
+    /// The operation's id.
     pub work: u64,
-    /// Bytes that came into memory of this end.
+    /// Bytes read from the peer.
     pub read: usize,
-    /// Bytes that went into memory of the peer.
+    /// Bytes written to the peer.
     pub written: usize,
 }
 
@@ -52,26 +52,26 @@ pub struct Outgoing {
     slots: MemoryRegion,
     free: Vec<u16>,
     queue: VecDeque<Frame>,
-    /// Of the first frame: bytes of its body that are on their way; `None` if it has not begun.
+    /// Bytes of the first queued frame's body that are sent; `None` if its header is not.
     begun: Option<usize>,
-    /// Bytes of all frames that are not on their way.
+    /// Unsent bytes of all queued frames.
     waiting: usize,
     short: Vec<u8>,
-    /// By the order of their requests.
+    /// With their requests' sequence numbers, in order.
     kept: VecDeque<(u64, Kept)>,
     works: usize,
     work_bytes: usize,
-    /// Messages that the other end has buffers for.
+    /// The peer's receive window in messages.
     allowed: u32,
     sent: u32,
-    /// Of these the other end has taken so many.
+    /// How many of the sent messages the peer has consumed.
     taken: u32,
     frames: u64,
     bytes: u64,
 }
 
 impl Outgoing {
-    /// Through this pair, from these slots, to an end with so many buffers.
+    /// A sender on this queue pair, with these send slots, to a peer with a window of `allowed` messages.
     pub fn new(pair: QueuePair, slots: MemoryRegion, allowed: u32) -> Outgoing {
         let count = u16::try_from(slots.length() / SLOT_BYTES).unwrap_or(u16::MAX);
         Outgoing {
@@ -93,12 +93,12 @@ impl Outgoing {
         }
     }
 
-    /// Frames and bytes that went.
+    /// Frames and bytes sent.
     pub fn traffic(&self) -> (u64, u64) {
         (self.frames, self.bytes)
     }
 
-    /// Its queue pair.
+    /// The link's queue pair.
     pub fn pair(&self) -> &QueuePair {
         &self.pair
     }
@@ -116,41 +116,41 @@ impl Outgoing {
         (WORKS_MAX - self.works).min(self.pair.room() as usize)
     }
 
-    /// True if operations are under way.
+    /// True if one-sided operations are outstanding.
     pub fn has_works(&self) -> bool {
         self.works > 0
     }
 
-    /// Takes a frame.
+    /// Queues a frame.
     pub fn push(&mut self, frame: Frame) {
         self.frames += 1;
         self.waiting += HEADER_BYTES + frame.header.carried();
         self.queue.push_back(frame);
     }
 
-    /// The other end has taken so many messages.
+    /// Applies the peer's credit update: its count of consumed messages.
     pub fn taken(&mut self, taken: u32) {
-        // A number from the past, or from the future, would be a promise that nobody gave.
+        // Ignore a stale count, and one above what was sent.
         if taken.wrapping_sub(self.taken) <= self.sent.wrapping_sub(self.taken) {
             self.taken = taken;
         }
     }
 
-    /// True if something waits and could go.
+    /// True if frames are queued and there is credit to send them.
     pub fn can_go(&self) -> bool {
         !self.queue.is_empty() && self.may_send() > 0
     }
 
     fn may_send(&self) -> u32 {
         let under_way = self.sent.wrapping_sub(self.taken);
-        // Operations and words about buffers have places of their own in the queue.
+        // Leave room in the send queue for one-sided operations and credit updates.
         self.allowed.saturating_sub(under_way).min(self.pair.room().saturating_sub(WORKS_MAX as u32 + 4))
     }
 
-    /// Sends what can go; with each message the other end is told `told`. True if there was something.
+    /// Sends queued frames as far as credit allows, with this credit update in each message. True if anything was sent.
     ///
     /// # Errors
-    /// The device does not take it.
+    /// Posting failed.
     pub fn pump(&mut self, told: u32) -> Result<bool, Error> {
         let mut some = false;
         while self.can_go() {
@@ -164,10 +164,10 @@ impl Outgoing {
         Ok(some)
     }
 
-    /// Tells the other end, and nothing else.
+    /// Sends a credit update as an empty message.
     ///
     /// # Errors
-    /// The device does not take it.
+    /// Posting failed.
     pub fn say(&mut self, told: u32) -> Result<(), Error> {
         let send = Operation::Send { from: Source::Regions(&[]), immediate: Some(told) };
         self.pair.post(&[Request::quiet(send)]).map(drop)
@@ -254,10 +254,10 @@ impl Outgoing {
         }
     }
 
-    /// Posts an operation of this name: a write of memory of this end to `place`, or a read from there. The device knows the memory.
+    /// Posts an RDMA write of `span` to `place`, or a read from there, with the id `work`. The span's memory must be registered.
     ///
     /// # Errors
-    /// The device does not take it.
+    /// Posting failed.
     pub fn post(
         &mut self,
         work: u64,
@@ -278,7 +278,7 @@ impl Outgoing {
         Ok(())
     }
 
-    /// A request and all before it are done. Yields the operations among them.
+    /// Completes a request and all before it, and reports the one-sided operations among them.
     pub fn completed(&mut self, sequence: u64, mut tell: impl FnMut(Done)) {
         self.pair.completed(sequence);
         while self.kept.front().is_some_and(|(number, _)| *number <= sequence) {
@@ -296,11 +296,11 @@ impl Outgoing {
     }
 }
 
-/// Where the bytes of a message go.
+/// The buffer of a message that is being built.
 enum Message<'a> {
-    /// Behind each other, up to so many.
+    /// An inline message, and its size limit.
     Short(&'a mut Vec<u8>, usize),
-    /// Into this slot; so many are there.
+    /// A send slot, and the bytes used.
     Slot(&'a Span, usize),
 }
 
@@ -312,7 +312,7 @@ impl Message<'_> {
         }
     }
 
-    /// Puts bytes in, for which there is room.
+    /// Appends bytes, which must fit.
     fn put(&mut self, bytes: &[u8]) {
         match self {
             Message::Short(short, _) => short.extend_from_slice(bytes),
@@ -342,7 +342,7 @@ impl Message<'_> {
     }
 }
 
-/// Puts the bytes of a body behind the first `done` into a message, as many as it takes. True if these were the last.
+/// Appends as much of a body, from offset `done`, as fits into a message. True if the body is complete.
 fn put_body(body: &Body, done: &mut usize, message: &mut Message<'_>) -> bool {
     match body {
         Body::Message(head, bulk) => {

@@ -2,16 +2,16 @@
 //!
 //! ```text
 //!  dialling end                                          accepting end
-//!  made; Open { queue pair }        -- sealed, TCP -->   made, connected
+//!  created; Open { queue pair }     -- sealed, TCP -->   created, connected
 //!  connected                        <-- sealed, TCP --   Welcome { queue pair }
-//!  one packet of the full MTU       ---- the device -->
-//!  its acknowledgement: the path carries, the link begins
+//!  one packet of the full MTU       ------- RDMA ---->
+//!  its acknowledgement: the path works, the link starts
 //! ```
 //!
-//! The TCP connection over which both ends have proved themselves stays open as the link's life line: who closes it, or dies, ends
-//! the link. What the device carries has neither encryption nor a MAC, so both ends must be `Security::Authenticated`.
+//! The TCP connection of the handshake stays open: when either end closes it or dies, the link ends. RDMA traffic has neither
+//! encryption nor a MAC, so both ends must be `Security::Authenticated`.
 //!
-//! Invariant: the numbers of the other end are checked before the device sees them.
+//! Invariant: the peer's parameters are validated before they are passed to the device.
 
 use super::adapter::Adapter;
 use super::completion::{CompletionQueue, Completions, Work};
@@ -28,24 +28,23 @@ use crate::setup;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
-/// Messages that may be under way besides those that were promised: the path test, and an empty one for each half of
-/// what was promised.
+/// Messages that may be in flight beyond the window: the path test, and a credit update for each half of the window.
 const WORDS_MAX: u32 = 4;
-/// Requests of a queue pair.
+/// The depth of the send queue.
 const DEPTH: u32 = 128;
-/// Bytes that a request should carry inline; the first that the device takes.
+/// Inline sizes to try; the first that the device accepts is used.
 const INLINE_BYTES: [u32; 4] = [256, 128, 64, 0];
-/// Messages that an end of another program may promise at most.
+/// The largest window that a peer may advertise.
 const PROMISED_MAX: u32 = 4096;
 /// A flag above the 24 bits of `first_packet`: this end discards the bytes of the path test. Release 0.1.0 ignores the flag,
 /// and gets an empty test.
 const DISCARDS_PATH_TEST: u32 = 1 << 24;
 
-/// What each lane has.
+/// The buffer counts of a link.
 struct Sizes {
-    /// Messages that may be under way to this end.
+    /// The receive window in messages.
     promised: u32,
-    /// Messages that may be under way from it, if they are not short.
+    /// Send slots, for messages that are not inline.
     slots: usize,
 }
 
@@ -66,18 +65,18 @@ pub struct Pending {
     pub(super) completions: Arc<CompletionQueue>,
     pub(super) receiver: Receiver,
     pub(super) promised: u32,
-    /// Messages that the other end promises to take.
+    /// The peer's receive window in messages.
     pub(super) allowed: u32,
     /// The other end's number for its rail.
     pub(super) their_rail: u8,
-    /// The path has been seen to carry.
+    /// The path test has succeeded.
     pub(super) through: bool,
     path_test_bytes: usize,
     rail: u8,
 }
 
 impl Pending {
-    /// This end's half, on its rail of this number.
+    /// Creates this end's queue pair and buffers, on the rail with this number.
     ///
     /// # Errors
     /// The port is down, or the device or the memory does not suffice.
@@ -105,7 +104,7 @@ impl Pending {
             };
             QueuePair::create(adapter.domain(), &completions, reservation.queue(), own, config)
         };
-        // A device that cannot do so much refuses to make the queue pair.
+        // A device refuses to create the queue pair if the inline size is too large.
         let [first, others @ ..] = INLINE_BYTES;
         let pair = others.into_iter().fold(make(first), |made, inline| made.or_else(|_| make(inline)))?;
         let receiver = Receiver::new(adapter, &pair, &completions, reservation);
@@ -124,7 +123,7 @@ impl Pending {
         })
     }
 
-    /// What the other end must know of it.
+    /// The parameters to send to the peer.
     pub fn terms(&self) -> setup::QueuePair {
         let own = self.pair.coordinates();
         setup::QueuePair {
@@ -139,10 +138,10 @@ impl Pending {
         }
     }
 
-    /// Connects it to the other end's half.
+    /// Connects to the peer's queue pair.
     ///
     /// # Errors
-    /// What the other end told makes no sense, or its address cannot be reached.
+    /// The peer's parameters are invalid, or its address cannot be reached.
     pub fn connect(&mut self, theirs: &setup::QueuePair) -> Result<(), Error> {
         let (coordinates, rail) = checked(theirs)
             .ok_or_else(|| Error::Unavailable { why: "the peer's queue pair is invalid".to_owned() })?;
@@ -155,10 +154,10 @@ impl Pending {
         Ok(())
     }
 
-    /// Sends the largest packet of the two ports, so that its acknowledgement shows that every hop carries it.
+    /// Starts the path test: sends a packet of the path MTU, whose acknowledgement shows that every hop carries it.
     ///
     /// # Errors
-    /// The device does not take it.
+    /// Posting failed.
     pub fn try_path(&mut self) -> Result<(), Error> {
         let packet = [self.slots.segment(0, self.path_test_bytes)?];
         let from = Source::Regions(if self.path_test_bytes == 0 { &[] } else { &packet });
@@ -166,10 +165,10 @@ impl Pending {
         self.pair.post(&[Request::signalled(send)]).map(drop)
     }
 
-    /// True once the path has been seen to carry; else this half's descriptor will be readable when there is news.
+    /// True once the path test has succeeded. Otherwise the descriptor becomes readable at the next completion.
     ///
     /// # Errors
-    /// It does not carry.
+    /// The path test failed.
     pub fn is_through(&mut self) -> Result<bool, Error> {
         let mut news = Completions::new();
         self.completions.acknowledge()?;
@@ -206,7 +205,7 @@ impl AsFd for Pending {
     }
 }
 
-/// What the other end says of its half, if it can be true.
+/// Validates the peer's parameters, and returns them with its rail number.
 fn checked(theirs: &setup::QueuePair) -> Option<(Coordinates, u8)> {
     let coordinates = Coordinates {
         number: Some(theirs.number).filter(|number| *number < 1 << 24)?,
@@ -220,7 +219,7 @@ fn checked(theirs: &setup::QueuePair) -> Option<(Coordinates, u8)> {
     (1..=PROMISED_MAX).contains(&theirs.receives).then_some((coordinates, rail))
 }
 
-// Of a queue's places each kind of request has its share.
+// The send queue must have room for every kind of request.
 const _: () = assert!(DEPTH as usize >= 64 + 16 + WORKS_MAX + WORDS_MAX as usize);
 
 #[cfg(test)]

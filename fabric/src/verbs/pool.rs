@@ -1,10 +1,10 @@
 //! Receive buffers that the links of one device address share.
 //!
-//! A pool is a shared receive queue. Each link reserves slots of one pool and tells its peer how many, so every message
-//! finds a buffer. Pools are made on demand and end with their last link.
+//! A pool is a shared receive queue. Each link reserves slots of one pool and advertises that many to its peer, so every message
+//! finds a buffer. Pools are created on demand and destroyed with their last link.
 //!
-//! Invariant: a pool's reservations never exceed the slots that the device surely has: all, less those that lie idle
-//! between two postings, less those that closed links may have taken with them.
+//! Invariant: a pool's reservations never exceed the slots that are certainly posted: all slots, less those that await reposting,
+//! less those that closed links may have lost.
 
 use super::memory::ProtectionDomain;
 use super::srq::{REPOST_BATCH, SharedReceiveQueue};
@@ -29,14 +29,14 @@ struct Pool {
 #[derive(Default)]
 pub struct Pools(Mutex<Vec<Weak<Pool>>>);
 
-/// Slots that a link may count on. They return to the pool on drop.
+/// Slots reserved for one link. They return to the pool on drop.
 pub struct Reservation {
     pool: Arc<Pool>,
     slots: u32,
 }
 
 impl Pools {
-    /// How many there are.
+    /// The number of live pools.
     pub fn count(&self) -> usize {
         self.0.lock().iter().filter(|pool| pool.strong_count() > 0).count()
     }
@@ -79,12 +79,12 @@ impl Pool {
 }
 
 impl Reservation {
-    /// The queue whose slots they are.
+    /// The queue that the slots belong to.
     pub fn queue(&self) -> &Arc<SharedReceiveQueue> {
         &self.pool.queue
     }
 
-    /// How many.
+    /// The number of reserved slots.
     pub fn slots(&self) -> u32 {
         self.slots
     }

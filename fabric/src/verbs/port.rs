@@ -1,37 +1,36 @@
-//! A device's ports and the addresses they carry.
+//! A device's ports and their GID tables. Nothing is cached: every call queries the kernel.
 //!
-//! Owns: nothing; all of it is what the kernel says at the moment of asking.
-//! Invariant: an address that a queue pair is given is a RoCEv2 address, or a port of InfiniBand proper.
+//! Invariant: a queue pair is given only a RoCEv2 address or a native InfiniBand port.
 #![allow(unsafe_code)]
 
 use super::ffi::{self, GidEntry, PortAttr};
 use super::{Device, Error};
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Addresses of one device that are looked at.
+/// The most GID table entries that are read per device.
 const GIDS_MAX: usize = 1024;
 
-/// A port as it is now.
+/// A port's current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PortStatus {
     /// Packets can go out and come in.
     pub active: bool,
     /// RoCE: the link below is Ethernet, and addresses are IP addresses.
     pub ethernet: bool,
-    /// InfiniBand's local address; 0 on Ethernet.
+    /// The port's local identifier (LID) on InfiniBand; 0 on Ethernet.
     pub lid: u16,
-    /// The largest payload of a packet that the link carries now.
+    /// The active MTU.
     pub mtu: Mtu,
     /// Bytes of the longest message.
     pub message_length_max: u32,
 }
 
-/// The payload of one packet. The number is the wire's and the library's code: 1 is 256 bytes, 5 is 4096.
+/// The payload size of one packet, as `enum ibv_mtu`: 1 is 256 bytes, 5 is 4096.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mtu(u8);
 
 impl Mtu {
-    /// The least that every device has.
+    /// The smallest MTU, which every device supports.
     pub const LEAST: Self = Self(1);
 
     /// From its code.
@@ -42,45 +41,45 @@ impl Mtu {
         (1..=5).contains(&code).then_some(Self(code))
     }
 
-    /// Its code, 1 to 5.
+    /// The `enum ibv_mtu` value, 1 to 5.
     pub fn code(self) -> u8 {
         self.0
     }
 
-    /// Bytes.
+    /// The MTU in bytes.
     pub fn bytes(self) -> usize {
         128 << self.0
     }
 }
 
-/// What addresses of a port mean on the wire.
+/// The type of a GID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressKind {
     /// InfiniBand.
     InfiniBand,
     /// RoCE version 1: Ethernet frames, not routable.
     RoceV1,
-    /// RoCE version 2: UDP over the IP address that it is.
+    /// RoCE version 2: the GID is an IP address, and packets are UDP.
     RoceV2,
 }
 
-/// One address of a port.
+/// One entry of a port's GID table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PortAddress {
     /// The port, from 1.
     pub port: u8,
-    /// Its place in the port's table.
+    /// The index in the port's GID table.
     pub index: u8,
-    /// The address itself, in network order; an IPv4 address stands in it as `::ffff:a.b.c.d`.
+    /// The GID in network order; an IPv4 address is mapped as `::ffff:a.b.c.d`.
     pub gid: [u8; 16],
-    /// What it means.
+    /// The GID's type.
     pub kind: AddressKind,
     /// Index of the network interface behind it; 0 if there is none.
     pub interface: u32,
 }
 
 impl PortAddress {
-    /// The IP address that it is, if it is one.
+    /// The IP address of a RoCEv2 GID.
     pub fn ip(&self) -> Option<IpAddr> {
         (self.kind == AddressKind::RoceV2).then(|| Ipv6Addr::from(self.gid).to_canonical())
     }
@@ -103,12 +102,12 @@ impl PortAddress {
 }
 
 impl Device {
-    /// A port as it is now. Ports are numbered from 1.
+    /// Queries a port's state. Ports are numbered from 1.
     ///
     /// # Errors
     /// `Device` if there is no such port, or the device is gone.
     pub fn port(&self, port: u8) -> Result<PortStatus, Error> {
-        // SAFETY: numbers only, for which zeros are values.
+        // SAFETY: only integers, for which zero is valid.
         let mut attr: PortAttr = unsafe { std::mem::zeroed() };
         // SAFETY: an open context and a structure of the header's size (the function fills at most that much).
         let status = unsafe { (self.library().query_port)(self.context(), port, &mut attr) };
@@ -141,7 +140,7 @@ impl Device {
         let empty =
             GidEntry { gid: ffi::Gid([0; 16]), gid_index: 0, port_num: 0, gid_type: 0, ndev_ifindex: 0 };
         let mut table = vec![empty; GIDS_MAX];
-        // SAFETY: an open context, and room for as many entries as is said, each of the size that is said.
+        // SAFETY: an open context, and room for the stated number of entries of the stated size.
         let count = unsafe {
             (self.library().query_gid_table)(
                 self.context(),
@@ -152,17 +151,17 @@ impl Device {
             )
         };
         let Ok(count) = usize::try_from(count) else {
-            // The function returns the negative error's number.
+            // The function returns a negated error number.
             let number = i32::try_from(count).unwrap_or(-1);
             return self.outcome(number, "read its addresses").map(|()| Vec::new());
         };
         Ok(table.iter().take(count).filter_map(PortAddress::of).collect())
     }
 
-    /// The RoCEv2 address of the device that is this IP address. Where several are, the first port's.
+    /// The device's RoCEv2 GID for this IP address; the first port's if there are several.
     ///
     /// # Errors
-    /// `NoAddress` if no port carries it; `Device` if the device is gone.
+    /// `NoAddress` if no port has it; `Device` if the device is gone.
     pub fn address_of(&self, ip: IpAddr) -> Result<PortAddress, Error> {
         let wanted = ip.to_canonical();
         let found = self.addresses()?.into_iter().find(|address| address.ip() == Some(wanted));

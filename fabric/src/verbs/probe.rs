@@ -1,7 +1,6 @@
-//! What a device really can: tried out between two queue pairs of its own.
+//! Tests a device's actual capabilities on a loopback connection between two of its queue pairs.
 //!
-//! Owns: nothing that outlives the trial. Invariant: a device that does something wrong, or not in time, is reported as one that
-//! cannot do it; only being unable to try at all is an error.
+//! Invariant: a feature that gives a wrong or late result is reported as missing; only failing to run the test is an error.
 
 use super::completion::{CompletionQueue, Completions, Work};
 use super::memory::{Access, MemoryRegion, ProtectionDomain};
@@ -16,32 +15,32 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-/// Seconds that one operation of a trial may take.
+/// The timeout of one test operation.
 const PATIENCE: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
 /// Inline sizes that are tried, the best first.
 const INLINE_SIZES: [u32; 4] = [256, 128, 64, 0];
-/// Bytes of a receive buffer of a trial.
+/// The size of a test's receive buffers.
 const SLOT: u32 = 512;
 
-/// What was seen to work.
+/// The features that were observed to work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capabilities {
     /// Bytes of a request that can go inline; 0 if none.
     pub inline: u32,
-    /// Compare-and-swap and fetch-and-add give and leave the right words.
+    /// Compare-and-swap and fetch-and-add return and store the right values.
     pub atomics: bool,
-    /// A write with an immediate number wakes the other end, with the bytes in place.
+    /// A write with immediate data notifies the other end, with the bytes in place.
     pub write_immediate: bool,
 }
 
-/// Tries a device out, at one of its addresses. Takes some round trips, and seconds if the device does not do what it should.
+/// Tests a device at one of its addresses. Takes a few round trips, or seconds if the device misbehaves.
 ///
 /// # Errors
-/// `Device` or `TooMuch` if the trial cannot be set up.
+/// `Device` or `TooMuch` if the test cannot be set up.
 pub fn probe(device: &Arc<Device>, own: PortAddress) -> Result<Capabilities, Error> {
     let mut inline = 0;
     for size in INLINE_SIZES.into_iter().filter(|size| *size > 0) {
-        // A device that cannot do so much refuses to make the queue pair.
+        // A device refuses to create the queue pair if the inline size is too large.
         let Ok(mut trial) = Trial::prepare(device, own, size) else { continue };
         if trial.inline_is_right(size)? {
             inline = size;
@@ -49,7 +48,7 @@ pub fn probe(device: &Arc<Device>, own: PortAddress) -> Result<Capabilities, Err
         }
     }
     let write_immediate = Trial::prepare(device, own, 0)?.write_immediate_is_right()?;
-    // A trial of its own: what a wrong atomic leaves behind may be a failed connection.
+    // Use a separate connection, because a faulty atomic may break it.
     let claims = device.limits().atomics != Atomics::None;
     let atomics = claims && Trial::prepare(device, own, 0)?.atomics_are_right()?;
     Ok(Capabilities { inline, atomics, write_immediate })
@@ -64,7 +63,7 @@ struct Trial {
     completions: Arc<CompletionQueue>,
 }
 
-/// What came of an operation.
+/// The completions of a test operation.
 #[derive(Default)]
 struct Outcome {
     sent: bool,
@@ -112,7 +111,7 @@ impl Trial {
     fn atomics_are_right(&mut self) -> Result<bool, Error> {
         let at = self.region.place().further(2048);
         self.region.word(2048)?.store(u64::from(u32::MAX), SeqCst);
-        // Each with the old word and the word it leaves: a carry over 32 bits, a swap that fits, one that does not.
+        // (expected, operand, old value, new value): a carry over 32 bits, a swap that matches, and one that does not.
         let steps: [(Option<u64>, u64, u64, u64); 3] = [
             (None, 2, 0xffff_ffff, 0x1_0000_0001),
             (Some(0x1_0000_0001), 7 << 40, 0x1_0000_0001, 7 << 40),
@@ -137,7 +136,7 @@ impl Trial {
         Self::run_on(&mut self.near, &self.completions, &self.receives, operation, receives)
     }
 
-    /// Posts an operation and waits for its end, and for what arrives if something should.
+    /// Posts an operation and waits for its completion, and for the receive completion if one is expected.
     fn run_on(
         pair: &mut QueuePair,
         completions: &CompletionQueue,
@@ -176,7 +175,7 @@ impl Trial {
 
 impl Drop for Trial {
     fn drop(&mut self) {
-        // Both ends at once, so that neither sends again to one that is gone. What is left is of no interest.
+        // Fail both ends together, so that neither retransmits to one that is gone. Errors do not matter here.
         let _ = (self.near.fail(), self.far.fail());
     }
 }

@@ -1,8 +1,7 @@
 //! Queue pairs: one reliable connection (RC) to one queue pair of a peer.
 //!
-//! Owns: the queue pair and the account of its send queue. Invariant: requests are numbered in the order of posting, from 0;
-//! at most `depth` of them are posted and not known to be done; a completion of number n, good or bad, says the end of
-//! all up to n. Receives come through a shared receive queue.
+//! Owns the queue pair and tracks its send queue. Invariant: requests are numbered in posting order, from 0; at most `depth` are
+//! outstanding; a completion of number n, successful or not, completes all up to n. Receives come through a shared receive queue.
 #![allow(unsafe_code)]
 
 use super::completion::CompletionQueue;
@@ -20,31 +19,31 @@ use std::sync::Arc;
 
 /// Requests that are handed to the library in one chain.
 const CHAIN_MAX: usize = 16;
-/// Segments of all requests of a chain, and so of any one.
+/// The most segments of a chain, and so of any one request.
 const CHAIN_SEGMENTS_MAX: usize = 64;
-/// Numbers of packets are 24 bits long.
+/// Packet sequence numbers have 24 bits.
 pub(super) const PACKET_MASK: u32 = 0x00ff_ffff;
 
-/// How a queue pair is made.
+/// The parameters of a queue pair.
 #[derive(Clone, Copy, Debug)]
 pub struct QueuePairConfig {
-    /// Requests that can be under way.
+    /// The depth of the send queue.
     pub depth: u32,
     /// Segments of one request, at most 64.
     pub segments: u32,
     /// Bytes that a request can carry inline; the device may refuse more than it has (see `probe`).
     pub inline: u32,
-    /// At least one of so many requests in a row has its completion told, so that the account moves on. At most half of `depth`.
+    /// At least one of this many consecutive requests is signalled, so that the send queue drains. At most half of `depth`.
     pub signal_every: u32,
-    /// Reads and atomics under way, in each direction; cut down to what both devices have.
+    /// Outstanding reads and atomics in each direction; reduced to what both devices support.
     pub reads: u8,
-    /// The peer's acknowledgement is waited for 4.096 us times 2 to this power (at most 31), then the packet is sent again.
+    /// The retransmission timeout is 4.096 µs times 2 to this power (at most 31).
     pub timeout_power: u8,
-    /// So many times, at most 7.
+    /// Retransmissions before the connection fails, at most 7.
     pub retries: u8,
-    /// A peer that has no receive buffer is tried again so many times; 7 is for ever.
+    /// Retries when the peer has no receive buffer (RNR); 7 is unlimited.
     pub not_ready_retries: u8,
-    /// The number of the first packet (24 bits), best a random one: it tells this connection's packets from an older one's.
+    /// The initial packet sequence number (24 bits). A random one distinguishes this connection's packets from an older one's.
     pub first_packet: u32,
     /// Index of its partition in the port's pkey table.
     pub pkey_index: u16,
@@ -84,7 +83,7 @@ pub struct QueuePair {
     posted: u64,
     /// Requests known to be done.
     done: u64,
-    /// Requests since the last whose completion will be told.
+    /// Unsignalled requests since the last signalled one.
     quiet: u32,
 }
 
@@ -96,7 +95,7 @@ pub(super) struct RawQueuePair {
     _receives: Arc<SharedReceiveQueue>,
 }
 
-// SAFETY: see `Device`: the library and the operations of a context serve any thread.
+// SAFETY: see `Device`: libibverbs and a context's operations may be called from any thread.
 unsafe impl Send for RawQueuePair {}
 // SAFETY: as above; it has no state of its own that changes.
 unsafe impl Sync for RawQueuePair {}
@@ -112,10 +111,10 @@ impl RawQueuePair {
 }
 
 impl QueuePair {
-    /// A queue pair at one of the device's addresses. Its completions, of both kinds, go to `completions`.
+    /// Creates a queue pair at one of the device's addresses. Its send and receive completions go to `completions`.
     ///
     /// # Errors
-    /// `TooMuch` for what the device cannot, `Device` if there are too many or the port is down.
+    /// `TooMuch` if a device limit is exceeded, `Device` if there are too many queue pairs or the port is down.
     pub fn create(
         domain: &Arc<ProtectionDomain>,
         completions: &Arc<CompletionQueue>,
@@ -151,7 +150,7 @@ impl QueuePair {
         Ok(pair)
     }
 
-    /// Its number on its device: `Completion::queue_pair`.
+    /// The queue pair number, as in `Completion::queue_pair`.
     pub fn number(&self) -> u32 {
         self.coordinates.number
     }
@@ -172,22 +171,22 @@ impl QueuePair {
         self.config.depth.saturating_sub(under_way)
     }
 
-    /// The number that the next request will have.
+    /// The next request's sequence number.
     pub fn next_sequence(&self) -> u64 {
         self.posted
     }
 
-    /// Takes note of a send completion of this pair: it and all before it are done.
+    /// Records a send completion, which also completes all earlier requests.
     pub fn completed(&mut self, sequence: u64) {
         if sequence < self.posted {
             self.done = self.done.max(sequence + 1);
         }
     }
 
-    /// Posts requests, all or none, in chains of 16; tells the number of the first. The others follow without a gap.
+    /// Posts requests, all or none, in chains of 16. Returns the first one's sequence number; the others follow consecutively.
     ///
     /// # Errors
-    /// `Full` or `TooMuch`: none was posted. `Post`: the device took some only (then the pair is of no more use).
+    /// `Full` or `TooMuch`: none was posted. `Post`: the device took only some, and the queue pair is unusable.
     pub fn post(&mut self, requests: &[Request<'_>]) -> Result<u64, Error> {
         if requests.len() > self.room() as usize {
             return Err(Error::Full { capacity: self.config.depth });
@@ -230,8 +229,8 @@ impl QueuePair {
             }
         }
         let mut refused = std::ptr::null_mut();
-        // SAFETY: a live queue pair and a chain that ends; all that the processor reads of it is borrowed by `chain`,
-        // all that the device reads later is guarded by its registration.
+        // SAFETY: a live queue pair and a terminated chain. Everything that the CPU reads is borrowed by `chain`, and everything
+        // that the device reads later is protected by its registration.
         let status = unsafe { post(self.raw.as_ptr(), first, &mut refused) };
         if status == 0 {
             self.posted += chain.len() as u64;
@@ -243,7 +242,7 @@ impl QueuePair {
         Err(io::Error::from_raw_os_error(status.abs()))
     }
 
-    /// Whether this request's completion is told, by its own wish or because it is time.
+    /// Whether to signal this request: because it asks for that, or because `signal_every` is reached.
     fn signals(&mut self, request: &Request<'_>) -> bool {
         self.quiet += 1;
         let signal = request.signalled || self.quiet >= self.config.signal_every;

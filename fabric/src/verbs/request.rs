@@ -1,8 +1,7 @@
-//! What is asked of a queue pair, and how it is said to the library.
+//! Work requests, and their translation to `ibv_send_wr`.
 //!
-//! Owns: nothing. Invariant: a request borrows everything that the processor reads while it is posted (inline
-//! bytes, lists of segments, the regions behind them), so nothing of it can be gone before `post` returns; what the device
-//! reads later is guarded by its registration.
+//! Invariant: a request borrows everything that the CPU reads while posting it (inline bytes, segment lists, their regions), so
+//! none of it can be freed before `post` returns. What the device reads later is protected by its registration.
 
 use super::Error;
 use super::completion::Work;
@@ -19,72 +18,72 @@ pub enum Source<'a> {
     Inline(&'a [IoSlice<'a>]),
 }
 
-/// What is to be done.
+/// The operation of a work request.
 #[derive(Clone, Copy)]
 pub enum Operation<'a> {
-    /// A message into one of the peer's receive buffers.
+    /// Sends a message into one of the peer's receive buffers.
     Send {
         /// The message.
         from: Source<'a>,
-        /// A number to go with it.
+        /// Immediate data to send with it.
         immediate: Option<u32>,
     },
-    /// Bytes into a peer's region. With an immediate number it takes one of the peer's receive buffers and wakes it.
+    /// Writes into a peer's region. With immediate data it consumes one of the peer's receive buffers and notifies it.
     Write {
         /// The bytes.
         from: Source<'a>,
-        /// Their place there.
+        /// The remote destination.
         to: RemotePlace,
-        /// The number.
+        /// Immediate data to send with the write.
         immediate: Option<u32>,
     },
-    /// Bytes from a peer's region.
+    /// Reads from a peer's region.
     Read {
-        /// Where to put them.
+        /// The local destination.
         into: &'a [Segment<'a>],
-        /// Their place there.
+        /// The remote source.
         from: RemotePlace,
     },
-    /// Replaces an aligned word in a peer's region if it is `expected`. What it was comes into `old` (8 bytes).
+    /// Replaces an aligned word in a peer's region if it is `expected`, and stores its previous value in `old` (8 bytes).
     CompareSwap {
-        /// Where to put what it was.
+        /// Receives the previous value.
         old: Segment<'a>,
         /// The word.
         at: RemotePlace,
-        /// What it must be.
+        /// The value to compare with.
         expected: u64,
-        /// What it becomes.
+        /// The value to store.
         desired: u64,
     },
-    /// Adds to an aligned word in a peer's region. What it was comes into `old` (8 bytes).
+    /// Adds to an aligned word in a peer's region, and stores its previous value in `old` (8 bytes).
     FetchAdd {
-        /// Where to put what it was.
+        /// Receives the previous value.
         old: Segment<'a>,
         /// The word.
         at: RemotePlace,
-        /// What is added, wrapping.
+        /// The wrapping addend.
         add: u64,
     },
 }
 
-/// One request.
+/// A work request for a send queue.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// What is to be done.
+    /// The operation to perform.
     pub operation: Operation<'a>,
-    /// Tell its completion. Others are told now and then, and stand for all before them.
+    /// Always generate a completion. Other requests get one periodically, which covers all before them.
     pub signalled: bool,
     /// Begin only when the reads and atomics before it are done.
     pub fenced: bool,
 }
 
 impl<'a> Request<'a> {
-    /// A request whose completion is told.
+    /// A request that always generates a completion.
     pub fn signalled(operation: Operation<'a>) -> Self {
         Self { operation, signalled: true, fenced: false }
     }
 
-    /// A request whose completion matters to nobody.
+    /// An unsignalled request.
     pub fn quiet(operation: Operation<'a>) -> Self {
         Self { operation, signalled: false, fenced: false }
     }
@@ -110,7 +109,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether a queue pair with these limits can take it.
+    /// Checks the request against a queue pair's limits.
     pub(super) fn check(&self, segments_max: usize, inline_max: usize) -> Result<(), Error> {
         let segments = self.segments();
         if segments > segments_max {
@@ -136,7 +135,7 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
-    /// Writes its segments into `into`, which has room for them; tells how many.
+    /// Writes the request's segments into `into`, which must have room, and returns their number.
     pub(super) fn write_segments(&self, into: &mut [Sge]) -> usize {
         let registered = |segments: &[Segment<'_>], into: &mut [Sge]| {
             into.iter_mut().zip(segments).for_each(|(to, from)| *to = from.raw);
@@ -155,7 +154,7 @@ impl<'a> Request<'a> {
         self.segments()
     }
 
-    /// What the library is told, with `segments` at `list`, as the request number `sequence`.
+    /// Builds the `ibv_send_wr`, with this sequence number and the segments at `list`.
     pub(super) fn work_request(&self, sequence: u64, list: *mut Sge, signal: bool) -> SendWr {
         let (opcode, immediate, target) = self.code();
         let flag = |wanted: bool, flag: u32| if wanted { flag } else { 0 };

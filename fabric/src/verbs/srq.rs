@@ -1,8 +1,8 @@
 //! Shared receive queues: buffers into which any of a device's queue pairs receives.
 //!
-//! Owns: the queue and the memory of its buffers ("slots"). Invariant: a slot is either with the device (posted) or with
-//! exactly one `Received`; peers have no key to it. So a `Received` may hand out a reference to its bytes,
-//! and its slot goes back to the device only when it is dropped.
+//! Owns the queue and the memory of its buffers (slots). Invariant: a slot is posted to the device, awaits reposting, or belongs
+//! to exactly one `ReceivedMessage`; peers have no key to it. So a received message may hand out a reference to its bytes, and
+//! its slot is reposted only after it is dropped.
 #![allow(unsafe_code)]
 
 use super::completion::{Completion, Failure, Work, immediate_of};
@@ -16,10 +16,10 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-/// Slots that are given back to the device at a time. So many, less one, may lie idle.
+/// Slots that are reposted together. Up to one fewer may wait for that.
 pub const REPOST_BATCH: usize = 16;
 
-/// The next queue's identity. It distinguishes the completions of queues that share a completion queue.
+/// The next queue's id, which distinguishes the completions of queues that share a completion queue.
 static NEXT_IDENTITY: AtomicU32 = AtomicU32::new(0);
 
 /// A shared receive queue and its slots.
@@ -27,24 +27,24 @@ pub struct SharedReceiveQueue {
     raw: NonNull<Srq>,
     identity: u32,
     slot_length: u32,
-    /// Which slots the device has.
+    /// Which slots are posted.
     posted: Box<[AtomicBool]>,
-    /// Slots that wait to be given back; never longer than there are slots.
+    /// Slots that await reposting; never more than there are slots.
     idle: Mutex<Vec<u32>>,
     region: MemoryRegion,
     domain: Arc<ProtectionDomain>,
 }
 
-// SAFETY: see `Device`: the library and the operations of a context serve any thread.
+// SAFETY: see `Device`: libibverbs and a context's operations may be called from any thread.
 unsafe impl Send for SharedReceiveQueue {}
 // SAFETY: as above.
 unsafe impl Sync for SharedReceiveQueue {}
 
 impl SharedReceiveQueue {
-    /// A queue of `slots` buffers of `slot_length` bytes each, all of them with the device.
+    /// Creates a queue of `slots` buffers of `slot_length` bytes each, and posts them all.
     ///
     /// # Errors
-    /// `TooMuch` if the device has no such queue, `Device` if it or its memory cannot be had.
+    /// `TooMuch` if `slots` exceeds the device's limit, `Device` if the queue or its memory cannot be allocated.
     pub fn create(domain: &Arc<ProtectionDomain>, slots: u32, slot_length: u32) -> Result<Arc<Self>, Error> {
         let device = domain.device();
         let limit = device.limits().shared_queue_depth as usize;
@@ -72,7 +72,7 @@ impl SharedReceiveQueue {
         Ok(Arc::new(queue))
     }
 
-    /// Its identity: `Work::Receive::queue` of its completions.
+    /// The queue's id, as reported in its receive completions.
     pub fn identity(&self) -> u32 {
         self.identity
     }
@@ -96,14 +96,14 @@ impl SharedReceiveQueue {
         self.raw.as_ptr()
     }
 
-    /// The message that a completion is about. Dropping it gives its slot back to the device.
+    /// The message of a receive completion. Dropping it returns its slot to the device.
     ///
     /// # Errors
-    /// Why there is none; `Foreign` if the completion belongs to something else (the slot, if any, is not given back then).
+    /// The receive failed; or `Foreign` if the completion is not of this queue, in which case no slot is returned.
     pub fn take(self: &Arc<Self>, completion: Completion) -> Result<Received, Failure> {
         let Work::Receive { queue, slot } = completion.work() else { return Err(Failure::Foreign) };
         let state = self.posted.get(slot as usize).filter(|_| queue == self.identity);
-        // Taken twice: then the device is broken, and the slot must not have two owners.
+        // A second completion for a slot means a faulty device; the slot must not get two owners.
         if !state.is_some_and(|posted| posted.swap(false, Ordering::AcqRel)) {
             return Err(Failure::Foreign);
         }
@@ -131,13 +131,13 @@ impl SharedReceiveQueue {
         if idle.len() < REPOST_BATCH.min(self.posted.len()) {
             return;
         }
-        // They stay idle and are tried again with the next.
+        // On failure the slots stay idle, and are retried with the next one.
         if let Err(error) = self.post_idle(&mut idle) {
             tracing::warn!("{error}");
         }
     }
 
-    /// Gives idle slots to the device, until there are none or it takes no more.
+    /// Reposts idle slots until none is left or the device takes no more.
     fn post_idle(&self, idle: &mut Vec<u32>) -> Result<(), Error> {
         while !idle.is_empty() {
             let batch = idle.len().saturating_sub(REPOST_BATCH);
@@ -150,7 +150,7 @@ impl SharedReceiveQueue {
         Ok(())
     }
 
-    /// Gives some slots to the device, the first ones first; tells how many it took.
+    /// Posts slots in order, and returns how many the device took.
     fn post(&self, slots: &[u32]) -> usize {
         let Some(post) = self.device().ops().post_srq_recv else { return 0 };
         let mut segments = [Sge { addr: 0, length: self.slot_length, lkey: 0 }; REPOST_BATCH];
@@ -174,11 +174,11 @@ impl SharedReceiveQueue {
                     (*first.add(place - 1)).next = first.add(place);
                 }
             }
-            // Before the device has it: the completion may be there before `post` returns.
+            // Set this first: the completion may arrive before `post` returns.
             self.posted[*slot as usize].store(true, Ordering::Release);
         }
         let mut refused = std::ptr::null_mut();
-        // SAFETY: a live queue and a chain of requests that ends, over slots that nobody else has.
+        // SAFETY: a live queue and a terminated chain of requests, over slots that have no other owner.
         let status = unsafe { post(self.raw.as_ptr(), first, &mut refused) };
         if status == 0 {
             return slots.len();
@@ -203,7 +203,7 @@ impl Drop for SharedReceiveQueue {
     }
 }
 
-/// A message that arrived, or the news that a peer has written to a region. Its bytes are where the device put them.
+/// A received message, or the notification of a write with immediate data. Its bytes stay in the receive buffer.
 pub struct Received {
     queue: Arc<SharedReceiveQueue>,
     slot: u32,
@@ -214,17 +214,17 @@ pub struct Received {
 }
 
 impl Received {
-    /// The number of our queue pair that it came by.
+    /// The number of the local queue pair that received it.
     pub fn queue_pair(&self) -> u32 {
         self.queue_pair
     }
 
-    /// The number that the peer sent along, if any.
+    /// The immediate data, if any.
     pub fn immediate(&self) -> Option<u32> {
         self.immediate
     }
 
-    /// For a write with an immediate number: how many bytes were written to the region. A message: none.
+    /// For a write with immediate data, the bytes written to the region; `None` for a message.
     pub fn written(&self) -> Option<u32> {
         self.written
     }

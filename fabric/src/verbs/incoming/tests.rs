@@ -1,4 +1,4 @@
-//! What comes in messages: the frames that were sent, however they were cut; and whatever else comes, frames or an error.
+//! Frames are reassembled however they are split into messages, and arbitrary input yields frames or an error.
 
 use super::*;
 use crate::Priority;
@@ -7,13 +7,13 @@ use crate::region::Memory;
 use proptest::prelude::*;
 use std::sync::Arc;
 
-/// Bytes of the memory that pieces go into, and of what lies before and behind it and belongs to others.
+/// Bytes of the accessible memory, and of the guard area on each side of it.
 const OPEN: usize = 2000;
 const FENCE: usize = 500;
-/// Messages that may come.
+/// The receive window in messages.
 const PROMISED: u32 = 64;
 
-/// Takes down what it is told.
+/// A sink that records frames and places pieces.
 struct Ear {
     memory: Arc<Memory>,
     frames: Vec<(Header, Bytes)>,
@@ -32,7 +32,7 @@ impl Ear {
         bytes
     }
 
-    /// Nothing was written beside what is open.
+    /// True if the guard areas are untouched.
     fn is_fence_whole(&self) -> bool {
         let bytes = self.bytes();
         bytes[..FENCE].iter().chain(&bytes[FENCE + OPEN..]).all(|byte| *byte == 0)
@@ -70,7 +70,7 @@ impl Sink for Ear {
     }
 }
 
-/// What is sent: bytes that must not be cut, and bytes that may be.
+/// An encoded frame: its headers, which must not be split, and its payload.
 #[derive(Clone, Debug)]
 struct Sent {
     fixed: Vec<u8>,
@@ -101,7 +101,7 @@ fn sent() -> impl Strategy<Value = Sent> {
     ]
 }
 
-/// The messages of these frames, at most `most` bytes each, as a sender cuts them.
+/// Splits frames into messages of at most `most` bytes, as a sender does.
 fn cut(all: &[Sent], most: usize) -> Vec<Vec<u8>> {
     let mut messages = vec![Vec::new()];
     for Sent { fixed, loose } in all {
