@@ -28,7 +28,7 @@ fn endpoint(network: &Network, node: u32) -> Endpoint {
     network.endpoint(config).unwrap()
 }
 
-/// Counts each request by its number, and answers with it.
+/// Records each request's number, and echoes the request.
 struct Ledger(Mutex<Vec<u64>>);
 
 impl Service for Ledger {
@@ -51,7 +51,7 @@ fn request(number: u64, bulk: usize) -> Message {
     Message { head: number.to_le_bytes().to_vec().into(), bulk: vec![number as u8; bulk].into() }
 }
 
-/// Many calls at once on one channel; when the last is answered.
+/// Runs many concurrent calls on one channel. Returns their execution order and the finishing time.
 fn storm(seed: u64, cut_one_in: u64) -> (Vec<u64>, Time) {
     let network = Network::new(seed, Faults { cut_one_in, ..Faults::default() });
     let (caller, _server, ledger) = pair(&network);
@@ -130,7 +130,7 @@ fn who_is_parted_is_lost_and_found_again() {
     assert!(network.now() >= Time(3_600_000_000_000), "an hour has passed, at no cost");
 }
 
-/// As with TCP: a way that loses all delays what is sent on it, for as long as the link bears silence.
+/// As with TCP, a blocked direction delays its data until the link's silence timeout.
 #[test]
 fn a_way_that_is_closed_delays_and_then_breaks_the_link() {
     let network = Network::new(6, Faults { silence: Duration::from_secs(4), ..Faults::default() });
@@ -155,7 +155,7 @@ fn a_way_that_is_closed_delays_and_then_breaks_the_link() {
     network.run(story).expect("it ends");
 }
 
-/// Who is killed is missed at once, who has lost power is not; and both can be there again under the same address.
+/// Peers notice a killed endpoint at once, but not a power loss. Either can restart at the same address.
 #[test]
 fn an_endpoint_that_dies_is_missed_unless_its_power_is_gone() {
     let network = Network::new(7, Faults::default());
@@ -239,7 +239,7 @@ fn a_broadcast_reaches_hundreds() {
     assert!(network.now() < Time(1_000_000), "{:?}", network.now());
 }
 
-/// Three endpoints that know each other; the third counts what it is asked.
+/// Three endpoints that know each other; the third records its requests.
 fn three(network: &Network) -> (Vec<Endpoint>, Arc<Ledger>) {
     let all: Vec<Endpoint> = (1..=3).map(|node| endpoint(network, node)).collect();
     for one in &all {
@@ -253,7 +253,7 @@ fn three(network: &Network) -> (Vec<Endpoint>, Arc<Ledger>) {
     (all, ledger)
 }
 
-/// Where the calls of the first to the third go.
+/// The addresses of the links that carry the first endpoint's calls to the third.
 fn carrying(all: &[Endpoint]) -> Vec<String> {
     let to_third = all[0].status().peers.into_iter().find(|status| status.peer == peer(3)).unwrap();
     let carries = |link: &fabric::LinkStatus| link.state == fabric::RailState::Calls;
@@ -276,7 +276,7 @@ fn calls_go_by_way_of_another_node_while_their_own_way_is_cut() {
         };
         let story = async {
             call(0).await.unwrap();
-            // Nobody is told: what is sent vanishes, or the answers do.
+            // A silent failure: either the requests or the replies vanish.
             let (from, to) = if seed % 2 == 0 { (1, 3) } else { (3, 1) };
             network.set_way(address(from), address(to), false);
             for number in 1..100 {
@@ -297,11 +297,11 @@ fn calls_go_by_way_of_another_node_while_their_own_way_is_cut() {
     }
 }
 
-/// Words of a former life come late, by other links than those of the present one.
+/// Messages of an earlier incarnation arrive late, on other links than those of the current one.
 #[test]
 fn who_is_started_anew_again_and_again_is_reached_when_the_cuts_are_healed() {
     const PRIORITIES: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];
-    // 4,969 has found that a session was mistaken for another.
+    // Seed 4,969 covers a session being mistaken for another.
     let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 0..20_000 } else { 4_700..5_000 };
     for seed in seeds {
         let latency_max = Duration::from_millis(1 + seed % 100);
@@ -325,7 +325,7 @@ fn who_is_started_anew_again_and_again_is_reached_when_the_cuts_are_healed() {
                     _ => {
                         let priority = PRIORITIES[prng.below(4) as usize];
                         let late = call(&all[0], priority, Duration::from_millis(1 + prng.below(900)));
-                        // What becomes of it in the storm is not the question.
+                        // The results of calls during the faults are not checked.
                         network.spawn(async move { drop(late.await) });
                     }
                 }

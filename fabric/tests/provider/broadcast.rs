@@ -1,11 +1,11 @@
-//! Broadcasts reach everybody, also round those who fail.
+//! Broadcasts reach every peer, also when inner nodes fail.
 
 use crate::world::{ECHO, SOON, World, message, peer, service};
 use fabric::{Endpoint, Error, Peer, Priority};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-/// This many endpoints that know each other; each answers with its number.
+/// This many endpoints that know each other; each replies with its node number.
 async fn crowd(count: u32, asked: &Arc<AtomicUsize>) -> Vec<Endpoint> {
     let mut crowd = Vec::new();
     for node in 1..=count {
@@ -40,7 +40,7 @@ async fn everybody_is_asked_once_and_answers() {
         assert_eq!(outcome.unwrap(), message(&[b'x', peer.node.0 as u8]));
     }
     assert_eq!(asked.load(SeqCst), 30);
-    // The root did not ask all of them itself.
+    // The root did not call all of them itself.
     assert!(crowd[0].status().peers.iter().filter(|peer| peer.calls > 0).count() <= 10);
 }
 
@@ -49,7 +49,7 @@ async fn the_part_of_a_peer_that_is_gone_is_asked_all_the_same() {
     let asked = Arc::new(AtomicUsize::new(0));
     let crowd = crowd(30, &asked).await;
     let peers: Vec<Peer> = crowd.iter().map(Endpoint::local).collect();
-    // The first of the second and third part.
+    // The first peers of the second and third subtree.
     for gone in [4, 8] {
         crowd[gone].close().await;
     }

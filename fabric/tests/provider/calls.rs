@@ -1,4 +1,4 @@
-//! Calls, as every provider must carry them. The tests know endpoints only, no sockets.
+//! RPC behaviour that every provider must have. These tests use only endpoints, no sockets.
 
 use crate::world::{
     ECHO, PRIORITIES, SOON, World, ask, eventually, message, on_every_provider, pattern, peer, service,
@@ -76,7 +76,7 @@ async fn a_message_longer_than_any_may_be_is_not_sent(world: World) {
     let request = Message { head: Bytes::new(), bulk: vec![0; (4 << 20) + 1].into() };
     let error = caller.call(peer(2), ECHO, Priority::Data, request.clone(), SOON).await.unwrap_err();
     assert!(matches!(error, Error::TooLong { part: "bulk", .. }), "{error}");
-    // A service that answers too much is at fault, and the connection survives it.
+    // An oversized reply is the service's fault, and the connection survives it.
     server.serve(ServiceId(101), service(move |_, _| std::future::ready(request.clone())));
     let error =
         caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), SOON).await.unwrap_err();

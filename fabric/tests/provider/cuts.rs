@@ -1,4 +1,4 @@
-//! Exactly once, in order, to the right caller: over a network that cuts, delays, swallows and closes.
+//! Calls execute exactly once, in order, and reply to the right caller, over a network that cuts, delays, drops and half-closes.
 
 use crate::ledger::{Kind, Ledger};
 use crate::relay::Relay;
@@ -17,7 +17,7 @@ on_grounds!([tcp, tcp_authenticated, tcp_uring, tcp_ipv6, driven] [
     a_connection_that_is_refused_fails_calls_at_once,
 ]);
 
-/// Only who is driven by a task passes anything on.
+/// Only an endpoint that is driven by a task can relay.
 mod round {
     use super::who_no_way_leads_to_is_reached_by_way_of_another;
     crate::world::on_grounds!(
@@ -25,7 +25,7 @@ mod round {
     );
 }
 
-/// A caller and a server with a relay between them, and the book of what is asked.
+/// A caller and a server with a fault-injecting proxy between them, and the ledger of their requests.
 async fn relayed(world: &World, seed: u64) -> (Endpoint, Endpoint, Relay, Arc<Ledger>) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let ledger: Arc<Ledger> = Arc::default();
@@ -35,7 +35,7 @@ async fn relayed(world: &World, seed: u64) -> (Endpoint, Endpoint, Relay, Arc<Le
     (caller, server, relay, ledger)
 }
 
-/// One caller's requests of many kinds, a part of them one-way, a part given up.
+/// One caller's random requests; some are one-way, and some are cancelled.
 async fn work(caller: Endpoint, ledger: Arc<Ledger>, seed: u64, count: usize, bytes_max: u64) {
     let mut prng = Prng::new(seed);
     for _ in 0..count {
@@ -128,7 +128,7 @@ async fn what_was_sent_to_a_former_life_fails_and_the_rest_succeeds(world: World
             // A handshake of the bulk lane that ends late would look like one more restart.
             eventually("the other requests run", || asked.load(SeqCst) == 7).await;
             relay.close(true);
-            // Else what was unsent may yet be sent, to who is about to close.
+            // Otherwise unsent requests may still reach the server that is about to close.
             relay.ended().await;
             server.close().await;
             let next = world.endpoint(2).await;
@@ -168,7 +168,7 @@ async fn a_connection_that_is_refused_fails_calls_at_once(world: World) {
     ledger.check();
 }
 
-/// The kernel says so at once: nobody waits until silence is noticed.
+/// The kernel reports the unreachable address at once, so relaying starts without the silence timeout.
 async fn who_no_way_leads_to_is_reached_by_way_of_another(world: World) {
     let nowhere = "240.0.0.1:7100".parse().unwrap();
     let (one, two, three) = (world.endpoint(1).await, world.endpoint(2).await, world.endpoint(3).await);

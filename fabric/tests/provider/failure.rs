@@ -1,4 +1,4 @@
-//! Peers that are down, gone, somewhere else or closed: what their callers are told, whatever the provider.
+//! The errors that callers get, on every provider, when a peer is down, gone, moved or closed.
 
 use crate::world::{
     ECHO, SOON, World, ask, eventually, message, next_event, on_every_provider, peer, service, silent,
@@ -88,7 +88,7 @@ async fn somebody_else_at_the_peers_address_is_not_the_peer(world: World) {
     caller.set_address(peer(2), other.address());
     let outcome = ask(&caller, b"").await;
     assert!(matches!(outcome, Err(Error::Refused { why: Refusal::WrongPeer, .. })), "{outcome:?}");
-    // The table is put right.
+    // Correct the address.
     let right = world.endpoint(2).await;
     right.serve(ECHO, service(|_, request| async move { request }));
     caller.set_address(peer(2), right.address());

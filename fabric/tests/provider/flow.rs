@@ -28,7 +28,7 @@ async fn requests_of_a_priority_are_started_in_the_order_in_which_they_were_sent
             async move {
                 let number = u32::from_le_bytes(request.head[..4].try_into().unwrap());
                 seen.lock().push(number);
-                // Ends in another order than it starts.
+                // Requests finish in a different order than they start.
                 for _ in 0..number % 3 {
                     tokio::task::yield_now().await;
                 }
@@ -100,7 +100,7 @@ async fn a_slow_receiver_stops_its_senders_and_nothing_else(world: World) {
     let calls = (0..48).map(|_| caller.call(peer(2), ServiceId(101), Priority::Data, bulk.clone(), SOON));
     let observe = async {
         eventually("two requests run", || started.load(SeqCst) == 2).await;
-        // The bulk lane is stuffed: control calls do not notice.
+        // The bulk lane is full, which must not affect control calls.
         for _ in 0..20 {
             ask(&caller, b"urgent").await.unwrap();
         }
@@ -141,7 +141,7 @@ async fn one_way_messages_that_nobody_takes_are_refused_at_last(world: World) {
             }
         }),
     );
-    // Something that waits holds its channel up: its reply is missing.
+    // Unanswered calls occupy the channel's slots.
     let calls = (0..4).map(|_| caller.call(peer(2), ServiceId(101), Priority::Data, message(b""), SOON));
     let send = async {
         eventually("two are being served", || started.load(SeqCst) == 2).await;

@@ -1,11 +1,11 @@
-//! The grounds that tests stand on: what carries the links of a world, and who drives its endpoints.
+//! The test variants: each is a transport and a way of driving the endpoints.
 //!
-//! Invariant: a ground that this machine does not have is named, and its tests are skipped with the reason.
+//! Invariant: the tests of a variant that this machine cannot run are skipped with the reason.
 
 use fabric::verbs::Device;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// What carries the links of a world, and who drives its endpoints.
+/// A transport and a way of driving the endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ground {
     Tcp,
@@ -79,7 +79,7 @@ impl Ground {
         }
     }
 
-    /// Why this machine cannot carry it.
+    /// Why this machine cannot run the variant, if so.
     pub fn missing(self) -> Option<&'static str> {
         if self.is_verbs() && rdma_addresses().is_empty() {
             assert!(std::env::var_os("SSI_VERBS_VM").is_none(), "the virtual machine has RDMA devices");

@@ -1,4 +1,4 @@
-//! Who does not belong to the cluster is refused, counted, and costs nobody else anything.
+//! Clients from outside the cluster are refused and counted, and do not affect its members.
 
 use crate::world::{ECHO, SOON, World, ask, eventually, message, peer, service};
 use fabric::{Endpoint, Error, Limits, Priority, Refusal, Refusals};
@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Calls node 2 from an endpoint of another world.
+/// Calls node 2 from an endpoint with different settings.
 async fn intrude(world: World, server: &Endpoint) -> Error {
     let intruder = world.endpoint(5).await;
     intruder.set_address(peer(2), server.address());
@@ -99,7 +99,7 @@ async fn a_peer_that_accepts_and_says_nothing_is_unreachable() {
 async fn a_recorded_connection_is_worth_nothing() {
     let (caller, server) = hasty().pair().await;
     server.serve(ECHO, service(|_, request| async move { request }));
-    // Somebody between the two records what the caller says.
+    // A proxy records what the caller sends.
     let relay = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     caller.set_address(peer(2), relay.local_addr().unwrap());
     let recording = async {

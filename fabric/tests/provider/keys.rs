@@ -1,4 +1,4 @@
-//! Keys that change under a running cluster, and ends that want different protection.
+//! Key rotation in a running cluster, and ends with different security settings.
 
 use crate::world::{ECHO, SOON, World, ask, eventually, message, on_every_provider, peer, service};
 use fabric::{ClusterKey, Endpoint, Error, Keys, Priority, Refusal, Security};
@@ -30,7 +30,7 @@ async fn fresh(world: &World, current: u8, also: &[u8], server: &Endpoint) -> Re
 
 async fn a_key_is_changed_without_a_pause(world: World) {
     let (caller, server) = world.pair().await;
-    // First everybody takes the new key, then everybody proves it, then the old one is forgotten.
+    // First all accept the new key, then all dial with it, then the old one is removed.
     for endpoint in [&caller, &server] {
         endpoint.set_keys(Keys { current: key(7), also: vec![key(8)], joining: Vec::new() });
     }
@@ -52,7 +52,7 @@ async fn a_key_is_changed_without_a_pause(world: World) {
     eventually("it is counted", || server.status().refused.wrong_key > 0).await;
 }
 
-/// What a wire between the two shows of a call.
+/// True if a call's payload is visible on the wire.
 async fn overheard(world: &World, caller: Security, server: Security) -> bool {
     let secret = b"a secret that is long enough to be found";
     let (mut ours, mut theirs) = (world.config(1), world.config(2));

@@ -1,6 +1,6 @@
-//! Who asked what, and how often it was carried out: what "exactly once, in order, to the right caller" is checked against.
+//! Records requests and their executions, to check exactly-once, in-order delivery with the reply to the right caller.
 //!
-//! Invariant: every request has a number of its own in its channel, given in the order in which requests are sent.
+//! Invariant: requests are numbered per channel, in the order in which they are sent.
 
 use crate::world::{ECHO, PRIORITIES, pattern, service};
 use base::Prng;
@@ -15,27 +15,27 @@ use std::time::Duration;
 /// How a request ended, as far as its caller knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It was answered, or one-way: carried out once.
+    /// It was answered, or one-way: executed once.
     Once,
-    /// It failed or was given up: carried out once or never.
+    /// It failed or was cancelled: executed at most once.
     Perhaps,
 }
 
 #[derive(Default)]
 struct Channel {
-    /// One ending for each number.
+    /// Indexed by request number.
     sent: Vec<Ending>,
-    /// Numbers in the order in which the service was asked.
+    /// Request numbers in the order in which the service started them.
     started: Vec<u64>,
 }
 
-/// The book of one caller and one server.
+/// The requests between one caller and one server.
 #[derive(Default)]
 pub struct Ledger {
     channels: [Mutex<Channel>; 4],
 }
 
-/// What a request is like.
+/// A request's priority and sizes.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
     pub priority: Priority,
@@ -44,7 +44,7 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// One of many kinds; bulk and reply are mostly short and never longer than this.
+    /// A random request; bulk and reply are mostly short, and otherwise up to `bytes_max`.
     pub fn any(prng: &mut Prng, bytes_max: u64) -> Kind {
         let mut bytes = || {
             if prng.one_in(4) { prng.below(bytes_max + 1) as usize } else { prng.below(200) as usize }
@@ -65,7 +65,7 @@ impl Kind {
     }
 }
 
-/// A service that keeps a book for each caller.
+/// A service that dispatches to a separate ledger for each caller.
 pub fn by_caller(books: Vec<(Peer, Arc<dyn Service>)>) -> Arc<dyn Service> {
     Arc::new(ByCaller(books))
 }
@@ -80,7 +80,7 @@ impl Service for ByCaller {
 }
 
 impl Ledger {
-    /// The service that keeps the book. Some of its answers take several turns.
+    /// The service that records executions. Some of its replies yield several times first.
     pub fn service(self: &Arc<Ledger>) -> Arc<dyn Service> {
         let ledger = self.clone();
         service(move |_: Peer, request: Message| {
@@ -100,7 +100,7 @@ impl Ledger {
         })
     }
 
-    /// Calls node 2's book, and writes down how that ended. Whoever drops this has given up.
+    /// Calls the server's ledger service, and records the outcome. Dropping the future cancels the call.
     pub async fn call(
         &self,
         caller: &Endpoint,
@@ -110,7 +110,7 @@ impl Ledger {
     ) -> Result<(), Error> {
         let channel = &self.channels[kind.priority as usize];
         let (mut call, mut number) = (None, 0);
-        // Numbers are given in the order of sending: a call is sent when it is polled first.
+        // Number the call at its first poll, because that is when it is sent.
         let first = poll_fn(|context| {
             let mut channel = channel.lock();
             number = channel.sent.len() as u64;
@@ -130,7 +130,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Sends node 2's book a one-way message.
+    /// Sends a one-way request to the server's ledger service.
     pub fn send(&self, caller: &Endpoint, server: Peer, kind: Kind, deadline: Duration) -> Result<(), Error> {
         let mut channel = self.channels[kind.priority as usize].lock();
         let number = channel.sent.len() as u64;
@@ -139,7 +139,7 @@ impl Ledger {
         sent
     }
 
-    /// Nothing that must be carried out is still to come.
+    /// True once every request that must execute has done so.
     pub fn is_settled(&self) -> bool {
         self.channels.iter().all(|channel| {
             let channel = channel.lock();
@@ -150,7 +150,7 @@ impl Ledger {
         })
     }
 
-    /// Every request was carried out as often as it may be, in the order of sending.
+    /// Asserts that every request executed as often as it may, in sending order.
     pub fn check(&self) {
         for (channel, name) in self.channels.iter().zip(PRIORITIES) {
             let channel = channel.lock();

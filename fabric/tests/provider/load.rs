@@ -1,4 +1,4 @@
-//! Many calls at once, and for long: nothing grows, and what is urgent is not behind what is bulk.
+//! Under many concurrent calls, memory stays flat and urgent calls are not stuck behind bulk data.
 
 use crate::regions::patterned;
 use crate::world::{
@@ -87,7 +87,8 @@ async fn urgent_calls_pass_bulk_that_saturates(world: World) {
         stream.await.unwrap();
     }
     took.sort_unstable();
-    // No figure, only that it is not behind megabytes. (The first ones wait for the streams to make their memory.)
+    // Not a benchmark: only checks that the median call does not wait behind megabytes. (The first ones wait while the streams
+    // allocate.)
     assert!(took[25] < crate::world::time_limit(Duration::from_millis(50)), "{took:?}");
 }
 

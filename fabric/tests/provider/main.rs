@@ -1,4 +1,4 @@
-//! What every provider must do, in one program: the same tests on each ground, with faults.
+//! Conformance tests for all providers: the same tests on each variant, with injected faults.
 
 mod broadcast;
 mod calls;

@@ -1,7 +1,7 @@
-//! A peer of the version before, recorded: what it says and is told, byte by byte, on a connection without encryption.
+//! Compatibility with protocol version 2, by replaying an old peer byte for byte on an unencrypted connection.
 //!
-//! `version2.hex` holds two conversations, one where the old peer calls and one where it is called: `> bytes` it sends, `< bytes` it must be
-//! told, in records as they are on the wire behind the handshake; `xx*n` is a byte n times. It knows no `Taken`.
+//! `version2.hex` holds two conversations, one where the old peer calls and one where it is called: `> bytes` it sends, `< bytes`
+//! it must receive, as records on the wire after the handshake; `xx*n` is a byte n times. Version 2 has no `Taken`.
 
 use crate::ground::Ground;
 use crate::world::{ECHO, World, eventually, message, peer, service};
@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 const RECORDED: &str = include_str!("version2.hex");
-/// What the recorded requests of the new end allow.
+/// The timeout in the recorded requests of the new end.
 const RECORDED_DEADLINE: Duration = Duration::from_secs(20);
 const OLD: Versions = Versions { min: 2, max: 2 };
 /// In front of each record: its length and flags.
@@ -74,7 +74,7 @@ async fn play(stream: &mut TcpStream, mut input: Vec<u8>, lines: Vec<Line>) {
     assert!(input.is_empty(), "the old peer was told more:\n{}", drawn(&input));
 }
 
-/// Records and the headers in them, for whoever looks for the difference.
+/// Formats bytes and their first frame header, for a failure message.
 fn drawn(told: &[u8]) -> String {
     let digits: String = told.iter().take(200).map(|byte| format!("{byte:02x}")).collect();
     let header = told.get(PREFIX_BYTES..PREFIX_BYTES + HEADER_BYTES);
@@ -82,7 +82,7 @@ fn drawn(told: &[u8]) -> String {
     format!("{digits}\n{header:?}")
 }
 
-/// A world with the grants of the recorded one.
+/// Test settings with the grants of the recording.
 fn world() -> World {
     let limits = Limits { window_kib: [16 << 10; 4], ..crate::world::patient() };
     World { limits, ..World::on(Ground::TcpAuthenticated) }

@@ -1,4 +1,4 @@
-//! Several rails between two nodes: all carry bulk, one that fails loses nothing, and takes part again when it is back.
+//! Several rails between two nodes: all carry bulk data, and a failed one loses nothing and is used again when it recovers.
 
 use crate::ledger::{Kind, Ledger};
 use crate::regions::{bytes_of, patterned};
@@ -14,7 +14,7 @@ on_grounds!([tcp, tcp_authenticated, tcp_uring, driven] [
     calls_of_a_lane_keep_to_one_rail,
 ]);
 
-/// What the ways to node 2 do in this lane.
+/// The status of this lane on each path to node 2.
 fn links(caller: &Endpoint, lane: Lane) -> Vec<LinkStatus> {
     let status = caller.status();
     let links = status.peers.into_iter().filter(|known| known.peer == peer(2)).flat_map(|known| known.links);
@@ -44,7 +44,7 @@ async fn a_peer_tells_its_rails_and_all_carry_bulk(world: World) {
     }
 }
 
-/// A caller that knows two rails to one server, with a relay on each.
+/// A caller that knows two rails to one server, with a proxy on each.
 async fn two_rails(world: &World) -> (Endpoint, Endpoint, [Relay; 2], Arc<Ledger>) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let ledger: Arc<Ledger> = Arc::default();
@@ -107,7 +107,7 @@ async fn calls_of_a_lane_keep_to_one_rail(world: World) {
     let mut carried: Vec<u64> =
         relays.iter().zip(before).map(|(relay, before)| relay.bytes() - before).collect();
     carried.sort_unstable();
-    // The other one may still have been saying hello.
+    // The other rail may still have carried its handshake.
     assert!(carried[0] < 1_000 && carried[1] > 10_000, "{carried:?}");
     ledger.check();
 }

@@ -1,4 +1,4 @@
-//! Registered memory: who may reach it, what arrives, and what never does.
+//! One-sided transfers: data integrity, access control and revocation.
 
 use crate::relay::Relay;
 use crate::world::{SOON, World, eventually, on_every_provider, pattern, peer};
@@ -58,7 +58,7 @@ async fn what_is_written_is_there_and_what_is_read_is_here(world: World) {
             "{length} bytes changed on the way here"
         );
     }
-    // Nothing is moved, and that is allowed.
+    // Empty transfers are allowed.
     caller.write(&key, 7, &[], SOON).await.unwrap();
     caller.read(&key, 7, &[], SOON).await.unwrap();
 }
@@ -168,7 +168,7 @@ async fn a_region_that_is_revoked_under_a_transfer_changes_no_more(world: World)
         let pieces = [here.span()];
         let write = caller.write_notify(&key, 0, &pieces, SOON);
         let revoke = async {
-            // As soon as a part of it is there.
+            // Revoke as soon as part of the write has arrived.
             let first = there.part(round as usize * 300_000 + 1, 1).unwrap();
             eventually("the transfer begins", || bytes_of(&first) != [0]).await;
             there.revoke();

@@ -1,6 +1,6 @@
-//! A network that misbehaves: a TCP relay between a caller and a server, which cuts, delays, swallows and closes one direction, by a seed.
+//! A TCP proxy between a caller and a server that injects seeded faults: it cuts, delays, drops and half-closes.
 //!
-//! Invariant: bytes pass unchanged and in order, as far as they pass at all.
+//! Invariant: the bytes that pass are unchanged and in order.
 
 use base::Prng;
 use parking_lot::Mutex;
@@ -16,12 +16,12 @@ use tokio::task::JoinHandle;
 /// The most bytes that pass at once.
 const PORTION: u64 = 16 << 10;
 
-/// What happens to one direction of a connection after so many bytes.
+/// A fault that hits one direction of a connection after some bytes.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     /// Both directions end at once.
     Cut,
-    /// This direction is closed in good order, the other stays.
+    /// This direction is shut down cleanly; the other stays open.
     Close,
     /// Nothing passes for a while, then all of it.
     Delay,
@@ -29,7 +29,7 @@ enum Fault {
     Swallow,
 }
 
-/// What the relay is told while it runs.
+/// The settings and counters that a test shares with the running proxy.
 struct Orders {
     prng: Mutex<Prng>,
     target: Mutex<SocketAddr>,
@@ -47,7 +47,7 @@ struct Orders {
 }
 
 impl Orders {
-    /// How many bytes pass before what happens.
+    /// The bytes until the next fault, and that fault.
     fn fate(&self) -> (u64, Fault) {
         let (mut prng, mean) = (self.prng.lock(), *self.bytes_mean.lock());
         if mean == 0 {
@@ -62,7 +62,7 @@ impl Orders {
     }
 }
 
-/// The relay; it ends when dropped, with all its connections.
+/// The proxy; dropping it closes all its connections.
 pub struct Relay {
     pub address: SocketAddr,
     orders: Arc<Orders>,
@@ -77,7 +77,7 @@ impl Drop for Relay {
 }
 
 impl Relay {
-    /// A relay to that address, without faults.
+    /// A proxy to `target`, initially without faults.
     pub async fn to(target: SocketAddr, seed: u64) -> Relay {
         let listener = TcpListener::bind((target.ip(), 0)).await.expect("loopback has a free port");
         let orders = Arc::new(Orders {
@@ -96,12 +96,12 @@ impl Relay {
         Relay { address, orders, accepting }
     }
 
-    /// From now on connections suffer a fault after so many bytes on average; 0: none.
+    /// From now on injects a fault after `bytes_mean` bytes on average; 0: none.
     pub fn spoil(&self, bytes_mean: u64) {
         *self.orders.bytes_mean.lock() = bytes_mean;
     }
 
-    /// Nothing passes, and nothing ends, until it is released.
+    /// Stalls all connections without closing them, or resumes them.
     pub fn hold(&self, held: bool) {
         self.orders.held.send_replace(held);
     }
@@ -111,7 +111,7 @@ impl Relay {
         self.orders.cut.send_modify(|cut| *cut += 1);
     }
 
-    /// The network is gone, or back.
+    /// Cuts all connections, and refuses new ones while `closed`.
     pub fn close(&self, closed: bool) {
         *self.orders.closed.lock() = closed;
         self.cut();
@@ -122,12 +122,12 @@ impl Relay {
         self.orders.cut.closed().await;
     }
 
-    /// New connections go there.
+    /// Changes the target of new connections.
     pub fn lead_to(&self, target: SocketAddr) {
         *self.orders.target.lock() = target;
     }
 
-    /// Whatever passes from now on, both ways.
+    /// Captures the bytes of both directions from now on.
     pub fn listen(&self) -> Arc<Mutex<Vec<u8>>> {
         self.orders.heard.lock().get_or_insert_default().clone()
     }
@@ -145,7 +145,7 @@ impl Relay {
 
 async fn accept(listener: TcpListener, orders: Arc<Orders>) {
     while let Ok((ours, _)) = listener.accept().await {
-        // First this: who closes the network meanwhile cuts the connection too.
+        // Subscribe first, so that a concurrent `close` cuts this connection too.
         let cut = orders.cut.subscribe();
         if !*orders.closed.lock() {
             tokio::spawn(carry(ours, cut, orders.clone()));
@@ -170,7 +170,7 @@ async fn carry(ours: TcpStream, mut cut: watch::Receiver<u64>, orders: Arc<Order
 /// The whole connection ends.
 struct Cut;
 
-/// Passes one direction on, until it ends or the whole connection does.
+/// Forwards one direction until it or the whole connection ends.
 async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, orders: &Orders) -> Result<(), Cut> {
     let (mut left, mut fault) = orders.fate();
     let mut portion = vec![0; PORTION as usize];
@@ -191,7 +191,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, orders: &Orders) 
         if left > 0 {
             continue;
         }
-        // A fault of time takes time: that is no wait for something.
+        // These sleeps are the injected delay, not waits for an event.
         match fault {
             Fault::Cut => return Err(Cut),
             Fault::Close => {

@@ -1,4 +1,5 @@
-//! The way to shared memory: TCP first, which tells the way; then calls switch over, and back when it is gone.
+//! Upgrading to shared memory: the first link is TCP and advertises the Unix socket; calls then switch over, and back if it
+//! fails.
 
 use crate::ground::Ground;
 use crate::ledger::{Kind, Ledger};
@@ -39,8 +40,8 @@ async fn the_first_link_is_tcp_and_tells_the_way(world: World) {
     }
 }
 
-/// The replies that made room came over TCP, and only the links that they came by were filled again: what waited for the new home of
-/// the calls waited for ever.
+/// Replies that free slots arrive over TCP after the primary link has moved to shared memory. The queued calls must then be sent
+/// on the new primary link.
 async fn what_waits_for_a_slot_goes_when_a_better_way_has_come_up_meanwhile(world: World) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let (open, gate) = tokio::sync::watch::channel(false);
@@ -104,7 +105,7 @@ async fn links_that_end_under_calls_lose_nothing(world: World) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let ledger: Arc<Ledger> = Arc::default();
     server.serve(ECHO, ledger.service());
-    // A second address of the same server: to change between them ends all links.
+    // A second address of the same server: switching between the two closes all links.
     let relay = crate::relay::Relay::to(server.address(), 5).await;
     for round in 0..10 {
         caller.set_address(peer(2), if round % 2 == 0 { server.address() } else { relay.address });

@@ -1,7 +1,7 @@
-//! Calls, one-way messages and transfers under all kinds of weather, for long: 10 minutes with SSI_TEST_LONG, two seconds without.
+//! Soak test of calls, one-way messages and transfers under faults: 10 minutes with SSI_TEST_LONG, two seconds without.
 //!
-//! Two callers ask two servers, over two relayed rails of TCP, and over shared memory whose links end again and again. No call may be lost,
-//! doubled or answered to the wrong caller, and memory stays flat.
+//! Two callers use two servers, over two proxied TCP rails and over shared memory links that are closed repeatedly. No call may
+//! be lost, duplicated or answered to the wrong caller, and memory must stay flat.
 
 use crate::ledger::{Kind, Ledger};
 use crate::regions::{bytes_of, patterned};
@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 
 on_grounds!([tcp, tcp_authenticated, tcp_uring, shm, driven][nothing_is_lost_doubled_or_led_astray]);
 
-/// How much more memory a run may hold at its end than after its first tenth: books and buffers of the test itself included.
+/// The permitted memory growth after the first tenth of a run, including the test's own ledgers and buffers.
 const GROWTH_BYTES_MAX: usize = 48 << 20;
 
 fn length() -> Duration {
     Duration::from_secs(if std::env::var_os("SSI_TEST_LONG").is_some() { 600 } else { 2 })
 }
 
-/// What one run shares.
+/// State shared by the tasks of a run.
 struct Run {
     end: Instant,
     over: AtomicBool,
@@ -35,7 +35,7 @@ impl Run {
     }
 }
 
-/// One task's calls and one-way messages. Some are given up.
+/// One task's calls and one-way messages. Some are cancelled.
 async fn ask(run: Arc<Run>, caller: Endpoint, ledgers: Arc<Vec<Arc<Ledger>>>, seed: u64) {
     let mut prng = Prng::new(seed);
     while run.goes_on() {
@@ -55,7 +55,7 @@ async fn ask(run: Arc<Run>, caller: Endpoint, ledgers: Arc<Vec<Arc<Ledger>>>, se
         }
         run.done.fetch_add(1, SeqCst);
         if prng.one_in(16) {
-            // One-way messages alone would never let others have their turn.
+            // One-way sends never yield, and would starve the other tasks.
             tokio::task::yield_now().await;
         }
     }
@@ -92,7 +92,7 @@ async fn transfer(run: Arc<Run>, caller: Endpoint, server: Endpoint, seed: u64) 
     }
 }
 
-/// Rails fail and come back, stand still, and are left for others, whenever some work has been done.
+/// Injects a fault after each batch of work: cuts, stalls and outages of rails, and address changes.
 async fn weather(run: Arc<Run>, caller: Endpoint, rails: Vec<[Relay; 2]>, seed: u64) {
     let mut prng = Prng::new(seed);
     while run.goes_on() {
@@ -127,7 +127,7 @@ async fn weather(run: Arc<Run>, caller: Endpoint, rails: Vec<[Relay; 2]>, seed: 
     for relay in rails.iter().flatten() {
         relay.spoil(0);
     }
-    // The relays must outlive what still passes.
+    // The proxies must outlive the remaining traffic.
     eventually("the work ends", || run.over.load(SeqCst)).await;
 }
 
@@ -153,7 +153,7 @@ async fn nothing_is_lost_doubled_or_led_astray(world: World) {
         books.push((caller, ledgers, rails));
     }
     for (which, server) in servers.iter().enumerate() {
-        // One book for each caller.
+        // One ledger for each caller.
         let services: Vec<_> =
             books.iter().map(|(caller, ledgers, _)| (caller.local(), ledgers[which].service())).collect();
         server.serve(ECHO, crate::ledger::by_caller(services));
@@ -168,7 +168,7 @@ async fn nothing_is_lost_doubled_or_led_astray(world: World) {
         skies.push(tokio::spawn(weather(run.clone(), caller.clone(), rails, at)));
         kept.push(ledgers);
     }
-    // By then all buffers have grown as far as they do.
+    // Warm up until all buffers have reached their size.
     let _ = tokio::time::timeout(length() / 10, std::future::pending::<()>()).await;
     let before = resident_bytes();
     for task in tasks {

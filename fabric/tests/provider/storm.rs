@@ -1,4 +1,4 @@
-//! Links under stress: a killed process, and a server that comes and goes under many impatient callers.
+//! Links under stress: a killed process, and a server that restarts under many callers with short timeouts.
 
 use crate::world::{ECHO, SOON, World, ask, eventually, message, next_event, peer, service};
 use base::Prng;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const CHILD: &str = "FABRIC_TEST_IS_THE_OTHER_PROCESS";
 
-/// Another process, gone when the test is.
+/// A child process that is killed when the test ends.
 struct Other(Child);
 
 impl Drop for Other {
@@ -22,7 +22,7 @@ impl Drop for Other {
 }
 
 impl Other {
-    /// This program once more, as node 2, and where it listens.
+    /// Runs this test binary again as node 2, and returns its address.
     fn start() -> (Other, SocketAddr) {
         let program = std::env::current_exe().unwrap();
         let mut command = Command::new(program);
@@ -66,7 +66,7 @@ async fn the_death_of_a_process_is_known_within_100_ms() {
     );
 }
 
-/// One caller: many calls of many kinds, some of them given up. Each reply must be its own.
+/// One caller's random calls, some of them cancelled. Each must get its own reply.
 async fn call_on(caller: Endpoint, seed: u64) {
     let mut prng = Prng::new(seed);
     for n in 0..60u64 {
@@ -113,7 +113,7 @@ async fn every_call_ends_and_no_reply_goes_astray_while_the_server_comes_and_goe
     for round in 0..12u32 {
         let server = echo(&world).await;
         caller.set_address(peer(2), server.address());
-        // A server lives until it has been asked a few times, or nobody is left who asks.
+        // Each server runs until it has had some calls, or all callers have finished.
         let before = caller.status().peers[0].calls;
         let asked =
             || caller.status().peers[0].calls > before + 40 || callers.iter().all(|call| call.is_finished());

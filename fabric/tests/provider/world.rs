@@ -1,6 +1,6 @@
-//! What the tests of a provider stand on: endpoints of one cluster on some ground, services made of closures, waiting with an end.
+//! The fixture of the provider tests: endpoints of one cluster, services made from closures, and waits with a timeout.
 //!
-//! Invariant: when a test is over, no thread or file of its world is left.
+//! Invariant: a finished test leaves no thread or file behind.
 
 use crate::ground::Ground;
 use base::NodeId;
@@ -17,14 +17,14 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::{broadcast, oneshot};
 
-/// The end of every wait that should not take long.
+/// The timeout of every wait that should be short.
 pub const SOON: Duration = Duration::from_secs(20);
 /// The service that the tests offer.
 pub const ECHO: ServiceId = ServiceId(100);
 /// All priorities.
 pub const PRIORITIES: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];
 
-/// A directory that is gone when the last world that uses it is.
+/// A temporary directory, removed with the last fixture that uses it.
 pub struct Directory {
     path: PathBuf,
     ours: bool,
@@ -33,13 +33,13 @@ pub struct Directory {
 impl Drop for Directory {
     fn drop(&mut self) {
         if self.ours {
-            // Nobody else knows it.
+            // Best effort: nothing else uses the directory.
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }
 }
 
-/// Threads that drive endpoints until the world is over.
+/// Threads that drive endpoints until the fixture is dropped.
 #[derive(Default)]
 pub struct Drivers(Mutex<Vec<(oneshot::Sender<()>, JoinHandle<()>)>>);
 
@@ -47,13 +47,13 @@ impl Drop for Drivers {
     fn drop(&mut self) {
         for (end, thread) in self.0.lock().drain(..) {
             drop(end);
-            // What it panicked with has been told.
+            // A panic of the thread has already been printed.
             let _ = thread.join();
         }
     }
 }
 
-/// How the endpoints of a test differ from the default.
+/// The settings and resources of a test's endpoints.
 #[derive(Clone)]
 pub struct World {
     pub ground: Ground,
@@ -75,12 +75,12 @@ pub fn patient() -> Limits {
     Limits { handshake: SOON, connect: SOON, ..Limits::default() }
 }
 
-/// The endpoint's name of a node.
+/// The control daemon of a node.
 pub fn peer(node: u32) -> Peer {
     Peer { node: NodeId(node), role: Role::Control }
 }
 
-/// Runs a test on a ground: on one thread, or on two where the ground is not the plainest.
+/// Runs a test on a variant: on one thread for plain TCP, otherwise on two.
 pub fn run<T: Future<Output = ()>>(ground: &str, test: impl FnOnce(World) -> T) {
     let ground = Ground::named(ground);
     if let Some(why) = ground.missing() {
@@ -106,7 +106,7 @@ impl World {
         World::there(ground, &path, true)
     }
 
-    /// A world whose sockets lie in this directory.
+    /// A fixture whose Unix sockets are in this directory.
     pub fn there(ground: Ground, directory: &Path, ours: bool) -> World {
         World {
             ground,
@@ -147,7 +147,7 @@ impl World {
         self.bind(self.config(node)).await
     }
 
-    /// An endpoint of this configuration, driven as the ground says.
+    /// An endpoint with this configuration, driven as the variant requires.
     pub async fn bind(&self, config: Config) -> Endpoint {
         if !self.ground.is_driven() {
             return Endpoint::bind(config).await.expect("loopback has a free port");
@@ -163,7 +163,7 @@ impl World {
         endpoint
     }
 
-    /// An endpoint that answers with what it is asked, and one that knows it and is linked to it by what the ground is about.
+    /// A caller and an echo server, connected over the variant's transport.
     pub async fn pair(&self) -> (Endpoint, Endpoint) {
         let (caller, server) = (self.endpoint(1).await, self.endpoint(2).await);
         server.serve(ECHO, service(|_, request| async move { request }));
@@ -202,7 +202,7 @@ pub fn carrying(caller: &Endpoint, provider: Provider) -> usize {
     links.filter(|link| link.provider == provider && link.state == RailState::Calls).count()
 }
 
-/// Something that differs between the worlds of a process.
+/// A number that is unique among this process's fixtures.
 fn world_number() -> usize {
     static LAST: AtomicUsize = AtomicUsize::new(0);
     LAST.fetch_add(1, SeqCst)
@@ -229,7 +229,7 @@ where
     Arc::new(Closure(closure))
 }
 
-/// A service that never answers, and how often it was asked.
+/// A service that never replies, and its count of requests.
 pub fn silent() -> (Arc<dyn Service>, Arc<AtomicUsize>) {
     let asked: Arc<AtomicUsize> = Arc::default();
     let count = asked.clone();
@@ -244,17 +244,17 @@ pub fn message(head: &[u8]) -> Message {
     Message { head: head.to_vec().into(), bulk: Default::default() }
 }
 
-/// Bytes that no shift or swap leaves unnoticed.
+/// A byte pattern that reveals any shift or swap.
 pub fn pattern(bytes: usize, seed: usize) -> bytes::Bytes {
     (0..bytes).map(|at| ((at * 31 + at / 251 + seed) % 256) as u8).collect::<Vec<u8>>().into()
 }
 
-/// Asks node 2 with a head only.
+/// Calls node 2 with a head only.
 pub async fn ask(caller: &Endpoint, head: &[u8]) -> Result<Message, Error> {
     caller.call(peer(2), ECHO, Priority::Control, message(head), SOON).await
 }
 
-/// Waits until a condition holds that no event tells.
+/// Polls until a condition holds for which there is no event.
 pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + SOON;
     while !condition() {
@@ -275,7 +275,7 @@ pub fn resident_bytes() -> usize {
     pages.expect("its second number is resident pages") * 4_096
 }
 
-/// Tests on one ground.
+/// Defines tests for one variant.
 macro_rules! on_ground {
     ($ground:ident [$($name:ident),* $(,)?]) => {
         mod $ground {
@@ -289,7 +289,7 @@ macro_rules! on_ground {
     };
 }
 
-/// Tests on several grounds.
+/// Defines tests for several variants.
 macro_rules! on_grounds {
     ([$($ground:ident),*] $names:tt) => { $( $crate::world::on_ground!($ground $names); )* };
 }
@@ -297,7 +297,7 @@ macro_rules! on_grounds {
 /// Tests that every provider must pass, however it is driven.
 macro_rules! on_every_provider {
     ($($name:ident),* $(,)?) => {
-        // The next provider is one more word here, and one more `Ground`.
+        // A new provider needs one more name here, and one more `Variant`.
         $crate::world::on_grounds!(
             [tcp, tcp_authenticated, tcp_ipv6, tcp_uring, shm, verbs, driven, driven_shm, driven_verbs] [$($name),*]
         );

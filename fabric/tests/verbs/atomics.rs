@@ -1,10 +1,10 @@
-//! Atomic words, where the device has them and they are right.
+//! Remote atomics, on devices where they work.
 
 use crate::world::{connected, rails};
 use fabric::verbs::{Atomics, Operation, Request, probe};
 use std::sync::atomic::Ordering::SeqCst;
 
-/// True if the near rail's device can do it by trial; else a word about it.
+/// True if probing shows that the near device's atomics work; otherwise prints why the test is skipped.
 fn are_right() -> bool {
     let Some((near, _)) = rails() else { return false };
     let capabilities = probe(&near.device, near.address).unwrap();

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The end of every wait: an emulated machine is slow.
+/// The timeout of every wait; an emulated machine is slow.
 pub const SOON: Duration = Duration::from_secs(30);
 pub const ECHO: ServiceId = ServiceId(100);
 pub const SILENT: ServiceId = ServiceId(101);
@@ -20,7 +20,7 @@ pub fn peer(node: u32) -> Peer {
     Peer { node: NodeId(node), role: Role::Data }
 }
 
-/// Answers with what it is asked.
+/// Replies with the request.
 pub struct Echo;
 
 impl Service for Echo {
@@ -29,7 +29,7 @@ impl Service for Echo {
     }
 }
 
-/// Never answers.
+/// Never replies.
 pub struct Silent;
 
 impl Service for Silent {
@@ -38,7 +38,7 @@ impl Service for Silent {
     }
 }
 
-/// The addresses of two devices on each of `rails` networks: for each rail those of both nodes. Without them the test says so.
+/// Both nodes' RDMA addresses on each of `count` networks. `None`, with a printed reason, if the machine lacks them.
 pub fn rails(count: usize) -> Option<Vec<[IpAddr; 2]>> {
     let names = Device::names().unwrap_or_default();
     let devices: Vec<_> = names.iter().filter_map(|name| Device::open(name).ok()).collect();
@@ -69,7 +69,7 @@ fn network(ip: IpAddr) -> Option<[u8; 3]> {
     }
 }
 
-/// Two endpoints, on so many rails.
+/// Two endpoints and their rails.
 pub struct Ends {
     pub near: Endpoint,
     pub far: Endpoint,
@@ -89,7 +89,7 @@ pub fn run<F: Future<Output = ()>>(count: usize, test: impl FnOnce(Ends) -> F) {
     });
 }
 
-/// The endpoint of a node, which has the addresses of this column.
+/// A node's endpoint, on the address with index `column` of each rail.
 pub async fn endpoint(node: u32, rails: &[[IpAddr; 2]], column: usize) -> Endpoint {
     let mut addresses = rails.iter().map(|rail| SocketAddr::new(rail[column], 0));
     let first = addresses.next().expect("there is a rail");
@@ -105,13 +105,13 @@ pub fn message(head: &[u8], bulk: Vec<u8>) -> Message {
     Message { head: head.to_vec().into(), bulk: bulk.into() }
 }
 
-/// The ways to node 2.
+/// The status of all paths to node 2.
 pub fn links(near: &Endpoint) -> Vec<LinkStatus> {
     let status = near.status();
     status.peers.into_iter().filter(|known| known.peer == peer(2)).flat_map(|known| known.links).collect()
 }
 
-/// What carries the calls to node 2, for each lane that is up.
+/// The provider that carries the calls to node 2, for each lane that is up.
 pub fn carriers(near: &Endpoint) -> Vec<Provider> {
     let calls = links(near).into_iter().filter(|link| link.state == RailState::Calls);
     calls.map(|link| link.provider).collect()
@@ -125,12 +125,12 @@ pub fn frames(near: &Endpoint, provider: Provider) -> (u64, u64) {
     })
 }
 
-/// Asks node 2.
+/// Calls node 2.
 pub async fn ask(near: &Endpoint, priority: Priority, request: Message) -> Result<Message, Error> {
     near.call(peer(2), ECHO, priority, request, SOON).await
 }
 
-/// Asks until both lanes' calls go over devices.
+/// Makes calls until both lanes use RDMA.
 pub async fn over_devices(near: &Endpoint) {
     eventually("devices carry the calls", async || {
         for priority in [Priority::Control, Priority::Data] {
@@ -141,7 +141,7 @@ pub async fn over_devices(near: &Endpoint) {
     .await;
 }
 
-/// Waits until a condition holds that no event tells.
+/// Polls until a condition holds for which there is no event.
 pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let end = Instant::now() + SOON;
     while !condition().await {

@@ -1,4 +1,4 @@
-//! What fails: memory that is taken away, keys that are wrong, peers that are gone, connections that are ended.
+//! Failures: revoked memory, wrong keys, vanished peers and ended connections.
 
 use crate::world::{End, News, REGION, connected, connected_with, pattern};
 use fabric::verbs::{
@@ -12,7 +12,7 @@ fn write_of<'a>(from: Source<'a>, to: RemotePlace) -> Request<'a> {
     Request::signalled(Operation::Write { from, to, immediate: None })
 }
 
-/// Writes 1000 bytes of the near region; tells the outcome.
+/// Writes 1000 bytes of the near region, and returns the completion's status.
 fn write(near: &mut End, to: RemotePlace) -> Result<(), Failure> {
     let parts = [near.region.segment(0, 1000).unwrap()];
     near.pair.post(&[write_of(Source::Regions(&parts), to)]).unwrap();
@@ -79,7 +79,7 @@ fn a_read_of_a_revoked_region_fails_and_gives_nothing() {
 
 #[test]
 fn a_region_that_is_dropped_under_its_requests_ends_them_and_frees_nothing_too_early() {
-    // Soft-RoCE calls a local key that it does not know a failed operation.
+    // Soft-RoCE reports an invalid local key as a failed operation.
     let known = [Failure::LocalProtection, Failure::LocalOperation, Failure::RemoteAccess, Failure::Flushed];
     for turn in 0..8 {
         let Some((mut near, far)) = connected() else { return };
@@ -116,7 +116,7 @@ fn no_byte_changes_after_a_region_is_revoked_in_the_midst_of_a_write() {
         near.fill(0, &vec![0xff; REGION]);
         let parts = [near.region.segment(0, REGION).unwrap()];
         near.pair.post(&[write_of(Source::Regions(&parts), far.region.place())]).unwrap();
-        // Not before some of it is there, another part with each turn.
+        // Wait until part of the write has arrived, a different part in each round.
         let until = far.region.word(turn * (REGION / 64)).unwrap();
         while until.load(SeqCst) == 0 {
             std::hint::spin_loop();
@@ -164,7 +164,7 @@ fn a_message_that_is_too_long_for_a_buffer_ends_the_connection_at_both_ends() {
     let failed = near.wait_failed(1);
     assert!(matches!(failed[..], [(0, Failure::RemoteRequest | Failure::RemoteOperation)]), "{failed:?}");
     let news = far.wait();
-    // Soft-RoCE calls it a failed operation.
+    // Soft-RoCE reports it as a failed operation.
     let [News::Failed(Work::Receive { .. }, failure)] = news[..] else { panic!("{news:?}") };
     assert!([Failure::LocalLength, Failure::LocalOperation].contains(&failure), "{failure:?}");
 }

@@ -1,5 +1,5 @@
-//! The verbs on real devices: Soft-RoCE in a virtual machine, or whatever the machine has. Without any each test says so and
-//! passes, unless SSI_VERBS_VM=1 says that there must be some.
+//! Tests on real RDMA devices: Soft-RoCE in a virtual machine, or whatever the machine has. Without a device each test is
+//! skipped, unless SSI_VERBS_VM=1 requires one.
 
 mod atomics;
 mod ends;

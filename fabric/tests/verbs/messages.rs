@@ -1,4 +1,4 @@
-//! Messages: sends into shared receive buffers, inline and not, in batches, and being woken by them.
+//! Sends into shared receive buffers: inline and not, in batches, and with completion events.
 
 use crate::world::{self, SLOTS, connected, connected_with, pattern};
 use fabric::verbs::{Error, Operation, QueuePairConfig, REPOST_BATCH, Request, Source, State};
@@ -14,7 +14,7 @@ fn messages_arrive_whole_and_in_order_in_more_numbers_than_there_are_buffers() {
     let messages: Vec<Vec<u8>> = (0..400).map(|seed| pattern(seed, 1 + seed as usize * 7 % 100)).collect();
     let (mut next, mut arrived) = (0, Vec::new());
     while arrived.len() < messages.len() {
-        // As a credit scheme would: never more under way than the other end has buffers for.
+        // As a credit scheme would, keep no more in flight than the other end has buffers for.
         let credit = arrived.len() + SLOTS as usize - REPOST_BATCH;
         let end = messages.len().min(credit).min(next + near.pair.room() as usize);
         let parts: Vec<[IoSlice; 1]> = messages[next..end].iter().map(|m| [IoSlice::new(m)]).collect();

@@ -1,4 +1,4 @@
-//! One-sided operations: writes, writes that tell a number, reads; scattered, gathered, long.
+//! One-sided operations: writes, writes with immediate data, and reads; scattered, gathered and long.
 
 use crate::world::{End, News, REGION, connected, pattern};
 use fabric::verbs::{MemoryRegion, Operation, Request, Segment, Source};
@@ -114,7 +114,7 @@ fn one_completion_in_many_tells_of_all_before_it() {
         })
         .collect();
     near.pair.post(&requests).unwrap();
-    // Every 16th tells: 15, 31, ... 95.
+    // Every 16th request is signalled: 15, 31, ... 95.
     let mut told = Vec::new();
     while told.last() != Some(&95) {
         for news in near.wait() {

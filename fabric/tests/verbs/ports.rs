@@ -1,4 +1,4 @@
-//! Ports: their addresses, and being told when they go down and come up.
+//! Ports: their addresses, and the events when they go down and come up.
 
 use crate::world::{self, rail, rails};
 use fabric::verbs::{Device, DeviceEvent, Error, Mtu};
@@ -28,7 +28,7 @@ fn a_port_tells_its_state_and_a_port_that_is_not_there_is_an_error() {
 
 #[test]
 fn a_cable_that_is_pulled_and_plugged_in_again_is_told_as_events() {
-    // Only where the virtual machine's script has laid a cable that nobody else needs.
+    // Only in the virtual machine, whose script provides a network link for this.
     let cable = |state| Command::new("ip").args(["link", "set", "p1b", state]).status();
     if std::env::var_os("SSI_VERBS_VM").is_none() || !cable("up").is_ok_and(|status| status.success()) {
         println!("skipped: no cable to pull");

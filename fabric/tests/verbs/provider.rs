@@ -1,4 +1,4 @@
-//! Endpoints whose links devices carry.
+//! Endpoints with RDMA links.
 
 use crate::ends::{
     Ends, PRIORITIES, SILENT, SOON, Silent, ask, carriers, endpoint, eventually, frames, links, message,
@@ -70,7 +70,7 @@ fn a_hundred_peers_share_one_device() {
     });
 }
 
-/// A region of the far end, and what the near end may do there.
+/// A region of the far end, and a key for the near end.
 fn region(far: &Endpoint, length: usize, rights: Rights) -> (Region, RemoteKey) {
     let region = far.register(length).unwrap();
     let key = region.grant(peer(1), rights).unwrap();
@@ -156,14 +156,14 @@ fn a_key_allows_only_what_was_granted_and_nothing_once_it_is_revoked() {
             assert!(matches!(late, Err(Error::Revoked { .. })), "{late:?}");
             assert_eq!(bytes(&there.span()), [7; 10_000]);
         }
-        // The refused operation took its link along: another one is made, and serves a new key.
+        // The refused operation broke its link; a new link is made, and works with a new key.
         over_devices(&near).await;
         let key = there.grant(peer(1), Rights { read: true, write: false }).unwrap();
         near.read(&key, 0, &[here.span()], SOON).await.unwrap();
         assert_eq!(bytes(&here.span()), [7; 10_000]);
         let denied = near.write(&key, 0, &[here.span()], SOON).await;
         assert!(matches!(denied, Err(Error::Denied { .. })), "{denied:?}");
-        // A key that lies about its rights: the device holds to what was granted.
+        // With a forged key, the device still enforces the granted rights.
         let forged = RemoteKey { rights: Rights::ALL, ..key };
         here.span().fill(&[1; 10_000]);
         let denied = near.write(&forged, 0, &[here.span()], SOON).await;
@@ -191,7 +191,7 @@ fn a_region_that_is_dropped_and_made_again_does_not_know_its_old_keys() {
     });
 }
 
-/// Runs a command of the machine that may pull cables: the virtual one.
+/// Sets a rail's network link up or down. Only in the virtual machine; false elsewhere.
 fn cable(rail: &str, state: &str) -> bool {
     if std::env::var_os("SSI_VERBS_VM").is_none() {
         println!("skipped: no cable may be pulled here");
@@ -203,7 +203,7 @@ fn cable(rail: &str, state: &str) -> bool {
     true
 }
 
-/// Plugs it in again, also when the test fails.
+/// Sets the network link up again, also when the test fails.
 struct Cable(&'static str);
 
 impl Drop for Cable {

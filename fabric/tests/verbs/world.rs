@@ -1,4 +1,4 @@
-//! Two ends that are connected by a pair of queue pairs, on two devices where there are two.
+//! The fixture of the verbs tests: two connected queue pairs, on two devices if the machine has them.
 
 use fabric::verbs::{
     Access, Atomics, Completion, CompletionQueue, Completions, Device, Failure, MemoryRegion, PortAddress,
@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-/// Seconds that anything may take, on an emulated processor among others.
+/// The timeout of any wait, long enough for an emulated CPU.
 const PATIENCE: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
-/// Seconds after which a device that does not answer is not waited for any more.
+/// How long to wait for a completion that the device may never deliver.
 const SILENCE: Timespec = Timespec { tv_sec: 4, tv_nsec: 0 };
 /// Receive buffers of an end.
 pub const SLOTS: u32 = 64;
-/// Bytes of one.
+/// Bytes of a receive buffer.
 pub const SLOT: u32 = 4096;
 /// Bytes of an end's region.
 pub const REGION: usize = 1 << 20;
@@ -27,7 +27,7 @@ pub struct Rail {
     pub address: PortAddress,
 }
 
-/// Two rails that reach each other; None, and a word about it, where there is no device.
+/// Two rails that reach each other; `None`, with a printed reason, if there is no device.
 pub fn rails() -> Option<(Rail, Rail)> {
     let names = Device::names().unwrap_or_default();
     let rails: Vec<Rail> = names.iter().filter_map(|name| rail(name)).collect();
@@ -69,7 +69,7 @@ pub struct End {
     pub news: Completions,
 }
 
-/// What an end is told.
+/// A decoded completion.
 #[derive(Debug)]
 pub enum News {
     Sent(u64),
@@ -93,13 +93,13 @@ impl End {
         Self { pair, region, receives, completions, domain, news: Completions::new() }
     }
 
-    /// Posts requests; gives the number of the last.
+    /// Posts requests, and returns the last one's sequence number.
     pub fn post(&mut self, requests: &[Request<'_>]) -> u64 {
         self.pair.post(requests).unwrap() + requests.len() as u64 - 1
     }
 
-    /// As `wait`, for a request whose target was taken away under it: Soft-RoCE on a busy machine may then never answer,
-    /// neither well nor ill. As any user must, this ends the connection after a while.
+    /// As `wait`, for a request whose target was revoked in flight. Soft-RoCE on a busy machine may then never complete it, so
+    /// this fails the queue pair after a timeout, as any user must.
     pub fn wait_for_answer_or_end(&mut self) -> Vec<News> {
         self.completions.arm().unwrap();
         if self.completions.poll(&mut self.news).unwrap() == 0 && !sleep_for(&self.completions, SILENCE) {
@@ -110,7 +110,7 @@ impl End {
         self.wait()
     }
 
-    /// Waits for at least one completion, asleep, and gives all that are there.
+    /// Sleeps until there is a completion, and returns all that are there.
     pub fn wait(&mut self) -> Vec<News> {
         loop {
             self.completions.arm().unwrap();
@@ -139,7 +139,7 @@ impl End {
         }
     }
 
-    /// Waits until the request of this number is done, and gives what arrived meanwhile.
+    /// Waits until the request with this number has completed, and returns the messages received meanwhile.
     pub fn wait_sent(&mut self, sequence: u64) -> Vec<Received> {
         let mut arrived = Vec::new();
         loop {
@@ -157,7 +157,7 @@ impl End {
         }
     }
 
-    /// Waits for a message or a write with an immediate number.
+    /// Waits for `count` messages or writes with immediate data.
     pub fn wait_received(&mut self, count: usize) -> Vec<Received> {
         let mut arrived = Vec::new();
         while arrived.len() < count {
@@ -172,7 +172,7 @@ impl End {
         arrived
     }
 
-    /// Waits until so many send requests have failed; gives their numbers and why.
+    /// Waits until `count` send requests have failed, and returns their numbers and errors.
     pub fn wait_failed(&mut self, count: usize) -> Vec<(u64, Failure)> {
         let mut failed = Vec::new();
         while failed.len() < count {
@@ -203,7 +203,7 @@ impl End {
     }
 }
 
-/// Sleeps until something has a wake-up; false if nothing came.
+/// Sleeps until a descriptor is readable; false on timeout.
 pub fn sleep(on: &impl AsFd) -> bool {
     sleep_for(on, PATIENCE)
 }
@@ -213,7 +213,7 @@ fn sleep_for(on: &impl AsFd, time: Timespec) -> bool {
     rustix::event::poll(&mut waiting, Some(&time)).unwrap() > 0
 }
 
-/// True if it has a wake-up now.
+/// True if the descriptor is readable now.
 pub fn is_ready(on: &impl AsFd) -> bool {
     sleep_for(on, Timespec { tv_sec: 0, tv_nsec: 0 })
 }
