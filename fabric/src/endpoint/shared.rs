@@ -259,7 +259,7 @@ impl Shared {
         self.closing.subscribe()
     }
 
-    /// True after [`Shared::shut`].
+    /// True once the endpoint has been shut down.
     pub fn is_closed(&self) -> bool {
         !self.open.load(Relaxed)
     }

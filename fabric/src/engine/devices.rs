@@ -118,7 +118,7 @@ impl Devices {
         }
     }
 
-    /// The error of a setup whose path test got no answer in time.
+    /// The error of a setup whose path test timed out.
     pub fn path_timed_out(&self, setup: u64) -> io::Error {
         match self.pending.get(&setup) {
             Some(pending) => io::Error::new(io::ErrorKind::TimedOut, pending.unreachable("timed out")),

@@ -21,7 +21,7 @@ pub struct Memory {
     attachments: Attachments,
 }
 
-// SAFETY: the mapping belongs to this value alone and is only reached through raw copies, which say nothing about who else writes;
+// SAFETY: the mapping belongs to this value alone and is only accessed by raw copies, which assume no exclusive access;
 // torn bytes are the caller's concern, as with any remote write.
 unsafe impl Send for Memory {}
 // SAFETY: as above; no reference into the mapping is ever handed out.

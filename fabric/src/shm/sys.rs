@@ -121,7 +121,7 @@ impl Drop for Shared {
 pub struct Foreign(Shared);
 
 impl Foreign {
-    /// As [`Shared::map`].
+    /// Maps a file that the caller has checked to be long enough and sealed against shrinking.
     ///
     /// # Errors
     /// mmap(2).

@@ -66,9 +66,7 @@ pub enum Arrival {
         setup: u64,
     },
     /// A connection has frames, has room again, or has closed.
-    Frames {
-        end: End,
-    },
+    Frames { end: End },
 }
 
 /// Limit of bytes in flight in one direction; the last frame may exceed it.
