@@ -29,7 +29,7 @@ pub struct Config {
     pub key: ClusterKey,
     /// The cluster's name. Nodes of different clusters never connect, even with the same key.
     pub cluster: String,
-    /// The I/O mechanism for TCP connections.
+    /// Accepted for compatibility: TCP always uses epoll.
     pub io: Io,
     /// Queue limits and timeouts.
     pub limits: Limits,

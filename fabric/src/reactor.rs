@@ -8,8 +8,7 @@ mod buffers;
 
 pub use buffers::{Buffers, RECEIVE_BYTES, SPARE_BYTES_MIN};
 
-use crate::tcp::Ring;
-use rustix::event::{EventfdFlags, epoll, eventfd};
+use rustix::event::epoll;
 use std::collections::BTreeMap;
 use std::io;
 use std::mem::MaybeUninit;
@@ -42,85 +41,45 @@ pub struct Reactor {
     streams: BTreeMap<Token, bool>,
     hung_up: usize,
     buffers: Arc<Buffers>,
-    ring: Option<Box<Ring>>,
-    bell: Option<Bell>,
 }
 
-/// Makes the set ready for news that were taken off the ring beside a wait.
-struct Bell {
-    descriptor: OwnedFd,
-    rung: bool,
-}
-
-/// How the bytes of streams move.
+/// The I/O mechanism for TCP. Every variant selects epoll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Io {
     /// Readiness by epoll, then send(2) and recv(2).
     Epoll,
-    /// io_uring.
+    /// Accepted for compatibility; the same as `Epoll`.
     Uring,
 }
 
 impl Io {
-    /// What the environment variable `SSI_FABRIC_IO` says (`epoll` or `uring`); else epoll.
+    /// The default, which is epoll whatever the environment variable `SSI_FABRIC_IO` says.
     pub fn chosen() -> Io {
-        match std::env::var("SSI_FABRIC_IO").as_deref() {
-            Ok("uring") => Io::Uring,
-            _ => Io::Epoll,
-        }
+        Io::Epoll
     }
 }
 
-/// The token of the ring, which no caller uses.
-const RING: Token = Token(u64::MAX);
-
 impl Reactor {
-    /// An empty set; streams move as [`Io::chosen`] says.
+    /// An empty set.
     ///
     /// # Errors
     /// The system gives no descriptor.
     pub fn new() -> io::Result<Reactor> {
-        Reactor::with(Io::chosen())
+        let set = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        Ok(Reactor { set, streams: BTreeMap::new(), hung_up: 0, buffers: Arc::default() })
     }
 
-    /// An empty set. Where io_uring is forbidden or too old, streams move by epoll all the same.
+    /// The same as [`Reactor::new`], since every [`Io`] selects epoll.
     ///
     /// # Errors
     /// The system gives no descriptor.
-    pub fn with(io: Io) -> io::Result<Reactor> {
-        let set = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let ring = match io {
-            Io::Epoll => None,
-            Io::Uring => Ring::new()
-                .inspect_err(|error| tracing::info!(%error, "io_uring is unavailable; using epoll"))
-                .ok(),
-        };
-        let mut reactor = Reactor {
-            set,
-            streams: BTreeMap::new(),
-            hung_up: 0,
-            buffers: Arc::default(),
-            ring: None,
-            bell: None,
-        };
-        if let Some(ring) = ring {
-            let descriptor = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-            reactor.watch_level(&ring, RING)?;
-            reactor.watch_level(&descriptor, RING)?;
-            reactor.ring = Some(Box::new(ring));
-            reactor.bell = Some(Bell { descriptor, rung: false });
-        }
-        Ok(reactor)
+    pub fn with(_io: Io) -> io::Result<Reactor> {
+        Reactor::new()
     }
 
-    /// How the bytes of streams move.
+    /// The I/O mechanism in use, which is always epoll.
     pub fn io(&self) -> Io {
-        if self.ring.is_some() { Io::Uring } else { Io::Epoll }
-    }
-
-    /// The ring, if streams move by it.
-    pub(crate) fn ring(&mut self) -> Option<&mut Ring> {
-        self.ring.as_deref_mut()
+        Io::Epoll
     }
 
     /// The buffers that links of this reactor share.
@@ -187,7 +146,6 @@ impl Reactor {
     /// # Errors
     /// epoll_wait(2). EINTR is not an error; it yields no events.
     pub fn wait(&mut self, longest: Option<Duration>, out: &mut Vec<Ready>) -> io::Result<()> {
-        let longest = if self.tell_news(out) { Some(Duration::ZERO) } else { longest };
         let longest = longest.map(|length| rustix::time::Timespec {
             tv_sec: i64::try_from(length.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: i64::from(length.subsec_nanos()),
@@ -201,9 +159,6 @@ impl Reactor {
         };
         for event in events {
             let (token, flags) = (Token(event.data.u64()), event.flags);
-            if token == RING {
-                continue;
-            }
             let over = epoll::EventFlags::HUP | epoll::EventFlags::ERR | epoll::EventFlags::RDHUP;
             if flags.intersects(over)
                 && let Some(seen) = self.streams.get_mut(&token)
@@ -216,36 +171,7 @@ impl Reactor {
                 writable: flags.intersects(epoll::EventFlags::OUT | over),
             });
         }
-        self.tell_news(out);
         Ok(())
-    }
-
-    /// Called by a link that took completions off the ring: those of other links are reported by the next wait, and until then the set's
-    /// descriptor is ready.
-    pub(crate) fn ring_for_others(&mut self) {
-        if let (Some(ring), Some(bell)) = (&self.ring, &mut self.bell)
-            && ring.has_news()
-            && !bell.rung
-        {
-            // It is full only if it rings already.
-            let _ = rustix::io::write(&bell.descriptor, &1u64.to_ne_bytes());
-            bell.rung = true;
-        }
-    }
-
-    /// Reports streams for which the ring has done something; true if there are any.
-    fn tell_news(&mut self, out: &mut Vec<Ready>) -> bool {
-        let Some(ring) = &mut self.ring else { return false };
-        if let Some(bell) = &mut self.bell
-            && std::mem::take(&mut bell.rung)
-        {
-            // Empty if nobody rang.
-            let _ = rustix::io::read(&bell.descriptor, &mut [0; 8]);
-        }
-        ring.reap();
-        let before = out.len();
-        ring.tell(|token| out.push(Ready { token, readable: true, writable: true }));
-        out.len() > before
     }
 }
 

@@ -113,24 +113,6 @@ impl Inbox {
         Ok(Filled { bytes: there + behind, drained: there + behind < missing + more })
     }
 
-    /// Takes received bytes, as many as go to where the next ones go; at least one. Gives back how many.
-    pub fn feed(&mut self, bytes: &[u8], buffers: &Buffers) -> usize {
-        if let Some(apart) = &mut self.apart
-            && self.buffer.is_empty()
-        {
-            let took = apart.put(bytes);
-            if took > 0 {
-                return took;
-            }
-        }
-        self.make_room(buffers);
-        let spare = self.buffer.capacity() - self.buffer.len();
-        let most = if self.bulk || self.piece.is_some() { BEHIND_BYTES } else { spare };
-        let took = bytes.len().min(most).min(spare);
-        self.buffer.extend_from_slice(&bytes[..took]);
-        took
-    }
-
     fn make_room(&mut self, buffers: &Buffers) {
         if self.buffer.capacity() == 0 {
             self.buffer = buffers.borrow_receive();

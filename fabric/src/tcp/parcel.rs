@@ -34,16 +34,6 @@ impl Parcel {
         self.parts.is_empty()
     }
 
-    /// Bytes of memory that is lent.
-    pub fn lent_bytes(&self) -> usize {
-        let lent = self.parts.iter().map(|part| match part {
-            Part::Copied(_) => 0,
-            Part::Held(bytes) => bytes.len(),
-            Part::Piece(span) => span.length(),
-        });
-        lent.sum()
-    }
-
     /// Records that `bytes` were appended to `copied`.
     pub fn copied_more(&mut self, bytes: usize) {
         match self.parts.back_mut() {
@@ -55,7 +45,7 @@ impl Parcel {
     }
 
     /// The unsent bytes as slices, in order.
-    pub fn places(&self) -> impl Iterator<Item = Stretch<'_>> {
+    fn places(&self) -> impl Iterator<Item = Stretch<'_>> {
         let mut copied = &self.copied[self.sent..];
         self.parts.iter().map(move |part| match part {
             Part::Copied(length) => {

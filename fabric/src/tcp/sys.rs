@@ -1,8 +1,6 @@
 //! Socket system calls on memory that is not a Rust slice: regions and uninitialised buffers.
 #![allow(unsafe_code)]
 
-pub mod uring;
-
 use crate::region::Span;
 use bytes::BytesMut;
 use std::io;

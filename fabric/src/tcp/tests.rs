@@ -8,7 +8,7 @@ mod whole;
 use super::{Protection, TcpLink};
 use crate::frame::{Access, Flags, HEADER_BYTES, Header, Kind, WireError};
 use crate::provider::{Body, Frame, Link, LinkError, Place, Sink};
-use crate::reactor::{Io, Reactor, Token};
+use crate::reactor::{Reactor, Token};
 use crate::region::{Memory, Span};
 use crate::{Priority, ServiceId};
 use bytes::Bytes;
@@ -94,37 +94,25 @@ struct End {
     ear: Ear,
 }
 
-/// A reactor that moves streams so. Where io_uring is forbidden, what was meant to prove something of it proves it of epoll again.
-fn reactor(io: Io) -> Reactor {
-    let reactor = Reactor::with(io).unwrap();
-    if reactor.io() != io {
-        println!("skipped: there is no io_uring here");
-    }
-    reactor
-}
-
-/// The ways in which bytes move, each of them sealed and not.
-const WAYS: [(Io, bool); 4] = [(Io::Epoll, false), (Io::Epoll, true), (Io::Uring, false), (Io::Uring, true)];
-
 impl End {
-    fn new(io: Io, socket: UnixStream, protection: Protection, early: Vec<u8>) -> End {
-        let mut reactor = reactor(io);
+    fn new(socket: UnixStream, protection: Protection, early: Vec<u8>) -> End {
+        let mut reactor = Reactor::new().unwrap();
         let link = TcpLink::new(socket.into(), Token(1), &mut reactor, protection, early).unwrap();
         End { link, reactor, ear: Ear::default() }
     }
 
     /// A link, and the raw socket at its other end.
-    fn alone(io: Io, sealed: bool, first: bool) -> (End, UnixStream) {
+    fn alone(sealed: bool, first: bool) -> (End, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         theirs.set_nonblocking(true).unwrap();
-        (End::new(io, ours, protection(sealed, first), Vec::new()), theirs)
+        (End::new(ours, protection(sealed, first), Vec::new()), theirs)
     }
 
     /// Two connected links.
-    fn pair(io: Io, sealed: bool) -> (End, End) {
+    fn pair(sealed: bool) -> (End, End) {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let first = End::new(io, ours, protection(sealed, true), Vec::new());
-        (first, End::new(io, theirs, protection(sealed, false), Vec::new()))
+        let first = End::new(ours, protection(sealed, true), Vec::new());
+        (first, End::new(theirs, protection(sealed, false), Vec::new()))
     }
 
     fn flush(&mut self) {
@@ -140,7 +128,7 @@ impl End {
 
 /// The bytes of these frames on the wire.
 fn wire(frames: &[Frame], sealed: bool) -> Vec<u8> {
-    let (mut end, mut wire) = End::alone(Io::Epoll, sealed, true);
+    let (mut end, mut wire) = End::alone(sealed, true);
     let mut bytes = Vec::new();
     for frame in frames {
         end.link.push(frame.clone());

@@ -35,15 +35,13 @@ const NEAR: Duration = Duration::from_micros(150);
 const NEAR_SEND_BYTES: usize = 256 << 10;
 
 /// Limits the socket's send buffer for a nearby peer. The kernel's autotuning suits distant peers; for a near one it queues
-/// megabytes, which have left the CPU caches when they are read. (Measured on one host: a third less CPU time per byte.) True if
-/// the peer is near.
-pub fn fit(stream: impl AsFd) -> bool {
+/// megabytes, which have left the CPU caches when they are read. (Measured on one host: a third less CPU time per byte.)
+pub fn fit(stream: impl AsFd) {
     let stream = stream.as_fd();
     let near = sys::round_trip(stream).is_some_and(|trip| trip <= NEAR);
     if near && let Err(error) = sockopt::set_socket_send_buffer_size(stream, NEAR_SEND_BYTES) {
         tracing::debug!(%error, "cannot resize a send buffer");
     }
-    near
 }
 
 #[cfg(test)]

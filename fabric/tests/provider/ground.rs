@@ -11,7 +11,7 @@ pub enum Ground {
     Tcp,
     TcpAuthenticated,
     TcpIpv6,
-    /// TCP, moved by io_uring; by epoll where that is forbidden.
+    /// Encrypted TCP on two threads, configured with `Io::Uring`, which selects epoll.
     TcpUring,
     Shm,
     /// RDMA devices.
