@@ -1,15 +1,14 @@
-//! What the engine sleeps on: descriptors that become ready.
+//! The reactor: readiness of descriptors, through epoll.
 //!
-//! Owns one epoll set, whose own descriptor can be watched by another loop (a runtime), so the engine can be driven by whoever waits;
-//! and the buffers that links borrow while bytes are on their way.
-//! Invariant: a token is reported only while a descriptor is watched under it.
+//! Owns one epoll set, whose own descriptor an outer loop (a runtime, or a waiting thread) can poll, and the buffer pool of the
+//! links.
+//! Invariant: a token is reported only while a descriptor is registered under it.
 
 mod buffers;
 
 pub use buffers::{Buffers, RECEIVE_BYTES, SPARE_BYTES_MIN};
 
-use crate::tcp::Ring;
-use rustix::event::{EventfdFlags, epoll, eventfd};
+use rustix::event::epoll;
 use std::collections::BTreeMap;
 use std::io;
 use std::mem::MaybeUninit;
@@ -17,18 +16,18 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whom a ready descriptor concerns.
+/// Identifies the owner of a registered descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// What became ready.
+/// A readiness event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// Whom it concerns.
+    /// The token under which the descriptor is registered.
     pub token: Token,
-    /// It can be read, or is over.
+    /// Readable, closed or failed.
     pub readable: bool,
-    /// It can be written, or is over.
+    /// Writable, closed or failed.
     pub writable: bool,
 }
 
@@ -38,89 +37,49 @@ const EVENTS_MAX: usize = 128;
 /// A set of watched descriptors.
 pub struct Reactor {
     set: OwnedFd,
-    /// The streams, and whether the other end was seen to have closed.
+    /// For each registered stream, whether a hang-up has been seen.
     streams: BTreeMap<Token, bool>,
     hung_up: usize,
     buffers: Arc<Buffers>,
-    ring: Option<Box<Ring>>,
-    bell: Option<Bell>,
 }
 
-/// Makes the set ready for news that were taken off the ring beside a wait.
-struct Bell {
-    descriptor: OwnedFd,
-    rung: bool,
-}
-
-/// How the bytes of streams move.
+/// The I/O mechanism for TCP. Every variant selects epoll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Io {
     /// Readiness by epoll, then send(2) and recv(2).
     Epoll,
-    /// io_uring.
+    /// Accepted for compatibility; the same as `Epoll`.
     Uring,
 }
 
 impl Io {
-    /// What the environment variable `SSI_FABRIC_IO` says (`epoll` or `uring`); else epoll.
+    /// The default, which is epoll whatever the environment variable `SSI_FABRIC_IO` says.
     pub fn chosen() -> Io {
-        match std::env::var("SSI_FABRIC_IO").as_deref() {
-            Ok("uring") => Io::Uring,
-            _ => Io::Epoll,
-        }
+        Io::Epoll
     }
 }
 
-/// The token of the ring, which no caller uses.
-const RING: Token = Token(u64::MAX);
-
 impl Reactor {
-    /// An empty set; streams move as [`Io::chosen`] says.
+    /// An empty set.
     ///
     /// # Errors
     /// The system gives no descriptor.
     pub fn new() -> io::Result<Reactor> {
-        Reactor::with(Io::chosen())
+        let set = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        Ok(Reactor { set, streams: BTreeMap::new(), hung_up: 0, buffers: Arc::default() })
     }
 
-    /// An empty set. Where io_uring is forbidden or too old, streams move by epoll all the same.
+    /// The same as [`Reactor::new`], since every [`Io`] selects epoll.
     ///
     /// # Errors
     /// The system gives no descriptor.
-    pub fn with(io: Io) -> io::Result<Reactor> {
-        let set = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let ring = match io {
-            Io::Epoll => None,
-            Io::Uring => Ring::new()
-                .inspect_err(|error| tracing::info!(%error, "io_uring is unavailable; using epoll"))
-                .ok(),
-        };
-        let mut reactor = Reactor {
-            set,
-            streams: BTreeMap::new(),
-            hung_up: 0,
-            buffers: Arc::default(),
-            ring: None,
-            bell: None,
-        };
-        if let Some(ring) = ring {
-            let descriptor = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-            reactor.watch_level(&ring, RING)?;
-            reactor.watch_level(&descriptor, RING)?;
-            reactor.ring = Some(Box::new(ring));
-            reactor.bell = Some(Bell { descriptor, rung: false });
-        }
-        Ok(reactor)
+    pub fn with(_io: Io) -> io::Result<Reactor> {
+        Reactor::new()
     }
 
-    /// How the bytes of streams move.
+    /// The I/O mechanism in use, which is always epoll.
     pub fn io(&self) -> Io {
-        if self.ring.is_some() { Io::Uring } else { Io::Epoll }
-    }
-
-    /// The ring, if streams move by it.
-    pub(crate) fn ring(&mut self) -> Option<&mut Ring> {
-        self.ring.as_deref_mut()
+        Io::Epoll
     }
 
     /// The buffers that links of this reactor share.
@@ -128,8 +87,7 @@ impl Reactor {
         &self.buffers
     }
 
-    /// Watches a descriptor, edge-triggered: it is reported when it *becomes* readable or writable, so whoever is told reads until
-    /// there is no more.
+    /// Registers a descriptor, edge-triggered: it is reported when it *becomes* readable or writable, so its owner must drain it.
     ///
     /// # Errors
     /// epoll_ctl(2).
@@ -147,7 +105,7 @@ impl Reactor {
         Ok(epoll::add(&self.set, descriptor, epoll::EventData::new_u64(token.0), epoll::EventFlags::IN)?)
     }
 
-    /// Watches it no more.
+    /// Deregisters a descriptor.
     ///
     /// # Errors
     /// epoll_ctl(2).
@@ -155,8 +113,8 @@ impl Reactor {
         Ok(epoll::delete(&self.set, descriptor)?)
     }
 
-    /// Watches a connection as [`Reactor::watch`] does, and remembers when its other end closes: a reader that stops at a short read,
-    /// because nothing more is there, is told by [`Reactor::hung_up`] that the end is.
+    /// Registers a connection as [`Reactor::watch`] does, and records a hang-up. A reader that stops at a short read would miss
+    /// the end of the stream, and learns of it from [`Reactor::hung_up`].
     ///
     /// # Errors
     /// epoll_ctl(2).
@@ -166,7 +124,7 @@ impl Reactor {
         Ok(())
     }
 
-    /// Watches a connection no more.
+    /// Deregisters a connection.
     ///
     /// # Errors
     /// epoll_ctl(2).
@@ -177,24 +135,22 @@ impl Reactor {
         self.forget(stream)
     }
 
-    /// True once a wait has seen that the other end of this stream sends no more: it must be read to its end now, for nothing more
-    /// will be reported.
+    /// True once a wait has seen this stream's hang-up. The stream must then be read to its end, as no further event will come.
     #[inline]
     pub fn hung_up(&self, token: Token) -> bool {
         self.hung_up > 0 && self.streams.get(&token) == Some(&true)
     }
 
-    /// Waits until something is ready, at most `longest` (`None`: for ever), and appends it to `out`.
+    /// Waits at most `longest` (`None`: indefinitely) for events, and appends them to `out`.
     ///
     /// # Errors
-    /// epoll_wait(2); an interruption is none, it reports nothing.
+    /// epoll_wait(2). EINTR is not an error; it yields no events.
     pub fn wait(&mut self, longest: Option<Duration>, out: &mut Vec<Ready>) -> io::Result<()> {
-        let longest = if self.tell_news(out) { Some(Duration::ZERO) } else { longest };
         let longest = longest.map(|length| rustix::time::Timespec {
             tv_sec: i64::try_from(length.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: i64::from(length.subsec_nanos()),
         });
-        // On the stack: an event may hold a pointer, so a reactor that kept them could not go from thread to thread.
+        // On the stack: an epoll event may hold a pointer, so storing events in the reactor would make it `!Send`.
         let mut space = [MaybeUninit::uninit(); EVENTS_MAX];
         let events = match epoll::wait(&self.set, &mut space[..], longest.as_ref()) {
             Ok((events, _)) => events,
@@ -203,9 +159,6 @@ impl Reactor {
         };
         for event in events {
             let (token, flags) = (Token(event.data.u64()), event.flags);
-            if token == RING {
-                continue;
-            }
             let over = epoll::EventFlags::HUP | epoll::EventFlags::ERR | epoll::EventFlags::RDHUP;
             if flags.intersects(over)
                 && let Some(seen) = self.streams.get_mut(&token)
@@ -218,36 +171,7 @@ impl Reactor {
                 writable: flags.intersects(epoll::EventFlags::OUT | over),
             });
         }
-        self.tell_news(out);
         Ok(())
-    }
-
-    /// Called by a link that took completions off the ring: those of other links are reported by the next wait, and until then the set's
-    /// descriptor is ready.
-    pub(crate) fn ring_for_others(&mut self) {
-        if let (Some(ring), Some(bell)) = (&self.ring, &mut self.bell)
-            && ring.has_news()
-            && !bell.rung
-        {
-            // It is full only if it rings already.
-            let _ = rustix::io::write(&bell.descriptor, &1u64.to_ne_bytes());
-            bell.rung = true;
-        }
-    }
-
-    /// Reports streams for which the ring has done something; true if there are any.
-    fn tell_news(&mut self, out: &mut Vec<Ready>) -> bool {
-        let Some(ring) = &mut self.ring else { return false };
-        if let Some(bell) = &mut self.bell
-            && std::mem::take(&mut bell.rung)
-        {
-            // Empty if nobody rang.
-            let _ = rustix::io::read(&bell.descriptor, &mut [0; 8]);
-        }
-        ring.reap();
-        let before = out.len();
-        ring.tell(|token| out.push(Ready { token, readable: true, writable: true }));
-        out.len() > before
     }
 }
 

@@ -1,4 +1,4 @@
-//! Proofs about links over sockets: pairs of them, and links whose other end is a test that holds the bytes.
+//! Helpers for testing TCP links: pairs of links, and links whose other end is a raw socket.
 
 mod broken;
 mod flow;
@@ -8,7 +8,7 @@ mod whole;
 use super::{Protection, TcpLink};
 use crate::frame::{Access, Flags, HEADER_BYTES, Header, Kind, WireError};
 use crate::provider::{Body, Frame, Link, LinkError, Place, Sink};
-use crate::reactor::{Io, Reactor, Token};
+use crate::reactor::{Reactor, Token};
 use crate::region::{Memory, Span};
 use crate::{Priority, ServiceId};
 use bytes::Bytes;
@@ -19,20 +19,20 @@ use std::os::unix::net::UnixStream;
 const A: [u8; 32] = [1; 32];
 const B: [u8; 32] = [2; 32];
 
-/// What one end uses; `first` says which end.
+/// The keys of one end; `first` selects which.
 fn protection(sealed: bool, first: bool) -> Protection {
     let (send, receive) = if first { (A, B) } else { (B, A) };
     if sealed { Protection::Sealed { send, receive } } else { Protection::Plain }
 }
 
-/// What a link handed over.
+/// What a link delivered to its sink.
 #[derive(Clone, Debug, PartialEq)]
 enum Heard {
     Frame(Header, Vec<u8>),
     Placed(Header, Access),
 }
 
-/// A sink that remembers, and places pieces into its regions.
+/// A sink that records frames, and places pieces into its regions.
 #[derive(Default)]
 struct Ear {
     heard: Vec<Heard>,
@@ -87,51 +87,39 @@ impl Sink for Ear {
     }
 }
 
-/// A link, and the socket that is its other end.
+/// A link with its reactor and sink.
 struct End {
     link: TcpLink,
     reactor: Reactor,
     ear: Ear,
 }
 
-/// A reactor that moves streams so. Where io_uring is forbidden, what was meant to prove something of it proves it of epoll again.
-fn reactor(io: Io) -> Reactor {
-    let reactor = Reactor::with(io).unwrap();
-    if reactor.io() != io {
-        println!("skipped: there is no io_uring here");
-    }
-    reactor
-}
-
-/// The ways in which bytes move, each of them sealed and not.
-const WAYS: [(Io, bool); 4] = [(Io::Epoll, false), (Io::Epoll, true), (Io::Uring, false), (Io::Uring, true)];
-
 impl End {
-    fn new(io: Io, socket: UnixStream, protection: Protection, early: Vec<u8>) -> End {
-        let mut reactor = reactor(io);
+    fn new(socket: UnixStream, protection: Protection, early: Vec<u8>) -> End {
+        let mut reactor = Reactor::new().unwrap();
         let link = TcpLink::new(socket.into(), Token(1), &mut reactor, protection, early).unwrap();
         End { link, reactor, ear: Ear::default() }
     }
 
-    /// A link, and the test as its other end.
-    fn alone(io: Io, sealed: bool, first: bool) -> (End, UnixStream) {
+    /// A link, and the raw socket at its other end.
+    fn alone(sealed: bool, first: bool) -> (End, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         theirs.set_nonblocking(true).unwrap();
-        (End::new(io, ours, protection(sealed, first), Vec::new()), theirs)
+        (End::new(ours, protection(sealed, first), Vec::new()), theirs)
     }
 
-    /// Two links that are each other's end.
-    fn pair(io: Io, sealed: bool) -> (End, End) {
+    /// Two connected links.
+    fn pair(sealed: bool) -> (End, End) {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let first = End::new(io, ours, protection(sealed, true), Vec::new());
-        (first, End::new(io, theirs, protection(sealed, false), Vec::new()))
+        let first = End::new(ours, protection(sealed, true), Vec::new());
+        (first, End::new(theirs, protection(sealed, false), Vec::new()))
     }
 
     fn flush(&mut self) {
         self.link.flush(&mut self.reactor).unwrap();
     }
 
-    /// Receives until there is nothing more now.
+    /// Receives everything available.
     fn receive(&mut self) -> Result<(), LinkError> {
         while self.link.receive(&mut self.reactor, &mut self.ear, usize::MAX)? {}
         Ok(())
@@ -140,7 +128,7 @@ impl End {
 
 /// The bytes of these frames on the wire.
 fn wire(frames: &[Frame], sealed: bool) -> Vec<u8> {
-    let (mut end, mut wire) = End::alone(Io::Epoll, sealed, true);
+    let (mut end, mut wire) = End::alone(sealed, true);
     let mut bytes = Vec::new();
     for frame in frames {
         end.link.push(frame.clone());
@@ -158,7 +146,7 @@ fn wire(frames: &[Frame], sealed: bool) -> Vec<u8> {
     }
 }
 
-/// A wire cut into its records.
+/// Splits a byte stream into its records.
 fn records(wire: &[u8]) -> Vec<Vec<u8>> {
     let mut records = Vec::new();
     let mut rest = wire;
@@ -180,7 +168,7 @@ fn request(slot: u16, head: &[u8], bulk: &[u8]) -> Frame {
     Frame { header, body: Body::Message(Bytes::copy_from_slice(head), Bytes::copy_from_slice(bulk)) }
 }
 
-/// A piece of a write into region `region` at `at`, of so many bytes that are all `fill`.
+/// A write frame for `region` at offset `at`, with `length` bytes of `fill`.
 fn piece(region: u64, at: u64, length: usize, fill: u8) -> Frame {
     let memory = Memory::new(length.max(1)).unwrap();
     let span = Span::of(&memory, 0, length).unwrap();
@@ -192,7 +180,7 @@ fn piece(region: u64, at: u64, length: usize, fill: u8) -> Frame {
     Frame { header, body: Body::Piece(access, span) }
 }
 
-/// What the other end hears of a frame that is not skipped.
+/// What the sink should get for a frame that is not skipped.
 fn heard_of(frame: &Frame) -> Heard {
     match &frame.body {
         Body::Message(head, bulk) => Heard::Frame(frame.header, [&head[..], &bulk[..]].concat()),
@@ -202,7 +190,7 @@ fn heard_of(frame: &Frame) -> Heard {
     }
 }
 
-/// Writes to a link's end whatever it takes.
+/// Writes as many bytes as the socket takes, and returns how many.
 fn give(wire: &mut UnixStream, bytes: &[u8]) -> usize {
     match wire.write(bytes) {
         Ok(bytes) => bytes,
@@ -211,7 +199,7 @@ fn give(wire: &mut UnixStream, bytes: &[u8]) -> usize {
     }
 }
 
-/// The bytes of a frame that only counts.
+/// A frame without payload.
 fn empty(kind: Kind) -> Frame {
     Frame { header: Header::new(kind, Priority::Control), body: Body::Empty }
 }

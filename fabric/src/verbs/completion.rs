@@ -1,11 +1,10 @@
-//! Completion queues: what a device has done, and being woken when there is more.
+//! Completion queues and their event channels.
 //!
-//! Owns: the queue and its channel. Invariant: every completion comes out of `drain` once and is not copied, so whoever
-//! holds a `Completion` is the only one who may act on it; every event that was read from the channel is acknowledged at
-//! once, so destroying the queue never waits.
+//! Invariant: `drain` yields each completion once, and a `Completion` cannot be copied, so only its holder can act on it. Every
+//! event read from the channel is acknowledged at once, so destroying the queue never blocks.
 //!
-//! Waiting, without losing a wake-up: `poll` until empty, `arm`, `poll` once more, sleep until the descriptor is readable,
-//! `acknowledge`. How long to poll before sleeping is the caller's affair.
+//! To wait without losing a wake-up: `poll` until empty, `arm`, `poll` once more, sleep until the descriptor is readable,
+//! `acknowledge`. The caller decides how long to poll before sleeping.
 #![allow(unsafe_code)]
 
 use super::ffi::{self, CompChannel, Cq, Wc};
@@ -16,25 +15,25 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-/// Completions that are taken from a queue at a time.
+/// The most completions that one poll takes.
 pub const COMPLETIONS_MAX: usize = 32;
 
-/// A request's identity with this bit belongs to a receive queue, without it to a send queue.
+/// This bit of a `wr_id` is set for a receive queue and clear for a send queue.
 const RECEIVE: u64 = 1 << 63;
 
-/// What a completion is the end of.
+/// The work request that a completion belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     /// A request of a send queue, and all before it.
     Send {
-        /// Its place among all requests of its queue pair.
+        /// The request's sequence number in its queue pair.
         sequence: u64,
     },
-    /// A message that arrived, or a buffer that will receive none.
+    /// A receive buffer, which holds a message or was flushed.
     Receive {
         /// Identity of the shared receive queue.
         queue: u32,
-        /// The buffer's number in it.
+        /// The buffer's index in that queue.
         slot: u32,
     },
 }
@@ -58,34 +57,34 @@ impl Work {
     }
 }
 
-/// Why a request ended without being done. The queue pair is in the error state after any of them.
+/// Why a work request failed. The queue pair is then in the error state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// The queue pair had failed before; a remote write may or may not have been carried out.
     Flushed,
-    /// The peer's memory is not (any more) to be reached with that key, at that place, in that way.
+    /// The peer's key is not, or no longer, valid for this address and operation.
     RemoteAccess,
     /// The peer refused the request as malformed.
     RemoteRequest,
     /// The peer could not carry it out.
     RemoteOperation,
-    /// Our own memory is not (any more) registered, or not for that.
+    /// The local memory is not, or no longer, registered for this operation.
     LocalProtection,
-    /// Our own device could not carry it out (some say so where `LocalProtection` is meant).
+    /// The local device could not carry it out (some devices report this instead of `LocalProtection`).
     LocalOperation,
-    /// A buffer was too short for what came.
+    /// A receive buffer was too short for the message.
     LocalLength,
-    /// The peer, or the network, did not answer.
+    /// The retries were exhausted without an acknowledgement.
     NoAnswer,
-    /// The peer had no receive buffer for too long.
+    /// The peer had no receive buffer for too long (RNR).
     NotReady,
-    /// It is no completion of this receive queue.
+    /// The completion does not belong to this receive queue.
     Foreign,
     /// Anything else: the library's status and the vendor's code.
     Other {
         /// `enum ibv_wc_status`.
         status: u32,
-        /// The vendor's.
+        /// The vendor's error code.
         vendor: u32,
     },
 }
@@ -128,7 +127,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// One piece of news from a device.
+/// A work completion.
 pub struct Completion {
     pub(super) raw: Wc,
 }
@@ -139,15 +138,15 @@ impl Completion {
         self.raw.qp_num
     }
 
-    /// What has ended.
+    /// The work request that completed.
     pub fn work(&self) -> Work {
         Work::of_identity(self.raw.wr_id)
     }
 
-    /// Whether it was done.
+    /// The completion's status.
     ///
     /// # Errors
-    /// Why not.
+    /// The work request failed.
     pub fn outcome(&self) -> Result<(), Failure> {
         Failure::of(&self.raw).map_or(Ok(()), Err)
     }
@@ -159,20 +158,20 @@ impl fmt::Debug for Completion {
     }
 }
 
-/// Room for completions between the queue and whoever acts on them; kept and used again.
+/// A reusable buffer for polled completions.
 pub struct Completions {
     raw: [Wc; COMPLETIONS_MAX],
     length: usize,
 }
 
 impl Completions {
-    /// Empty.
+    /// An empty buffer.
     pub fn new() -> Self {
-        // SAFETY: numbers only, for which zeros are values.
+        // SAFETY: only integers, for which zero is valid.
         Self { raw: unsafe { std::mem::zeroed() }, length: 0 }
     }
 
-    /// Takes all of them out, in order.
+    /// Removes and yields all completions, in order.
     pub fn drain(&mut self) -> impl Iterator<Item = Completion> + '_ {
         let length = std::mem::take(&mut self.length);
         self.raw[..length].iter().map(|raw| Completion { raw: *raw })
@@ -198,12 +197,11 @@ unsafe impl Send for CompletionQueue {}
 unsafe impl Sync for CompletionQueue {}
 
 impl CompletionQueue {
-    /// A queue for at least `depth` completions: there must never be more waiting than that, or the queue fails. Of a
-    /// queue pair all requests of its send queue may complete (in the error state also unsignalled ones do), of a
-    /// shared receive queue all buffers.
+    /// Creates a queue for at least `depth` completions; it fails if it overflows. Size it for every request of each send queue
+    /// (in the error state unsignalled ones complete too) and every buffer of a shared receive queue.
     ///
     /// # Errors
-    /// `TooMuch` if the device has no such queue, `Device` if there are too many.
+    /// `TooMuch` if `depth` exceeds the device's limit, `Device` if there are too many queues.
     pub fn create(device: &Arc<Device>, depth: u32, vector: u32) -> Result<Arc<Self>, Error> {
         let limit = device.limits().completions;
         if depth > limit {
@@ -239,21 +237,23 @@ impl CompletionQueue {
         self.raw.as_ptr()
     }
 
-    /// Takes completions into the free places of `into`; tells how many. Fewer than there was room for: the queue is empty.
+    /// Polls completions into the free space of `into`, and returns their number. If it is less than the free space, the queue is
+    /// empty.
     ///
     /// # Errors
     /// `Device` if the queue has failed.
     pub fn poll(&self, into: &mut Completions) -> Result<usize, Error> {
         let Some(poll) = self.device.ops().poll_cq else { return Err(self.unsupported()) };
         let room = &mut into.raw[into.length..];
-        // SAFETY: a live queue, and room for as many completions as is said.
+        // SAFETY: a live queue, and room for the stated number of completions.
         let count = unsafe { poll(self.raw.as_ptr(), room.len() as i32, room.as_mut_ptr()) };
         let count = usize::try_from(count).map_err(|_| self.device.failed("poll a completion queue"))?;
         into.length += count.min(room.len());
         Ok(count)
     }
 
-    /// The next completion after now makes the descriptor readable. What is in the queue already does not: poll once more.
+    /// Makes the next new completion signal the descriptor. Completions already in the queue do not, so poll once more
+    /// afterwards.
     ///
     /// # Errors
     /// `Device` if the queue has failed.
@@ -264,7 +264,7 @@ impl CompletionQueue {
         self.device.outcome(status, "arm a completion queue")
     }
 
-    /// Takes the wake-ups that wait in the channel; tells how many there were. Does not block.
+    /// Reads and acknowledges the channel's pending events, and returns their number. Does not block.
     ///
     /// # Errors
     /// `Device` if the device is gone.
@@ -273,7 +273,7 @@ impl CompletionQueue {
         let mut count = 0;
         let outcome = loop {
             let (mut queue, mut context) = (std::ptr::null_mut(), std::ptr::null_mut());
-            // SAFETY: a live channel, valid places for what it tells.
+            // SAFETY: a live channel and valid output pointers.
             let status = unsafe { (library.next_cq_event)(self.channel.as_ptr(), &mut queue, &mut context) };
             if status != 0 {
                 let error = io::Error::last_os_error();
@@ -321,7 +321,7 @@ impl Drop for CompletionQueue {
     }
 }
 
-/// For `ffi` completions that carry an immediate value.
+/// A completion's immediate data, if it has any.
 pub(super) fn immediate_of(raw: &Wc) -> Option<u32> {
     (raw.wc_flags & ffi::WC_WITH_IMM != 0).then(|| u32::from_be(raw.imm_data))
 }
@@ -341,7 +341,7 @@ mod tests {
 
         #[test]
         fn only_status_0_is_success(status: u32) {
-            // SAFETY: numbers only, for which zeros are values.
+            // SAFETY: only integers, for which zero is valid.
             let mut wc: Wc = unsafe { std::mem::zeroed() };
             wc.status = status;
             prop_assert_eq!(Completion { raw: wc }.outcome().is_ok(), status == 0);
