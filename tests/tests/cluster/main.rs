@@ -31,6 +31,7 @@ mod pipelines;
 mod proc;
 mod processes;
 mod proofs;
+mod released_api;
 mod remote;
 mod restarts;
 mod shadows;
