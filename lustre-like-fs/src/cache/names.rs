@@ -94,7 +94,8 @@ impl Names {
     }
 
     pub fn checked(&mut self, directory: u64, version: NamesVersion, now: Duration) {
-        if let Some(Directory { right_at: Some(right_at), contended_until, .. }) = self.0.get_mut(&directory) {
+        if let Some(Directory { right_at: Some(right_at), contended_until, .. }) = self.0.get_mut(&directory)
+        {
             if now < *contended_until && right_at.removed != version.removed {
                 *contended_until = now + CONTENDED_FOR;
             }

@@ -195,7 +195,8 @@ impl Client {
 
 /// In inline data, a whole block of zeros is a hole.
 fn seek_inline(data: &[u8], offset: u64, hole: bool) -> Option<u64> {
-    let mut blocks = (0..).zip(data.chunks(checksum::BLOCK as usize)).skip((offset / checksum::BLOCK) as usize);
+    let mut blocks =
+        (0..).zip(data.chunks(checksum::BLOCK as usize)).skip((offset / checksum::BLOCK) as usize);
     let (index, _) = blocks.find(|(_, block)| (**block == checksum::ZEROS) == hole)?;
     Some(offset.max(index * checksum::BLOCK))
 }

@@ -105,7 +105,9 @@ impl Task {
     /// Takes the attributes of a removed inode from the kernel, if only an earlier daemon knew them.
     async fn recall_inherited(&self) {
         let (processes, thread, ino) = (self.mount.processes.clone(), self.header.pid, self.header.nodeid);
-        let Some(cache) = self.client().cache().filter(|cache| !cache.state().inodes.contains(ino)) else { return };
+        let Some(cache) = self.client().cache().filter(|cache| !cache.state().inodes.contains(ino)) else {
+            return;
+        };
         let held = tokio::task::spawn_blocking(move || processes::held_attributes(&*processes, thread, ino));
         if let Ok(Some(attr)) = held.await {
             cache.state().inodes.count_lookup(&attr);

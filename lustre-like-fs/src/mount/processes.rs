@@ -95,9 +95,11 @@ pub(super) fn held_attributes(processes: &dyn Processes, thread: u32, ino: u64) 
     let (root, task) = (cached(&processes.mount_point()?)?, processes.procfs().join(thread.to_string()));
     let descriptors = std::fs::read_dir(task.join("fd")).ok()?.flatten().map(|entry| entry.path());
     let stat = descriptors.chain([task.join("cwd")]).filter_map(|path| cached(&path)).find(|stat| {
-        (stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino) == (root.stx_dev_major, root.stx_dev_minor, ino)
+        (stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino)
+            == (root.stx_dev_major, root.stx_dev_minor, ino)
     })?;
-    let nanos = |time: StatxTimestamp| time.tv_sec.saturating_mul(super::NANOS).saturating_add(time.tv_nsec.into());
+    let nanos =
+        |time: StatxTimestamp| time.tv_sec.saturating_mul(super::NANOS).saturating_add(time.tv_nsec.into());
     Some(Attr {
         ino,
         mode: stat.stx_mode.into(),

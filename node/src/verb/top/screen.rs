@@ -33,10 +33,7 @@ pub enum Wish {
     /// Suspend (^Z).
     Pause,
     /// Send a signal to a process.
-    Kill {
-        pid: u32,
-        signal: Signal,
-    },
+    Kill { pid: u32, signal: Signal },
 }
 
 /// One process, and how busy it is.

@@ -106,7 +106,10 @@ fn usage_is_never_reported_from_an_unfinished_walk() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; cd /ssi/d; seq 1000 | xargs touch");
     let first = "ssi fs quota set --dir /ssi/d --bytes 1G & until ssi fs du /ssi/d --json; do :; done; wait";
-    let rows: serde_json::Value = serde_json::from_str(&cluster.ok(2, &format!("exec 2> /dev/null; {{ {first}; }} | sed -n '/^\\[/,/^]/p'"))).unwrap();
+    let rows: serde_json::Value = serde_json::from_str(
+        &cluster.ok(2, &format!("exec 2> /dev/null; {{ {first}; }} | sed -n '/^\\[/,/^]/p'")),
+    )
+    .unwrap();
     assert_eq!(rows[0]["inodes"], 1001);
 }
 
@@ -115,7 +118,11 @@ fn extended_attributes_count_and_replaced_files_do_not() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 8M; touch /ssi/d/f");
     let each = |call| format!("python3 -c 'import os\nfor name in {call}'");
-    assert_refused(&cluster, 2, &each(r#"range(200): os.setxattr("/ssi/d/f", f"user.{name}", bytes(60000))"#));
+    assert_refused(
+        &cluster,
+        2,
+        &each(r#"range(200): os.setxattr("/ssi/d/f", f"user.{name}", bytes(60000))"#),
+    );
     let (bytes, _) = usage(&cluster, 1, "du /ssi/d");
     assert!((7 * MIB..=8 * MIB).contains(&bytes), "{bytes}");
     cluster.ok(1, &each(r#"os.listxattr("/ssi/d/f"): os.removexattr("/ssi/d/f", name)"#));
