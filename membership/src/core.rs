@@ -39,7 +39,7 @@ use crate::wire::{Node, View};
 use base::{NodeId, Time};
 use following::Following;
 use leading::{Purpose, Reign};
-use replog::Committed;
+use replog::CommittedEntry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The membership state machine of one node.
@@ -53,7 +53,7 @@ pub struct Core {
     /// The state applied from the Raft log; empty on a node that is not a Raft member.
     machine: Machine,
     /// Committed entries that wait for the preceding snapshot to be read; `None` if no read is pending.
-    restoring: Option<Vec<Committed>>,
+    restoring: Option<Vec<CommittedEntry>>,
     /// A later version wrote an unknown log entry, so `machine` stops before it.
     outdated: bool,
     /// The published table: everything known to be committed, from the local log or from the master.

@@ -8,7 +8,7 @@ use crate::core::Event;
 use crate::log_disk::LogDisk;
 use crate::shell::{Input, Shared};
 use crate::table::Table;
-use replog::{CHUNK_BYTES, Disk, Done, Error, Member, Order, Store, Ticket};
+use replog::{CHUNK_BYTES, Disk, DiskOp, DiskOutcome, Error, Member, Store, WriteId};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
@@ -19,7 +19,7 @@ const SAVE_AFTER: Duration = Duration::from_millis(250);
 
 /// A unit of work for the disk thread.
 pub(crate) enum Work {
-    Log(Order),
+    Log(DiskOp),
     Table(Box<Table>),
 }
 
@@ -111,17 +111,17 @@ impl<D: Disk> Keeper<D> {
         Ok(table)
     }
 
-    fn obey(&mut self, order: Order) -> Result<Option<Ticket>, Error> {
+    fn obey(&mut self, order: DiskOp) -> Result<Option<WriteId>, Error> {
         match self.store.obey(order, self.me, CHUNK_BYTES)? {
-            Done::Written(ticket) => return Ok(Some(ticket)),
-            Done::Chunk(envelope) => self.shared.send_log(&envelope),
-            Done::SnapshotMade(meta) => self.tell(Event::SnapshotMade(meta)),
-            Done::SnapshotFailed(error) => {
+            DiskOutcome::Written(ticket) => return Ok(Some(ticket)),
+            DiskOutcome::Chunk(envelope) => self.shared.send_log(&envelope),
+            DiskOutcome::SnapshotMade(meta) => self.tell(Event::SnapshotMade(meta)),
+            DiskOutcome::SnapshotFailed(error) => {
                 tracing::warn!("a snapshot of the cluster table could not be made: {error}");
                 self.tell(Event::SnapshotFailed);
             }
-            Done::SnapshotRead(bytes) => self.tell(Event::SnapshotRead(bytes)),
-            Done::Quietly => {}
+            DiskOutcome::SnapshotRead(bytes) => self.tell(Event::SnapshotRead(bytes)),
+            DiskOutcome::Quietly => {}
         }
         Ok(None)
     }

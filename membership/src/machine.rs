@@ -7,7 +7,7 @@ use crate::command::{Command, Outcome};
 use crate::table::{HISTORY_MAX, Table};
 use bytes::Bytes;
 use prost::Message;
-use replog::{Index, Origin, Sessions, Turn};
+use replog::{ClientRequestId, Index, SessionLookup, Sessions};
 
 /// The replicated state.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,19 +31,26 @@ struct Resting {
 impl Machine {
     /// Applies a committed command. Returns `None`, and changes nothing, if a later version wrote a command that this one does
     /// not know.
-    pub fn apply(&mut self, index: Index, origin: Option<Origin>, command: &[u8]) -> Option<Outcome> {
+    pub fn apply(
+        &mut self,
+        index: Index,
+        origin: Option<ClientRequestId>,
+        command: &[u8],
+    ) -> Option<Outcome> {
         let command = Command::decode(command).ok().filter(|command| command.act.is_some())?;
         self.index = index;
         let Some(origin) = origin else { return Some(self.table.apply(&command)) };
         Some(match self.sessions.turn(origin) {
-            Turn::New => {
+            SessionLookup::New => {
                 let outcome = self.table.apply(&command);
                 self.sessions.done(origin, index, outcome.encode_to_vec().into());
                 outcome
             }
             // This machine encoded the stored outcome, so it decodes.
-            Turn::Repeat(outcome) => Outcome::decode(outcome).unwrap_or_default(),
-            Turn::Stale => Outcome { refused: "superseded by a later request".into(), ..Outcome::default() },
+            SessionLookup::Repeat(outcome) => Outcome::decode(outcome).unwrap_or_default(),
+            SessionLookup::Stale => {
+                Outcome { refused: "superseded by a later request".into(), ..Outcome::default() }
+            }
         })
     }
 
@@ -88,7 +95,7 @@ mod tests {
             cpus: 1,
             ..Node::default()
         });
-        let origin = Some(Origin { session: 5, slot: 0, sequence: 1 });
+        let origin = Some(ClientRequestId { session: 5, slot: 0, sequence: 1 });
         let outcome = machine.apply(Index(2), origin, &command(wanted.clone())).unwrap();
         assert_eq!((outcome.node, outcome.number), (2, 2));
         let mut copy = Machine::decode(Index(2), machine.encode()).unwrap();

@@ -35,7 +35,7 @@ use crate::wire::{Node, View};
 use crate::{Error, links, saved};
 use base::NodeId;
 use fabric::{Endpoint, service};
-use replog::{Directory, Member, Recovered, Store};
+use replog::{Directory, Member, RecoveredState, Store};
 use runner::{Hands, Outlets, Runner};
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
@@ -194,7 +194,7 @@ fn open_log(
     dir: &Path,
     node: NodeId,
     stopping: &Arc<AtomicBool>,
-) -> Result<(Store<LogDisk>, Recovered), Error> {
+) -> Result<(Store<LogDisk>, RecoveredState), Error> {
     let open = || {
         let file = dir.display().to_string();
         let at = Directory::at(dir).map_err(|source| replog::Error::Disk { action: "open", file, source })?;

@@ -7,8 +7,8 @@ use base::{NodeId, Time};
 use bytes::Bytes;
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use replog::{
-    CHUNK_BYTES, Config, Core, Directory, Done, Effect, Event, Exchange, Handle, Index, Member, Proposal,
-    RequestId, Start, StateMachine, Store, Ticket, Voters,
+    CHUNK_BYTES, Config, Core, Directory, DiskOutcome, Effect, Event, Handle, Index, Member, Proposal,
+    RequestId, StartOptions, StateMachine, Store, Transport, Voters, WriteId,
 };
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -49,11 +49,11 @@ fn alone(dir: &Path) -> Result<f64, Box<dyn Error>> {
         now = now + Duration::from_micros(10);
         let mut effects = Vec::new();
         events.drain(..).for_each(|event| core.handle(now, event, &mut effects));
-        let mut ticket: Option<Ticket> = None;
+        let mut ticket: Option<WriteId> = None;
         for effect in effects {
             match effect {
-                Effect::Disk(order) => {
-                    if let Done::Written(last) = store.obey(order, me, CHUNK_BYTES)? {
+                Effect::Disk(op) => {
+                    if let DiskOutcome::Written(last) = store.obey(op, me, CHUNK_BYTES)? {
                         ticket = Some(last);
                     }
                 }
@@ -92,8 +92,8 @@ async fn member(id: u32, dir: &Path) -> Result<(Endpoint, Handle<Counter>), Box<
     let key = ClusterKey::from_bytes([3; 32]);
     let endpoint = Endpoint::bind(fabric::Config::new(local, listen, key, "bench")).await?;
     replog::create(&dir, NodeId(id), |me| (id == 1).then(|| Voters::of([me])))?;
-    let start = Start { log: 1, node: NodeId(id), dir, tune: |_| {}, on_thread_start: || {} };
-    let handle = replog::start(start, Exchange::new(endpoint.clone()), Counter(0))?;
+    let start = StartOptions { log: 1, node: NodeId(id), dir, tune: |_| {}, on_thread_start: || {} };
+    let handle = replog::start(start, Transport::new(endpoint.clone()), Counter(0))?;
     Ok((endpoint, handle))
 }
 
@@ -145,8 +145,8 @@ async fn three(dir: &Path) -> Result<(f64, Duration), Box<dyn Error>> {
 fn main() -> Result<(), Box<dyn Error>> {
     let disk = std::env::args().nth(1).map_or_else(std::env::temp_dir, PathBuf::from);
     let runtime = tokio::runtime::Runtime::new()?;
-    for (name, place) in [("memory", PathBuf::from("/dev/shm")), ("disk", disk)] {
-        let dir = tempfile::tempdir_in(place)?;
+    for (name, position) in [("memory", PathBuf::from("/dev/shm")), ("disk", disk)] {
+        let dir = tempfile::tempdir_in(position)?;
         println!("core and store, 1 voter, {name}: {:.0} commands/s", alone(&dir.path().join("alone"))?);
         let (rate, median) = runtime.block_on(three(dir.path()))?;
         println!("3 members, {name}: {rate:.0} commands/s, median {} us", median.as_micros());

@@ -8,40 +8,40 @@
 //! committed entry is in every later leader's log; votes and acknowledgements are durable before they are sent.
 
 mod canary;
-mod changing;
 mod election;
-mod following;
-mod leading;
+mod follower;
+mod leader;
 mod outgoing;
-mod reading;
+mod read_index;
+mod reconfiguration;
 mod status;
 
 pub use canary::Canary;
 pub use status::{Role, Status};
 
 use crate::config::Config;
-use crate::entry::{Committed, Entry, HardState, Payload, Recovered, SnapshotMeta};
+use crate::disk_op::DiskOp;
+use crate::entry::{CommittedEntry, Entry, HardState, Payload, RecoveredState, SnapshotMeta};
 use crate::event::{Effect, Event, Refusal};
-use crate::ids::{Index, Member, Stamp, Term, Ticket};
+use crate::ids::{Index, LogId, Member, Term, WriteId};
 use crate::log::Log;
-use crate::message::{Envelope, Mark, Message};
-use crate::order::Order;
+use crate::message::{AckContext, Envelope, Message};
 use crate::voters::Voters;
-use crate::writes::Writes;
+use crate::write_tracker::WriteTracker;
 use base::{Prng, Time};
 use election::Campaign;
-use following::Incoming;
-use leading::Reign;
-use outgoing::Unsaved;
+use follower::IncomingSnapshot;
+use leader::LeaderState;
+use outgoing::UnsavedChanges;
 
 /// The delay before a failed snapshot is retried, in multiples of `election_min`.
-const SNAPSHOT_PAUSE: u32 = 10;
+const SNAPSHOT_RETRY_FACTOR: u32 = 10;
 
 #[derive(Clone, Debug)]
-enum Part {
+enum RoleState {
     Follower,
     Candidate(Campaign),
-    Leader(Box<Reign>),
+    Leader(Box<LeaderState>),
 }
 
 /// The Raft state machine of one member.
@@ -54,35 +54,35 @@ pub struct Core {
     hard: HardState,
     log: Log,
     snapshot: SnapshotMeta,
-    part: Part,
+    role: RoleState,
     leader: Option<Member>,
     /// The time of the current event.
     now: Time,
     /// The time of the last leader message, or of this core's start. No vote is granted for `election_min` after it.
-    heard: Time,
+    last_leader_contact: Time,
     election_at: Time,
     /// When the connection to the leader closed, and that leader's term. Cleared by a later message from a leader.
-    abandoned: Option<(Time, Term)>,
+    leader_disconnected: Option<(Time, Term)>,
     commit: Index,
     /// The last committed index delivered to the state machine.
     delivered: Index,
     /// Follower only: the last index known to match the leader's log. `mark` is from that leader's newest message.
-    agreed: Index,
-    mark: Mark,
-    incoming: Option<Incoming>,
+    matched: Index,
+    mark: AckContext,
+    incoming: Option<IncomingSnapshot>,
     /// The snapshot being installed. No entry is delivered until it is durable.
-    restoring: Option<(Ticket, SnapshotMeta)>,
+    restoring: Option<(WriteId, SnapshotMeta)>,
     making_snapshot: bool,
     /// The earliest time to retry a failed snapshot.
-    snapshot_again: Time,
-    writes: Writes,
+    snapshot_retry_at: Time,
+    writes: WriteTracker,
     /// Since when the disk has had pending writes without completing any, and the last write that it completed.
-    disk_busy: Option<(Time, Ticket)>,
-    unsaved: Unsaved,
+    disk_busy: Option<(Time, WriteId)>,
+    unsaved: UnsavedChanges,
     holding: Vec<Envelope>,
-    held: Vec<(Ticket, Envelope)>,
-    told_leader: (Option<Member>, Term),
-    told_voters: Option<Voters>,
+    held: Vec<(WriteId, Envelope)>,
+    reported_leader: (Option<Member>, Term),
+    reported_voters: Option<Voters>,
     halted: Option<String>,
     out: Vec<Effect>,
     canary: Canary,
@@ -91,7 +91,7 @@ pub struct Core {
 impl Core {
     /// Creates the core of `config.me` from the state recovered from its store. Effects come only with an event, so pass
     /// [`Event::Tick`] at once.
-    pub fn new(now: Time, config: Config, recovered: Recovered) -> Core {
+    pub fn new(now: Time, config: Config, recovered: RecoveredState) -> Core {
         let log = Log::new(&recovered.snapshot, recovered.entries);
         let (start, last) = (recovered.snapshot.stamp.index, log.last().index);
         let commit = recovered.hard.commit.clamp(start, last);
@@ -99,27 +99,27 @@ impl Core {
             prng: Prng::new(config.seed),
             hard: HardState { commit, ..recovered.hard },
             log,
-            part: Part::Follower,
+            role: RoleState::Follower,
             leader: None,
             now,
-            heard: now,
+            last_leader_contact: now,
             election_at: now,
-            abandoned: None,
+            leader_disconnected: None,
             commit,
             delivered: start,
-            agreed: commit,
-            mark: Mark::default(),
+            matched: commit,
+            mark: AckContext::default(),
             incoming: None,
             restoring: None,
             making_snapshot: false,
-            snapshot_again: Time(0),
-            writes: Writes::new(last),
+            snapshot_retry_at: Time(0),
+            writes: WriteTracker::new(last),
             disk_busy: None,
-            unsaved: Unsaved::default(),
+            unsaved: UnsavedChanges::default(),
             holding: Vec::new(),
             held: Vec::new(),
-            told_leader: (None, Term(0)),
-            told_voters: None,
+            reported_leader: (None, Term(0)),
+            reported_voters: None,
             halted: None,
             out: Vec::new(),
             canary: Canary::None,
@@ -127,8 +127,8 @@ impl Core {
             heartbeat_interval: config.heartbeat,
             config,
         };
-        if !core.decides_alone() {
-            core.wait_for_leader(now);
+        if !core.is_sole_voter() {
+            core.note_leader_contact(now);
         }
         if start > Index(0) {
             core.out.push(Effect::Restore(core.snapshot.clone()));
@@ -144,23 +144,23 @@ impl Core {
         self.now = now;
         match event {
             Event::Tick => self.tick(now),
-            Event::Message(envelope) => self.message(now, envelope),
+            Event::Message(envelope) => self.on_message(now, envelope),
             Event::Propose(proposals) => self.propose(proposals),
             Event::Read(request) => self.read(now, request),
             Event::ChangeVoters { request, voters, learners } => {
                 self.change_voters(now, request, voters, learners);
             }
-            Event::Transfer(to) => self.hand_over(now, to),
-            Event::LeaderUnlinked => self.abandon(now),
+            Event::Transfer(to) => self.start_transfer(now, to),
+            Event::LeaderUnlinked => self.on_leader_disconnected(now),
             Event::Persisted(ticket) => self.persisted(now, ticket),
             Event::StoreFailed(why) => self.halt(&why),
             Event::SnapshotMade(meta) => self.snapshot_made(meta),
             Event::SnapshotFailed => {
                 self.making_snapshot = false;
-                self.snapshot_again = now + self.config.election_min * SNAPSHOT_PAUSE;
+                self.snapshot_retry_at = now + self.config.election_min * SNAPSHOT_RETRY_FACTOR;
             }
         }
-        self.settle(now);
+        self.finish_event(now);
         effects.append(&mut self.out);
     }
 
@@ -175,51 +175,53 @@ impl Core {
         if self.halted.is_some() {
             return None;
         }
-        match &self.part {
-            Part::Leader(reign) => Some(self.reign_deadline(reign)),
-            Part::Candidate(_) => Some(self.election_at),
-            Part::Follower => self.may_stand().then_some(self.election_at),
+        match &self.role {
+            RoleState::Leader(leader_state) => Some(self.leader_deadline(leader_state)),
+            RoleState::Candidate(_) => Some(self.election_at),
+            RoleState::Follower => self.may_campaign().then_some(self.election_at),
         }
     }
 
-    fn message(&mut self, now: Time, envelope: Envelope) {
+    fn on_message(&mut self, now: Time, envelope: Envelope) {
         let Envelope { from, to, term, body } = envelope;
         if to != self.config.me || from == self.config.me {
             return;
         }
         let binding = !matches!(body, Message::Canvass { .. } | Message::Vote { trial: true, granted: true });
         if binding && term > self.hard.term {
-            self.enter(term);
+            self.become_follower(term);
         }
         match body {
-            Message::Canvass { trial, last, handover, early } => {
-                self.canvassed(now, from, term, Ballot { trial, last, handover, early });
+            Message::Canvass { trial: pre_vote, last, handover: transfer, early } => {
+                self.on_request_vote(now, from, term, VoteRequest { pre_vote, last, transfer, early });
             }
-            Message::Vote { trial, granted } => self.voted(now, from, term, trial, granted),
+            Message::Vote { trial: pre_vote, granted } => self.on_vote(now, from, term, pre_vote, granted),
             Message::Append { prev, entries, commit, mark } => {
                 if self.follow(now, from, term, mark) {
-                    self.append(prev, entries, commit, mark);
+                    self.on_append_entries(prev, entries, commit, mark);
                 }
             }
             Message::Chunk { meta, offset, bytes, size, mark } => {
                 if self.follow(now, from, term, mark) {
-                    self.chunk(meta, offset, bytes, size, mark);
+                    self.on_install_snapshot(meta, offset, bytes, size, mark);
                 }
             }
-            Message::TakeOver => self.take_over(now, from, term),
-            Message::Appended { matched, mark } => self.appended(from, term, matched, mark),
-            Message::Mismatch { prev, hint, mark } => self.mismatch(from, term, prev, hint, mark),
-            Message::ChunkTaken { stamp, offset, mark } => self.chunk_taken(from, term, stamp, offset, mark),
+            Message::TakeOver => self.on_timeout_now(now, from, term),
+            Message::Appended { matched, mark } => self.on_append_accepted(from, term, matched, mark),
+            Message::Mismatch { prev, hint, mark } => self.on_append_rejected(from, term, prev, hint, mark),
+            Message::ChunkTaken { stamp, offset, mark } => {
+                self.on_chunk_acked(from, term, stamp, offset, mark)
+            }
         }
     }
 
     fn tick(&mut self, now: Time) {
-        match &self.part {
-            Part::Leader(_) => self.tick_leader(now),
-            _ if now < self.election_at || !self.may_stand() => {}
+        match &self.role {
+            RoleState::Leader(_) => self.tick_leader(now),
+            _ if now < self.election_at || !self.may_campaign() => {}
             // This member could not store its own vote, and its higher term would depose the next leader.
             _ if self.disk_hangs(now) => self.election_at = now + self.config.heartbeat,
-            _ => self.canvass(now, true, false),
+            _ => self.campaign(now, true, false),
         }
     }
 
@@ -235,7 +237,7 @@ impl Core {
     }
 
     /// Moves to a later term, as a follower with no known leader.
-    fn enter(&mut self, term: Term) {
+    fn become_follower(&mut self, term: Term) {
         self.resign();
         self.begin_term(term, None);
     }
@@ -247,49 +249,49 @@ impl Core {
         self.hard.vote = vote;
         self.unsaved.hard = true;
         self.leader = None;
-        self.agreed = self.commit;
-        self.mark = Mark::default();
+        self.matched = self.commit;
+        self.mark = AckContext::default();
         self.incoming = None;
     }
 
     /// Restores the invariants after an event.
-    fn settle(&mut self, now: Time) {
-        if matches!(self.part, Part::Leader(_)) {
-            self.count_matches();
+    fn finish_event(&mut self, now: Time) {
+        if matches!(self.role, RoleState::Leader(_)) {
+            self.advance_commit();
             self.advance_change(now);
-            self.advance_handover();
-            if self.disk_hangs(now) && self.commit > self.writes.safe() {
+            self.advance_transfer();
+            if self.disk_hangs(now) && self.commit > self.writes.durable() {
                 self.step_down();
             }
         }
         self.deliver();
-        if matches!(self.part, Part::Leader(_)) {
-            self.dismiss(now);
-            self.answer_reads(now);
+        if matches!(self.role, RoleState::Leader(_)) {
+            self.drop_removed_members(now);
+            self.complete_reads(now);
             self.replicate(now);
         }
-        self.want_snapshot();
-        self.seal();
+        self.maybe_snapshot();
+        self.issue_write();
         self.note_disk_progress(now);
         self.release(now);
-        self.tell();
+        self.report_changes();
     }
 
     /// Delivers the entries that are both committed and durable locally.
     fn deliver(&mut self) {
-        let upto = self.commit.min(self.writes.safe());
+        let upto = self.commit.min(self.writes.durable());
         if self.restoring.is_some() || upto <= self.delivered {
             return;
         }
         let entries = self.log.slice(self.delivered.next(), upto, usize::MAX);
         let committed = entries.into_iter().map(|entry| {
-            let request = match &mut self.part {
-                Part::Leader(reign) => reign.take_request(&entry),
+            let request = match &mut self.role {
+                RoleState::Leader(leader_state) => leader_state.take_request(&entry),
                 _ => None,
             };
-            Committed { entry, request }
+            CommittedEntry { entry, request }
         });
-        let committed: Vec<Committed> = committed.collect();
+        let committed: Vec<CommittedEntry> = committed.collect();
         self.delivered = upto;
         self.out.push(Effect::Commit(committed));
     }
@@ -302,23 +304,23 @@ impl Core {
             return;
         }
         self.snapshot = meta;
-        let to = self.log.compaction(self.snapshot.stamp.index, self.config.keep_bytes);
+        let to = self.log.compaction_point(self.snapshot.stamp.index, self.config.keep_bytes);
         if to > self.log.base().index {
             self.log.compact(to);
-            self.out.push(Effect::Disk(Order::Trim(to)));
+            self.out.push(Effect::Disk(DiskOp::Trim(to)));
         }
-        self.renew_transfers();
+        self.restart_snapshot_transfers();
     }
 
-    fn want_snapshot(&mut self) {
-        const PATIENCE: usize = 4;
+    fn maybe_snapshot(&mut self) {
+        const DEFER_FACTOR: usize = 4;
         let due = self.config.snapshot_after_bytes;
         let weight = self.log.weight();
         // A new snapshot would restart the transfer to any follower that is receiving the current one.
-        let patient = self.is_sending_snapshot() && weight < due.saturating_mul(PATIENCE);
+        let defer = self.is_sending_snapshot() && weight < due.saturating_mul(DEFER_FACTOR);
         let new = self.delivered > self.snapshot.stamp.index;
-        let early = self.now < self.snapshot_again;
-        if weight < due || patient || early || !new || self.making_snapshot || self.restoring.is_some() {
+        let early = self.now < self.snapshot_retry_at;
+        if weight < due || defer || early || !new || self.making_snapshot || self.restoring.is_some() {
             return;
         }
         if let Some(stamp) = self.log.stamp(self.delivered) {
@@ -329,8 +331,8 @@ impl Core {
     }
 
     /// Appends an entry to the leader's log.
-    fn push(&mut self, payload: Payload) -> Stamp {
-        let stamp = Stamp { term: self.hard.term, index: self.log.last().index.next() };
+    fn push(&mut self, payload: Payload) -> LogId {
+        let stamp = LogId { term: self.hard.term, index: self.log.last().index.next() };
         self.log.append(Entry { stamp, payload });
         self.unsaved.from.get_or_insert(stamp.index);
         stamp
@@ -342,7 +344,7 @@ impl Core {
 
     /// True for a voter, and for a member whose removal is not yet committed: it may hold the only copy of that entry, and then
     /// no other member can be elected.
-    fn may_stand(&self) -> bool {
+    fn may_campaign(&self) -> bool {
         let since = self.log.voters_index();
         let before = self.log.voters_at(since.before());
         self.is_voter() || (since > self.commit && before.is_voter(self.config.me))
@@ -350,7 +352,7 @@ impl Core {
 
     /// True if this is the only voter and no other leader's lease depends on it. A leader that removed itself may hold a lease on
     /// this member's acknowledgements until this member has campaigned in a later term than that change.
-    fn decides_alone(&self) -> bool {
+    fn is_sole_voter(&self) -> bool {
         let me = self.config.me;
         let changed = self.log.term(self.log.voters_index()).unwrap_or(self.log.base().term);
         let has_stood = self.hard.vote == Some(me) && changed < self.hard.term;
@@ -381,9 +383,9 @@ impl Core {
 
 /// The arguments of a RequestVote.
 #[derive(Clone, Copy, Debug)]
-struct Ballot {
-    trial: bool,
-    last: Stamp,
-    handover: bool,
+struct VoteRequest {
+    pre_vote: bool,
+    last: LogId,
+    transfer: bool,
     early: bool,
 }

@@ -1,12 +1,12 @@
 //! Log entries, and the other state that a store persists.
 
-use crate::ids::{Index, Member, RequestId, Stamp, Term, Ticket};
+use crate::ids::{Index, LogId, Member, RequestId, Term, WriteId};
 use crate::voters::Voters;
 use bytes::Bytes;
 
 /// Identifies a client's request, to distinguish a retry from a new request: see [`Sessions`](crate::Sessions).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Origin {
+pub struct ClientRequestId {
     /// The client's session id; never reused.
     pub session: u64,
     /// The slot within the session. A slot has one outstanding request at a time.
@@ -23,7 +23,7 @@ pub enum Payload {
     /// A command for the state machine.
     Command {
         /// The id for deduplication; `None` if the command is never retried.
-        origin: Option<Origin>,
+        origin: Option<ClientRequestId>,
         /// The encoded command.
         bytes: Bytes,
     },
@@ -35,7 +35,7 @@ pub enum Payload {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     /// The entry's term and index.
-    pub stamp: Stamp,
+    pub stamp: LogId,
     /// The entry's content.
     pub payload: Payload,
 }
@@ -58,7 +58,7 @@ impl Entry {
 
 /// A committed entry, as delivered to the state machine.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Committed {
+pub struct CommittedEntry {
     /// The log entry.
     pub entry: Entry,
     /// The request that proposed it, if it was proposed on this member in the current term.
@@ -80,7 +80,7 @@ pub struct HardState {
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct SnapshotMeta {
     /// The last entry that the snapshot includes.
-    pub stamp: Stamp,
+    pub stamp: LogId,
     /// The configuration at that entry.
     pub voters: Voters,
 }
@@ -90,7 +90,7 @@ pub struct SnapshotMeta {
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Write {
     /// The id that [`Event::Persisted`](crate::Event::Persisted) reports on completion.
-    pub ticket: Ticket,
+    pub ticket: WriteId,
     /// The hard state, if it changed.
     pub hard: Option<HardState>,
     /// Entries from this index on are removed first.
@@ -101,7 +101,7 @@ pub struct Write {
 
 /// The state read from a store when it is opened.
 #[derive(Clone, Debug, PartialEq, Default)]
-pub struct Recovered {
+pub struct RecoveredState {
     /// The term, vote and commit index.
     pub hard: HardState,
     /// The newest snapshot. A new log has index 0 and, on a founding member, the initial voters.

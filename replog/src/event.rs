@@ -1,9 +1,9 @@
 //! The inputs and outputs of a [`Core`](crate::Core).
 
-use crate::entry::{Committed, Origin, SnapshotMeta};
-use crate::ids::{Index, Member, RequestId, Stamp, Term, Ticket};
+use crate::disk_op::DiskOp;
+use crate::entry::{ClientRequestId, CommittedEntry, SnapshotMeta};
+use crate::ids::{Index, LogId, Member, RequestId, Term, WriteId};
 use crate::message::Envelope;
-use crate::order::Order;
 use crate::voters::Voters;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ pub struct Proposal {
     /// The caller's id for the proposal.
     pub request: RequestId,
     /// The id for deduplication, if the command may be retried.
-    pub origin: Option<Origin>,
+    pub origin: Option<ClientRequestId>,
     /// The encoded command.
     pub bytes: Bytes,
 }
@@ -46,7 +46,7 @@ pub enum Event {
     /// [`Core::reigns_early`](crate::Core::reigns_early).
     LeaderUnlinked,
     /// This write and all earlier ones are durable.
-    Persisted(Ticket),
+    Persisted(WriteId),
     /// The store has failed permanently, for the given reason.
     StoreFailed(String),
     /// The requested snapshot is durable.
@@ -88,13 +88,13 @@ pub enum Refusal {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Queue this disk operation. Later effects need not wait for it.
-    Disk(Order),
+    Disk(DiskOp),
     /// Send this message.
     Send(Envelope),
     /// Restore the state machine from the newest snapshot. Also emitted at start-up.
     Restore(SnapshotMeta),
     /// Apply these committed entries, in order.
-    Commit(Vec<Committed>),
+    Commit(Vec<CommittedEntry>),
     /// Snapshot the state machine after all entries delivered so far, then report [`Event::SnapshotMade`] or
     /// [`Event::SnapshotFailed`].
     MakeSnapshot(SnapshotMeta),
@@ -103,7 +103,7 @@ pub enum Effect {
         /// The caller's request id.
         request: RequestId,
         /// The entry's term and index.
-        stamp: Stamp,
+        stamp: LogId,
     },
     /// The request failed, or its outcome is unknown.
     Rejected {

@@ -30,7 +30,7 @@ pub struct Member {
 /// An entry's term and index. Two logs that share a `LogId` are identical up to it. Ordered by Raft's "more up to date": by term,
 /// then by index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Stamp {
+pub struct LogId {
     /// The term in which the entry was proposed.
     pub term: Term,
     /// The entry's position in the log.
@@ -43,7 +43,7 @@ pub struct RequestId(pub u64);
 
 /// The sequence number of a disk write. Writes complete in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Ticket(pub u64);
+pub struct WriteId(pub u64);
 
 impl Term {
     /// The term after this one.
@@ -97,7 +97,7 @@ impl fmt::Debug for Member {
     }
 }
 
-impl fmt::Debug for Stamp {
+impl fmt::Debug for LogId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.index.0, self.term.0)
     }

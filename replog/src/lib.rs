@@ -7,35 +7,43 @@
 //!
 //! [`Core`] is the pure state machine (`handle(now, event) -> effects`); see docs/design/raft.md.
 
+mod compat;
 mod config;
 pub mod core;
+mod disk_op;
 mod entry;
 mod error;
 mod event;
 mod ids;
 mod log;
 mod message;
-mod order;
 mod progress;
+mod runtime;
 mod session;
-mod shell;
 pub mod store;
 mod voters;
 pub mod wire;
-mod writes;
+mod write_tracker;
 
 pub use crate::core::{Core, Role, Status};
 pub use config::Config;
-pub use entry::{Committed, Entry, HardState, Origin, Payload, Recovered, SnapshotMeta, Write};
+pub use disk_op::DiskOp;
+pub use entry::{
+    ClientRequestId, CommittedEntry, Entry, HardState, Payload, RecoveredState, SnapshotMeta, Write,
+};
 pub use error::Error;
 pub use event::{Effect, Event, Proposal, Refusal};
-pub use ids::{DiskId, Index, Member, RequestId, Stamp, Term, Ticket};
-pub use message::{Envelope, Mark, Message};
-pub use order::Order;
-pub use session::{SLOTS_MAX, Sessions, Turn};
-pub use shell::{Exchange, Handle, INBOX_MAX, Leadership, Outcome, Start, StateMachine, create, start};
-pub use store::{CHUNK_BYTES, Directory, Disk, Done, Store};
+pub use ids::{DiskId, Index, LogId, Member, RequestId, Term, WriteId};
+pub use message::{AckContext, Envelope, Message};
+pub use runtime::{
+    ApplyResult, Handle, INBOX_MAX, Leadership, StartOptions, StateMachine, Transport, create, start,
+};
+pub use session::{SLOTS_MAX, SessionLookup, Sessions};
+pub use store::{CHUNK_BYTES, Directory, Disk, DiskOutcome, Store};
 pub use voters::{LEARNERS_MAX, VOTERS_MAX, Voters};
+
+#[doc(hidden)]
+pub use crate::compat::root::*;
 
 #[cfg(test)]
 #[path = "../tests/sim/mod.rs"]

@@ -8,18 +8,18 @@
 //! Invariant: the entries have no gaps, and their terms never decrease.
 
 use crate::entry::{Entry, Payload, SnapshotMeta};
-use crate::ids::{Index, Stamp, Term};
+use crate::ids::{Index, LogId, Term};
 use crate::voters::Voters;
 use std::collections::VecDeque;
 
 /// The uncompacted suffix of the log.
 #[derive(Clone, Debug)]
 pub struct Log {
-    base: Stamp,
+    base: LogId,
     entries: VecDeque<Entry>,
     weight: usize,
     /// Every configuration in memory, by index. The first is the one in effect at `base`.
-    settings: Vec<(Index, Voters)>,
+    configurations: Vec<(Index, Voters)>,
 }
 
 impl Log {
@@ -29,7 +29,7 @@ impl Log {
             base: snapshot.stamp,
             entries: VecDeque::new(),
             weight: 0,
-            settings: vec![(snapshot.stamp.index, snapshot.voters.clone())],
+            configurations: vec![(snapshot.stamp.index, snapshot.voters.clone())],
         };
         let behind = entries.into_iter().filter(|entry| entry.stamp.index > snapshot.stamp.index);
         behind.for_each(|entry| log.append(entry));
@@ -37,17 +37,17 @@ impl Log {
     }
 
     /// The id of the entry before the first one in memory.
-    pub fn base(&self) -> Stamp {
+    pub fn base(&self) -> LogId {
         self.base
     }
 
     /// The id of the last entry.
-    pub fn last(&self) -> Stamp {
+    pub fn last(&self) -> LogId {
         self.entries.back().map_or(self.base, |entry| entry.stamp)
     }
 
     /// The id of the entry at `index`; `None` before the base or past the end.
-    pub fn stamp(&self, index: Index) -> Option<Stamp> {
+    pub fn stamp(&self, index: Index) -> Option<LogId> {
         if index == self.base.index {
             return Some(self.base);
         }
@@ -60,24 +60,24 @@ impl Log {
     }
 
     fn entry(&self, index: Index) -> Option<&Entry> {
-        let place = index.0.checked_sub(self.base.index.0 + 1)?;
-        self.entries.get(usize::try_from(place).ok()?)
+        let position = index.0.checked_sub(self.base.index.0 + 1)?;
+        self.entries.get(usize::try_from(position).ok()?)
     }
 
     /// The latest configuration.
     pub fn voters(&self) -> &Voters {
-        &self.settings[self.settings.len() - 1].1
+        &self.configurations[self.configurations.len() - 1].1
     }
 
     /// The index of the latest configuration.
     pub fn voters_index(&self) -> Index {
-        self.settings[self.settings.len() - 1].0
+        self.configurations[self.configurations.len() - 1].0
     }
 
     /// The configuration in effect at `index`.
     pub fn voters_at(&self, index: Index) -> &Voters {
-        let until = self.settings.partition_point(|(place, _)| *place <= index).max(1);
-        &self.settings[until - 1].1
+        let until = self.configurations.partition_point(|(position, _)| *position <= index).max(1);
+        &self.configurations[until - 1].1
     }
 
     /// The entries `from..=to`, limited to `weight_max` bytes, but at least one.
@@ -104,7 +104,7 @@ impl Log {
             "the log has no gap"
         );
         if let Payload::Voters(voters) = &entry.payload {
-            self.settings.push((entry.stamp.index, voters.clone()));
+            self.configurations.push((entry.stamp.index, voters.clone()));
         }
         self.weight += entry.weight();
         self.entries.push_back(entry);
@@ -118,7 +118,7 @@ impl Log {
             self.weight -= entry.weight();
         }
         while self.voters_index() >= from {
-            self.settings.pop();
+            self.configurations.pop();
         }
     }
 
@@ -129,8 +129,8 @@ impl Log {
             self.weight -= entry.weight();
             self.base = entry.stamp;
         }
-        let until = self.settings.partition_point(|(place, _)| *place <= self.base.index);
-        self.settings.drain(..until.saturating_sub(1));
+        let until = self.configurations.partition_point(|(position, _)| *position <= self.base.index);
+        self.configurations.drain(..until.saturating_sub(1));
     }
 
     /// The approximate size of the entries in memory, in bytes.
@@ -139,7 +139,7 @@ impl Log {
     }
 
     /// The index to compact to, so that about `keep` bytes before `upto` remain.
-    pub fn compaction(&self, upto: Index, keep: usize) -> Index {
+    pub fn compaction_point(&self, upto: Index, keep: usize) -> Index {
         let mut kept = 0;
         let mut index = upto;
         while let Some(entry) = self.entry(index) {
@@ -153,7 +153,7 @@ impl Log {
     }
 
     /// The last entry up to `index` whose term is at most `term`: the latest point at which two logs may match.
-    pub fn agreement_before(&self, index: Index, term: Term) -> Stamp {
+    pub fn last_possible_match(&self, index: Index, term: Term) -> LogId {
         let mut at = index.min(self.last().index);
         while let Some(stamp) = self.stamp(at) {
             if stamp.term <= term {

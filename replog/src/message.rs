@@ -3,7 +3,7 @@
 //! Invariant: a reply echoes its request (`sent`, `round`, `prev`), so a late or duplicate reply is harmless.
 
 use crate::entry::{Entry, SnapshotMeta};
-use crate::ids::{Index, Member, Stamp, Term};
+use crate::ids::{Index, LogId, Member, Term};
 use base::Time;
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ pub struct Envelope {
 
 /// The send time and read round of a leader's message, which the reply echoes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Mark {
+pub struct AckContext {
     /// The send time, on the leader's clock.
     pub sent: Time,
     /// The latest ReadIndex round started by then.
@@ -37,7 +37,7 @@ pub enum Message {
         /// PreVote: only checks whether the candidate could win, and changes no term or vote.
         trial: bool,
         /// The candidate's last log entry.
-        last: Stamp,
+        last: LogId,
         /// The leader requested this election, so its recent messages are no reason to refuse.
         handover: bool,
         /// The candidate's connection to its leader closed. A voter whose connection also closed may vote at once.
@@ -53,29 +53,29 @@ pub enum Message {
     /// AppendEntries; a heartbeat if it has no entries.
     Append {
         /// The entry before the first of `entries`.
-        prev: Stamp,
+        prev: LogId,
         /// The entries to append.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Index,
         /// Echoed in the reply.
-        mark: Mark,
+        mark: AckContext,
     },
     /// The reply to a successful AppendEntries.
     Appended {
         /// The follower's log is durable and matches the leader's up to this index.
         matched: Index,
         /// Echoed from the newest message that the follower has received.
-        mark: Mark,
+        mark: AckContext,
     },
     /// The reply to an AppendEntries whose `prev` does not match the follower's log.
     Mismatch {
         /// The `prev` index of the rejected message.
         prev: Index,
         /// The latest entry at which the two logs may match.
-        hint: Stamp,
+        hint: LogId,
         /// Echoed from the rejected message.
-        mark: Mark,
+        mark: AckContext,
     },
     /// InstallSnapshot: one chunk of a snapshot.
     Chunk {
@@ -88,16 +88,16 @@ pub enum Message {
         /// The snapshot's total size in bytes.
         size: u64,
         /// Echoed in the reply.
-        mark: Mark,
+        mark: AckContext,
     },
     /// The reply to InstallSnapshot, which requests the next chunk.
     ChunkTaken {
         /// The last entry of the snapshot.
-        stamp: Stamp,
+        stamp: LogId,
         /// The byte offset of the next chunk.
         offset: u64,
         /// Echoed from the chunk.
-        mark: Mark,
+        mark: AckContext,
     },
     /// TimeoutNow: the leader transfers leadership, and the receiver campaigns at once.
     TakeOver,

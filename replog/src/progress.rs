@@ -11,14 +11,14 @@
 //! Invariant: `matched < next`, and the entries up to `matched` are durable on the follower.
 
 use crate::config::Config;
-use crate::ids::{Index, Stamp};
-use crate::message::Mark;
+use crate::ids::{Index, LogId};
+use crate::message::AckContext;
 use base::Time;
 use std::collections::VecDeque;
 
 /// How the leader replicates to a follower.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Mode {
+pub enum ReplicationMode {
     /// The point where the logs match is unknown: one message at a time.
     Probe {
         /// A probe is in flight.
@@ -29,7 +29,7 @@ pub enum Mode {
     /// The follower is receiving a snapshot.
     Snapshot {
         /// The last entry of the snapshot.
-        stamp: Stamp,
+        stamp: LogId,
         /// The byte offset of the next chunk.
         offset: u64,
         /// When that chunk was sent; `None` if it is not in flight.
@@ -44,11 +44,11 @@ pub struct Progress {
     pub matched: Index,
     /// The next index to send.
     pub next: Index,
-    pub mode: Mode,
+    pub mode: ReplicationMode,
     /// The send time and read round of the newest acknowledged message.
-    pub acked: Option<Mark>,
+    pub acked: Option<AckContext>,
     /// The latest commit index sent to the follower.
-    pub told: Index,
+    pub commit_sent: Index,
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
 }
@@ -59,18 +59,19 @@ impl Progress {
         Progress {
             matched: Index(0),
             next,
-            mode: Mode::Probe { waiting: false },
+            mode: ReplicationMode::Probe { waiting: false },
             acked: None,
-            told: Index(0),
+            commit_sent: Index(0),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
         }
     }
 
     /// Records a reply from the follower.
-    pub fn heard(&mut self, mark: Mark) {
+    pub fn record_reply(&mut self, mark: AckContext) {
         let before = self.acked.unwrap_or_default();
-        self.acked = Some(Mark { sent: before.sent.max(mark.sent), round: before.round.max(mark.round) });
+        self.acked =
+            Some(AckContext { sent: before.sent.max(mark.sent), round: before.round.max(mark.round) });
     }
 
     /// Records that the follower has the log up to `matched`.
@@ -83,18 +84,20 @@ impl Progress {
             self.inflight.pop_front();
         }
         match self.mode {
-            Mode::Probe { .. } => self.mode = Mode::Pipeline,
-            Mode::Snapshot { stamp, .. } if self.matched >= stamp.index => self.mode = Mode::Pipeline,
-            Mode::Pipeline | Mode::Snapshot { .. } => {}
+            ReplicationMode::Probe { .. } => self.mode = ReplicationMode::Pipeline,
+            ReplicationMode::Snapshot { stamp, .. } if self.matched >= stamp.index => {
+                self.mode = ReplicationMode::Pipeline
+            }
+            ReplicationMode::Pipeline | ReplicationMode::Snapshot { .. } => {}
         }
     }
 
     /// Records a rejection at `prev`; the logs may match at `agreement`. Returns false if the rejection is stale.
     pub fn mismatched(&mut self, prev: Index, agreement: Index) -> bool {
         let fresh = match self.mode {
-            Mode::Probe { .. } => prev == self.next.before(),
-            Mode::Pipeline => prev > self.matched,
-            Mode::Snapshot { .. } => false,
+            ReplicationMode::Probe { .. } => prev == self.next.before(),
+            ReplicationMode::Pipeline => prev > self.matched,
+            ReplicationMode::Snapshot { .. } => false,
         };
         if fresh && prev > self.matched {
             self.probe(agreement.next().clamp(self.matched.next(), prev));
@@ -106,7 +109,7 @@ impl Progress {
     /// Restarts probing at `next`.
     pub fn probe(&mut self, next: Index) {
         self.next = next;
-        self.mode = Mode::Probe { waiting: false };
+        self.mode = ReplicationMode::Probe { waiting: false };
         self.inflight.clear();
         self.inflight_bytes = 0;
     }
@@ -114,29 +117,29 @@ impl Progress {
     /// True if entries may be sent now.
     pub fn may_send(&self, config: &Config) -> bool {
         match self.mode {
-            Mode::Probe { waiting } => !waiting,
-            Mode::Pipeline => {
+            ReplicationMode::Probe { waiting } => !waiting,
+            ReplicationMode::Pipeline => {
                 self.inflight.len() < config.inflight_max && self.inflight_bytes < config.inflight_bytes_max
             }
-            Mode::Snapshot { .. } => false,
+            ReplicationMode::Snapshot { .. } => false,
         }
     }
 
     /// True if the follower is in pipeline mode with no entries in flight.
     pub fn is_idle(&self) -> bool {
-        self.inflight.is_empty() && self.mode == Mode::Pipeline
+        self.inflight.is_empty() && self.mode == ReplicationMode::Pipeline
     }
 
     /// Records that the entries up to `last` are in flight.
     pub fn sent(&mut self, last: Index, bytes: usize) {
         match &mut self.mode {
-            Mode::Probe { waiting } => *waiting = true,
-            Mode::Pipeline if bytes > 0 => {
+            ReplicationMode::Probe { waiting } => *waiting = true,
+            ReplicationMode::Pipeline if bytes > 0 => {
                 self.inflight.push_back((last, bytes));
                 self.inflight_bytes += bytes;
                 self.next = last.next();
             }
-            Mode::Pipeline | Mode::Snapshot { .. } => {}
+            ReplicationMode::Pipeline | ReplicationMode::Snapshot { .. } => {}
         }
     }
 }

@@ -7,7 +7,7 @@
 //! Invariant: a request whose result is stored is never executed again. Beyond [`SLOTS_MAX`] slots the oldest results are
 //! evicted, so a client must not retry a request that old.
 
-use crate::entry::Origin;
+use crate::entry::ClientRequestId;
 use crate::error::Error;
 use crate::ids::Index;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ pub const SLOTS_MAX: usize = 65_536;
 
 /// The result of looking up a request in the session table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum SessionLookup {
     /// A new request: execute it.
     New,
     /// A duplicate, with the stored result.
@@ -29,7 +29,7 @@ pub enum Turn {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Slot {
+struct SlotProto {
     #[prost(uint64, tag = "1")]
     session: u64,
     #[prost(uint32, tag = "2")]
@@ -43,34 +43,34 @@ struct Slot {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Table {
+struct SessionsProto {
     #[prost(message, repeated, tag = "1")]
-    slots: Vec<Slot>,
+    slots: Vec<SlotProto>,
 }
 
 /// The last result of each client slot.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Sessions {
-    slots: BTreeMap<(u64, u32), Slot>,
+    slots: BTreeMap<(u64, u32), SlotProto>,
     by_age: BTreeMap<u64, (u64, u32)>,
 }
 
 impl Sessions {
     /// Looks up the request `origin`.
-    pub fn turn(&self, origin: Origin) -> Turn {
+    pub fn turn(&self, origin: ClientRequestId) -> SessionLookup {
         match self.slots.get(&(origin.session, origin.slot)) {
-            Some(slot) if slot.sequence == origin.sequence => Turn::Repeat(slot.outcome.clone()),
-            Some(slot) if slot.sequence > origin.sequence => Turn::Stale,
-            _ => Turn::New,
+            Some(slot) if slot.sequence == origin.sequence => SessionLookup::Repeat(slot.outcome.clone()),
+            Some(slot) if slot.sequence > origin.sequence => SessionLookup::Stale,
+            _ => SessionLookup::New,
         }
     }
 
     /// Stores the result of the request `origin`, which was committed at `index`.
-    pub fn done(&mut self, origin: Origin, index: Index, outcome: Bytes) {
-        let Origin { session, slot, sequence } = origin;
+    pub fn done(&mut self, origin: ClientRequestId, index: Index, outcome: Bytes) {
+        let ClientRequestId { session, slot, sequence } = origin;
         let key = (session, slot);
-        let row = Slot { session, slot, sequence, index: index.0, outcome };
-        if let Some(before) = self.slots.insert(key, row) {
+        let proto = SlotProto { session, slot, sequence, index: index.0, outcome };
+        if let Some(before) = self.slots.insert(key, proto) {
             self.by_age.remove(&before.index);
         }
         self.by_age.insert(index.0, key);
@@ -82,7 +82,7 @@ impl Sessions {
 
     /// Encodes the table for a snapshot.
     pub fn encode(&self) -> Vec<u8> {
-        Table { slots: self.slots.values().cloned().collect() }.encode_to_vec()
+        SessionsProto { slots: self.slots.values().cloned().collect() }.encode_to_vec()
     }
 
     /// Decodes the table from a snapshot.
@@ -90,7 +90,7 @@ impl Sessions {
     /// # Errors
     /// [`Error::Malformed`] if the bytes are not a valid table.
     pub fn decode(bytes: Bytes) -> Result<Sessions, Error> {
-        let table = Table::decode(bytes).map_err(|error| Error::Malformed(error.to_string()))?;
+        let table = SessionsProto::decode(bytes).map_err(|error| Error::Malformed(error.to_string()))?;
         if table.slots.len() > SLOTS_MAX {
             return Err(Error::Malformed(format!(
                 "{} sessions; the maximum is {SLOTS_MAX}",
@@ -114,19 +114,19 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn origin(session: u64, sequence: u64) -> Origin {
-        Origin { session, slot: 0, sequence }
+    fn origin(session: u64, sequence: u64) -> ClientRequestId {
+        ClientRequestId { session, slot: 0, sequence }
     }
 
     #[test]
     fn a_resend_gets_the_stored_outcome_and_an_older_one_nothing() {
         let mut sessions = Sessions::default();
-        assert_eq!(sessions.turn(origin(1, 5)), Turn::New);
+        assert_eq!(sessions.turn(origin(1, 5)), SessionLookup::New);
         sessions.done(origin(1, 5), Index(9), Bytes::from_static(b"five"));
-        assert_eq!(sessions.turn(origin(1, 5)), Turn::Repeat(Bytes::from_static(b"five")));
-        assert_eq!(sessions.turn(origin(1, 4)), Turn::Stale);
-        assert_eq!(sessions.turn(origin(1, 6)), Turn::New);
-        assert_eq!(sessions.turn(origin(2, 5)), Turn::New);
+        assert_eq!(sessions.turn(origin(1, 5)), SessionLookup::Repeat(Bytes::from_static(b"five")));
+        assert_eq!(sessions.turn(origin(1, 4)), SessionLookup::Stale);
+        assert_eq!(sessions.turn(origin(1, 6)), SessionLookup::New);
+        assert_eq!(sessions.turn(origin(2, 5)), SessionLookup::New);
     }
 
     #[test]
@@ -135,8 +135,8 @@ mod tests {
         for session in 0..=SLOTS_MAX as u64 {
             sessions.done(origin(session, 1), Index(session + 1), Bytes::new());
         }
-        assert_eq!(sessions.turn(origin(0, 1)), Turn::New);
-        assert_eq!(sessions.turn(origin(1, 1)), Turn::Repeat(Bytes::new()));
+        assert_eq!(sessions.turn(origin(0, 1)), SessionLookup::New);
+        assert_eq!(sessions.turn(origin(1, 1)), SessionLookup::Repeat(Bytes::new()));
         assert_eq!(Sessions::decode(sessions.encode().into()).unwrap(), sessions);
     }
 

@@ -12,21 +12,24 @@
 //! written, because a failed sync leaves the file in an unknown state.
 
 pub mod disk;
+mod execute;
 mod frame;
-mod obeying;
 mod open;
 mod snapshot;
 
 pub use disk::{Directory, Disk};
-pub use obeying::{CHUNK_BYTES, Done};
+pub use execute::{CHUNK_BYTES, DiskOutcome};
+
+#[doc(hidden)]
+pub use crate::compat::store::*;
 
 use crate::entry::{HardState, SnapshotMeta, Write};
 use crate::error::Error;
-use crate::ids::{DiskId, Index, Stamp};
+use crate::ids::{DiskId, Index, LogId};
 use crate::voters::Voters;
 use bytes::Bytes;
 use frame::{Record, frame, put_record};
-use snapshot::{Incoming, SnapshotFile};
+use snapshot::{PartialSnapshot, SnapshotFile};
 use std::collections::VecDeque;
 use std::io;
 
@@ -71,7 +74,7 @@ pub struct Store<D> {
     unsynced: bool,
     hard: HardState,
     snapshot: SnapshotFile,
-    incoming: Option<Incoming>,
+    incoming: Option<PartialSnapshot>,
     broken: Option<String>,
 }
 
@@ -152,9 +155,9 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// [`Error::Disk`]; the store is then unusable.
     pub fn flush(&mut self) -> Result<(), Error> {
-        self.unbroken()?;
+        self.check_usable()?;
         let outcome = self.flush_frame();
-        self.judge(outcome)
+        self.record_failure(outcome)
     }
 
     fn flush_frame(&mut self) -> Result<(), Error> {
@@ -192,9 +195,9 @@ impl<D: Disk> Store<D> {
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        self.unbroken()?;
+        self.check_usable()?;
         let outcome = self.sync_last();
-        self.judge(outcome)
+        self.record_failure(outcome)
     }
 
     fn sync_last(&mut self) -> Result<(), Error> {
@@ -217,12 +220,12 @@ impl<D: Disk> Store<D> {
         bytes: &[u8],
         size: u64,
     ) -> Result<(), Error> {
-        self.unbroken()?;
+        self.check_usable()?;
         let fault = |source| failed("write to", INCOMING, source);
         if offset == 0 {
             self.disk.create(INCOMING).map_err(fault)?;
             self.disk.append(INCOMING, &snapshot::header(meta, size)).map_err(fault)?;
-            self.incoming = Some(Incoming { stamp: meta.stamp, size, length: 0, sum: 0 });
+            self.incoming = Some(PartialSnapshot { stamp: meta.stamp, size, length: 0, sum: 0 });
         }
         let Some(incoming) = &mut self.incoming else { return Ok(()) };
         if incoming.stamp == meta.stamp && incoming.length == offset {
@@ -239,7 +242,8 @@ impl<D: Disk> Store<D> {
     /// [`Error::Malformed`] if the snapshot is incomplete; [`Error::Disk`].
     pub fn install(&mut self, meta: &SnapshotMeta) -> Result<(), Error> {
         self.commit()?;
-        let whole = |incoming: &Incoming| incoming.stamp == meta.stamp && incoming.length == incoming.size;
+        let whole =
+            |incoming: &PartialSnapshot| incoming.stamp == meta.stamp && incoming.length == incoming.size;
         let Some(incoming) = self.incoming.take().filter(whole) else {
             return Err(Error::Malformed(format!("the received snapshot {:?} is incomplete", meta.stamp)));
         };
@@ -256,7 +260,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// [`Error::Disk`]; the previous snapshot remains.
     pub fn save_snapshot(&mut self, meta: &SnapshotMeta, data: &[u8]) -> Result<(), Error> {
-        self.unbroken()?;
+        self.check_usable()?;
         if meta.stamp.index <= self.snapshot.meta.stamp.index {
             return Ok(());
         }
@@ -283,7 +287,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// [`Error::Disk`].
     pub fn trim(&mut self, upto: Index) -> Result<(), Error> {
-        self.unbroken()?;
+        self.check_usable()?;
         while self.segments.len() > 1 && self.segments.front().is_some_and(|first| first.last <= upto) {
             let Some(first) = self.segments.pop_front() else { break };
             let name = Segment::name_of(first.number);
@@ -300,7 +304,7 @@ impl<D: Disk> Store<D> {
     /// [`Error::Disk`].
     pub fn read_snapshot(&self) -> Result<Bytes, Error> {
         let length = usize::try_from(self.snapshot.size).unwrap_or(usize::MAX);
-        let whole = self.snapshot.piece(&self.disk, 0, length);
+        let whole = self.snapshot.read_chunk(&self.disk, 0, length);
         whole.map_err(|source| failed("read", &self.snapshot.name(), source))
     }
 
@@ -310,16 +314,16 @@ impl<D: Disk> Store<D> {
     /// [`Error::Disk`].
     pub fn read_chunk(
         &self,
-        stamp: Stamp,
+        stamp: LogId,
         offset: u64,
         length: usize,
     ) -> Result<Option<(Bytes, u64)>, Error> {
         if self.snapshot.meta.stamp != stamp {
             return Ok(None);
         }
-        let piece = self.snapshot.piece(&self.disk, offset, length);
-        let piece = piece.map_err(|source| failed("read", &self.snapshot.name(), source))?;
-        Ok(Some((piece, self.snapshot.size)))
+        let chunk = self.snapshot.read_chunk(&self.disk, offset, length);
+        let chunk = chunk.map_err(|source| failed("read", &self.snapshot.name(), source))?;
+        Ok(Some((chunk, self.snapshot.size)))
     }
 
     /// Closes the store and returns its disk.
@@ -327,14 +331,14 @@ impl<D: Disk> Store<D> {
         self.disk
     }
 
-    fn unbroken(&self) -> Result<(), Error> {
+    fn check_usable(&self) -> Result<(), Error> {
         match &self.broken {
             Some(why) => Err(Error::Ended(why.clone())),
             None => Ok(()),
         }
     }
 
-    fn judge(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
+    fn record_failure(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
         if let Err(error) = &outcome {
             self.broken = Some(error.to_string());
         }

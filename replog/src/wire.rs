@@ -2,93 +2,93 @@
 //!
 //! Invariant: a decoded value is within the limits; any other input is an [`Error`], regardless of its sender.
 
-mod rows;
+mod proto;
 
-pub(crate) use rows::{decode_entry, decode_hard, decode_meta, encode_entry, encode_hard, encode_meta};
+pub(crate) use proto::{decode_entry, decode_hard, decode_meta, encode_entry, encode_hard, encode_meta};
 
 use crate::entry::Entry;
 use crate::error::Error;
-use crate::ids::{Index, Stamp, Term};
-use crate::message::{Envelope, Mark, Message};
+use crate::ids::{Index, LogId, Term};
+use crate::message::{AckContext, Envelope, Message};
 use base::Time;
 use bytes::Bytes;
 use prost::Message as _;
-use rows::{EntryRow, MemberRow, MetaRow, malformed, stamp};
+use proto::{EntryProto, MemberProto, SnapshotMetaProto, malformed, stamp};
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct EnvelopeRow {
+struct EnvelopeProto {
     #[prost(uint64, tag = "1")]
     log: u64,
     #[prost(message, optional, tag = "2")]
-    from: Option<MemberRow>,
+    from: Option<MemberProto>,
     #[prost(message, optional, tag = "3")]
-    to: Option<MemberRow>,
+    to: Option<MemberProto>,
     #[prost(uint64, tag = "4")]
     term: u64,
     #[prost(fixed64, tag = "5")]
     sent: u64,
     #[prost(uint64, tag = "6")]
     round: u64,
-    #[prost(oneof = "BodyRow", tags = "7, 8, 9, 10, 11, 12, 13, 14")]
-    body: Option<BodyRow>,
+    #[prost(oneof = "BodyProto", tags = "7, 8, 9, 10, 11, 12, 13, 14")]
+    body: Option<BodyProto>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum BodyRow {
+enum BodyProto {
     #[prost(message, tag = "7")]
-    Canvass(CanvassRow),
+    RequestVote(RequestVoteProto),
     #[prost(message, tag = "8")]
-    Vote(VoteRow),
+    Vote(VoteProto),
     #[prost(message, tag = "9")]
-    Append(AppendRow),
+    AppendEntries(AppendEntriesProto),
     #[prost(uint64, tag = "10")]
     Appended(u64),
     #[prost(message, tag = "11")]
-    Mismatch(MismatchRow),
+    Mismatch(MismatchProto),
     #[prost(message, tag = "12")]
-    Chunk(ChunkRow),
+    InstallSnapshot(InstallSnapshotProto),
     #[prost(message, tag = "13")]
-    ChunkTaken(ChunkTakenRow),
+    ChunkTaken(ChunkAckProto),
     #[prost(message, tag = "14")]
-    TakeOver(()),
+    TimeoutNow(()),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct CanvassRow {
+struct RequestVoteProto {
     #[prost(bool, tag = "1")]
-    trial: bool,
+    pre_vote: bool,
     #[prost(uint64, tag = "2")]
     last_term: u64,
     #[prost(uint64, tag = "3")]
     last_index: u64,
     #[prost(bool, tag = "4")]
-    handover: bool,
+    transfer: bool,
     #[prost(bool, tag = "5")]
     early: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct VoteRow {
+struct VoteProto {
     #[prost(bool, tag = "1")]
-    trial: bool,
+    pre_vote: bool,
     #[prost(bool, tag = "2")]
     granted: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct AppendRow {
+struct AppendEntriesProto {
     #[prost(uint64, tag = "1")]
     prev_term: u64,
     #[prost(uint64, tag = "2")]
     prev_index: u64,
     #[prost(message, repeated, tag = "3")]
-    entries: Vec<EntryRow>,
+    entries: Vec<EntryProto>,
     #[prost(uint64, tag = "4")]
     commit: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct MismatchRow {
+struct MismatchProto {
     #[prost(uint64, tag = "1")]
     prev: u64,
     #[prost(uint64, tag = "2")]
@@ -98,9 +98,9 @@ struct MismatchRow {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct ChunkRow {
+struct InstallSnapshotProto {
     #[prost(message, optional, tag = "1")]
-    meta: Option<MetaRow>,
+    meta: Option<SnapshotMetaProto>,
     #[prost(uint64, tag = "2")]
     offset: u64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -110,7 +110,7 @@ struct ChunkRow {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct ChunkTakenRow {
+struct ChunkAckProto {
     #[prost(uint64, tag = "1")]
     term: u64,
     #[prost(uint64, tag = "2")]
@@ -127,43 +127,51 @@ pub fn encode(log: u64, envelope: &Envelope) -> Vec<u8> {
         | Message::Mismatch { mark, .. }
         | Message::Chunk { mark, .. }
         | Message::ChunkTaken { mark, .. } => *mark,
-        Message::Canvass { .. } | Message::Vote { .. } | Message::TakeOver => Mark::default(),
+        Message::Canvass { .. } | Message::Vote { .. } | Message::TakeOver => AckContext::default(),
     };
     let (from, to) = (Some(envelope.from.into()), Some(envelope.to.into()));
     let (sent, round, term) = (mark.sent.0, mark.round, envelope.term.0);
-    EnvelopeRow { log, from, to, term, sent, round, body: Some(body_row(&envelope.body)) }.encode_to_vec()
+    EnvelopeProto { log, from, to, term, sent, round, body: Some(body_proto(&envelope.body)) }.encode_to_vec()
 }
 
-fn body_row(body: &Message) -> BodyRow {
+fn body_proto(body: &Message) -> BodyProto {
     match body {
-        Message::Canvass { trial, last, handover, early } => BodyRow::Canvass(CanvassRow {
-            trial: *trial,
-            last_term: last.term.0,
-            last_index: last.index.0,
-            handover: *handover,
-            early: *early,
-        }),
-        Message::Vote { trial, granted } => BodyRow::Vote(VoteRow { trial: *trial, granted: *granted }),
-        Message::Append { prev, entries, commit, .. } => BodyRow::Append(AppendRow {
+        Message::Canvass { trial: pre_vote, last, handover: transfer, early } => {
+            BodyProto::RequestVote(RequestVoteProto {
+                pre_vote: *pre_vote,
+                last_term: last.term.0,
+                last_index: last.index.0,
+                transfer: *transfer,
+                early: *early,
+            })
+        }
+        Message::Vote { trial: pre_vote, granted } => {
+            BodyProto::Vote(VoteProto { pre_vote: *pre_vote, granted: *granted })
+        }
+        Message::Append { prev, entries, commit, .. } => BodyProto::AppendEntries(AppendEntriesProto {
             prev_term: prev.term.0,
             prev_index: prev.index.0,
-            entries: entries.iter().map(EntryRow::from).collect(),
+            entries: entries.iter().map(EntryProto::from).collect(),
             commit: commit.0,
         }),
-        Message::Appended { matched, .. } => BodyRow::Appended(matched.0),
-        Message::Mismatch { prev, hint, .. } => {
-            BodyRow::Mismatch(MismatchRow { prev: prev.0, hint_term: hint.term.0, hint_index: hint.index.0 })
-        }
-        Message::Chunk { meta, offset, bytes, size, .. } => BodyRow::Chunk(ChunkRow {
-            meta: Some(meta.into()),
-            offset: *offset,
-            bytes: bytes.clone(),
-            size: *size,
+        Message::Appended { matched, .. } => BodyProto::Appended(matched.0),
+        Message::Mismatch { prev, hint, .. } => BodyProto::Mismatch(MismatchProto {
+            prev: prev.0,
+            hint_term: hint.term.0,
+            hint_index: hint.index.0,
         }),
-        Message::ChunkTaken { stamp: Stamp { term, index }, offset, .. } => {
-            BodyRow::ChunkTaken(ChunkTakenRow { term: term.0, index: index.0, offset: *offset })
+        Message::Chunk { meta, offset, bytes, size, .. } => {
+            BodyProto::InstallSnapshot(InstallSnapshotProto {
+                meta: Some(meta.into()),
+                offset: *offset,
+                bytes: bytes.clone(),
+                size: *size,
+            })
         }
-        Message::TakeOver => BodyRow::TakeOver(()),
+        Message::ChunkTaken { stamp: LogId { term, index }, offset, .. } => {
+            BodyProto::ChunkTaken(ChunkAckProto { term: term.0, index: index.0, offset: *offset })
+        }
+        Message::TakeOver => BodyProto::TimeoutNow(()),
     }
 }
 
@@ -172,38 +180,45 @@ fn body_row(body: &Message) -> BodyRow {
 /// # Errors
 /// [`Error::Malformed`] if the bytes are invalid or exceed a limit.
 pub fn decode(bytes: Bytes) -> Result<(u64, Envelope), Error> {
-    let row = EnvelopeRow::decode(bytes).map_err(malformed)?;
-    let (Some(from), Some(to), Some(body)) = (row.from, row.to, row.body) else {
+    let proto = EnvelopeProto::decode(bytes).map_err(malformed)?;
+    let (Some(from), Some(to), Some(body)) = (proto.from, proto.to, proto.body) else {
         return Err(malformed("a message lacks its sender, its receiver or its content"));
     };
-    let mark = Mark { sent: Time(row.sent), round: row.round };
+    let mark = AckContext { sent: Time(proto.sent), round: proto.round };
     let body = body_of(body, mark)?;
-    Ok((row.log, Envelope { from: from.into(), to: to.into(), term: Term(row.term), body }))
+    Ok((proto.log, Envelope { from: from.into(), to: to.into(), term: Term(proto.term), body }))
 }
 
-fn body_of(row: BodyRow, mark: Mark) -> Result<Message, Error> {
-    Ok(match row {
-        BodyRow::Canvass(CanvassRow { trial, last_term, last_index, handover, early }) => {
-            Message::Canvass { trial, last: stamp(last_term, last_index), handover, early }
+fn body_of(proto: BodyProto, mark: AckContext) -> Result<Message, Error> {
+    Ok(match proto {
+        BodyProto::RequestVote(RequestVoteProto { pre_vote, last_term, last_index, transfer, early }) => {
+            Message::Canvass {
+                trial: pre_vote,
+                last: stamp(last_term, last_index),
+                handover: transfer,
+                early,
+            }
         }
-        BodyRow::Vote(VoteRow { trial, granted }) => Message::Vote { trial, granted },
-        BodyRow::Append(AppendRow { prev_term, prev_index, entries, commit }) => Message::Append {
-            prev: stamp(prev_term, prev_index),
-            entries: entries.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?,
-            commit: Index(commit),
-            mark,
-        },
-        BodyRow::Appended(matched) => Message::Appended { matched: Index(matched), mark },
-        BodyRow::Mismatch(MismatchRow { prev, hint_term, hint_index }) => {
+        BodyProto::Vote(VoteProto { pre_vote, granted }) => Message::Vote { trial: pre_vote, granted },
+        BodyProto::AppendEntries(AppendEntriesProto { prev_term, prev_index, entries, commit }) => {
+            Message::Append {
+                prev: stamp(prev_term, prev_index),
+                entries: entries.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?,
+                commit: Index(commit),
+                mark,
+            }
+        }
+        BodyProto::Appended(matched) => Message::Appended { matched: Index(matched), mark },
+        BodyProto::Mismatch(MismatchProto { prev, hint_term, hint_index }) => {
             Message::Mismatch { prev: Index(prev), hint: stamp(hint_term, hint_index), mark }
         }
-        BodyRow::Chunk(ChunkRow { meta, offset, bytes, size }) => {
+        BodyProto::InstallSnapshot(InstallSnapshotProto { meta, offset, bytes, size }) => {
             Message::Chunk { meta: meta.unwrap_or_default().try_into()?, offset, bytes, size, mark }
         }
-        BodyRow::ChunkTaken(ChunkTakenRow { term, index, offset }) => {
+        BodyProto::ChunkTaken(ChunkAckProto { term, index, offset }) => {
             Message::ChunkTaken { stamp: stamp(term, index), offset, mark }
         }
-        BodyRow::TakeOver(()) => Message::TakeOver,
+        BodyProto::TimeoutNow(()) => Message::TakeOver,
     })
 }
 

@@ -3,7 +3,10 @@
 use base::NodeId;
 use bytes::Bytes;
 use fabric::{ClusterKey, Endpoint, Peer, Role};
-use replog::{Config, Error, Exchange, Handle, Index, Member, Origin, Refusal, Start, StateMachine, Voters};
+use replog::{
+    ClientRequestId, Config, Error, Handle, Index, Member, Refusal, StartOptions, StateMachine, Transport,
+    Voters,
+};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -48,7 +51,7 @@ fn tune(config: &mut Config) {
 
 struct Node {
     endpoint: Endpoint,
-    exchange: Arc<Exchange>,
+    exchange: Arc<Transport>,
     dir: TempDir,
     handle: Option<Handle<Sum>>,
 }
@@ -65,7 +68,7 @@ impl Node {
     fn start(&mut self) {
         let node = self.id();
         let dir = self.dir.path().to_path_buf();
-        let start = Start { log: LOG, node, dir, tune, on_thread_start: || {} };
+        let start = StartOptions { log: LOG, node, dir, tune, on_thread_start: || {} };
         self.handle = Some(replog::start(start, self.exchange.clone(), Sum::default()).unwrap());
     }
 
@@ -81,8 +84,8 @@ async fn node(id: u32) -> Node {
     let local = Peer { node: NodeId(id), role: Role::Control };
     let key = ClusterKey::from_bytes([3; 32]);
     let endpoint = Endpoint::bind(fabric::Config::new(local, LOCALHOST, key, "blue")).await.unwrap();
-    let exchange = Exchange::new(endpoint.clone());
-    Node { endpoint, exchange, dir: tempfile::tempdir().unwrap(), handle: None }
+    let transport = Transport::new(endpoint.clone());
+    Node { endpoint, exchange: transport, dir: tempfile::tempdir().unwrap(), handle: None }
 }
 
 /// Starts connected endpoints, without a log.
@@ -138,13 +141,13 @@ async fn leader(nodes: &[Node]) -> &Node {
     tokio::time::timeout(PATIENCE, look).await.unwrap()
 }
 
-async fn try_add(node: &Node, origin: Option<Origin>, number: u8) -> Result<u64, Error> {
+async fn try_add(node: &Node, origin: Option<ClientRequestId>, number: u8) -> Result<u64, Error> {
     let outcome = node.handle().propose(origin, vec![number].into()).await?;
     Ok(u64::from_le_bytes(outcome.bytes[..].try_into().unwrap()))
 }
 
 /// Retries one request at the current leader until it succeeds.
-async fn add_once(nodes: &[Node], origin: Origin, number: u8) -> u64 {
+async fn add_once(nodes: &[Node], origin: ClientRequestId, number: u8) -> u64 {
     loop {
         match try_add(leader(nodes).await, Some(origin), number).await {
             Ok(sum) => return sum,
@@ -172,8 +175,8 @@ async fn has(node: &Node, sum: u64) {
     tokio::time::timeout(PATIENCE, look).await.unwrap_or_else(|_| panic!("{} never has {sum}", node.id()));
 }
 
-fn origin(sequence: u64) -> Origin {
-    Origin { session: 1, slot: 0, sequence }
+fn origin(sequence: u64) -> ClientRequestId {
+    ClientRequestId { session: 1, slot: 0, sequence }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -249,7 +252,8 @@ async fn what_is_damaged_or_missing_is_told_at_the_start() {
     let mut nodes = cluster(1).await;
     nodes[0].stop().await;
     let start = |dir: &Path| {
-        let start = Start { log: LOG, node: NodeId(1), dir: dir.to_path_buf(), tune, on_thread_start: || {} };
+        let start =
+            StartOptions { log: LOG, node: NodeId(1), dir: dir.to_path_buf(), tune, on_thread_start: || {} };
         replog::start(start, nodes[0].exchange.clone(), Sum::default()).map(|_| ())
     };
     let empty = tempfile::tempdir().unwrap();
@@ -264,7 +268,8 @@ async fn two_logs_share_an_endpoint_and_not_more() {
     let nodes = cluster(1).await;
     let dir = tempfile::tempdir().unwrap();
     replog::create(dir.path(), NodeId(1), |me| Some(Voters::of([me]))).unwrap();
-    let other = Start { log: 8, node: NodeId(1), dir: dir.path().into(), tune, on_thread_start: || {} };
+    let other =
+        StartOptions { log: 8, node: NodeId(1), dir: dir.path().into(), tune, on_thread_start: || {} };
     let other = replog::start(other, nodes[0].exchange.clone(), Sum::default()).unwrap();
     let mut leadership = other.leadership();
     tokio::time::timeout(PATIENCE, leadership.wait_for(|now| now.leader.is_some())).await.unwrap().unwrap();

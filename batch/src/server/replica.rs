@@ -15,7 +15,7 @@ use crate::{listing, mark};
 use base::NodeId;
 use futures_util::future::join_all;
 use prost::Message;
-use replog::{DiskId, Exchange, Handle, Member, Origin, Voters};
+use replog::{ClientRequestId, DiskId, Handle, Member, Transport, Voters};
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -28,7 +28,7 @@ use tokio::sync::{Mutex, Notify, OnceCell};
 pub struct Replica {
     node: NodeId,
     store: PathBuf,
-    exchange: Arc<Exchange>,
+    exchange: Arc<Transport>,
     runtime: runtime::Handle,
     log: OnceCell<Handle<Queue>>,
     /// The group's id, once the store is open.
@@ -46,7 +46,7 @@ impl Replica {
         let replica = Arc::new(Replica {
             node: config.node,
             store: config.store.clone(),
-            exchange: Exchange::new(config.endpoint.clone()),
+            exchange: Transport::new(config.endpoint.clone()),
             runtime: runtime::Handle::current(),
             log: OnceCell::new(),
             group: OnceLock::new(),
@@ -100,7 +100,7 @@ impl Replica {
                 this.create_store(group, as_founder)?;
             }
             let group = this.group()?;
-            let start = replog::Start {
+            let start = replog::StartOptions {
                 log: *this.group.get_or_init(|| group),
                 node: this.node,
                 dir: this.store.clone(),
@@ -280,7 +280,7 @@ impl Replica {
     }
 
     async fn propose(&self, log: &Handle<Queue>, request: Request) -> Option<Reply> {
-        let origin = Origin { session: request.session, slot: 0, sequence: 1 };
+        let origin = ClientRequestId { session: request.session, slot: 0, sequence: 1 };
         let outcome = log.propose(Some(origin), request.encode_to_vec().into()).await.ok()?;
         self.changed.notify_one();
         Reply::decode(outcome.bytes).ok()

@@ -24,7 +24,7 @@ use fabric::{Message, Peer, Reply, Service};
 use machine::{Applied, Machine};
 use parking_lot::Mutex;
 use prost::Message as _;
-use replog::{Exchange, Handle};
+use replog::{Handle, Transport};
 use reserve::Reserve;
 use rustix::io::Errno;
 use std::convert::Infallible;
@@ -59,7 +59,7 @@ pub struct Replica {
     peers: Peers,
     directory: PathBuf,
     registry: Arc<Mutex<Registry>>,
-    exchange: Arc<Exchange>,
+    exchange: Arc<Transport>,
     departures: Arc<Departures>,
     /// The latest generation of the group that this node was asked to join.
     invited: watch::Sender<u64>,
@@ -98,7 +98,7 @@ impl Replica {
         registry: Arc<Mutex<Registry>>,
     ) -> (Arc<Replica>, Result<(), Error>) {
         let replica = Arc::new(Replica {
-            exchange: Exchange::new(peers.endpoint().clone()),
+            exchange: Transport::new(peers.endpoint().clone()),
             peers,
             directory,
             registry,
@@ -201,7 +201,8 @@ impl Replica {
         let fetcher =
             Fetcher { generation, peers: self.peers.clone(), runtime, voters: voters.clone(), open };
         let dir = storage::log_dir(&directory, generation);
-        let start = replog::Start { log: generation, node, dir: dir.clone(), tune, on_thread_start: || () };
+        let start =
+            replog::StartOptions { log: generation, node, dir: dir.clone(), tune, on_thread_start: || () };
         let log = replog::start(start, self.exchange.clone(), Machine::new(disk.clone(), fetcher)?);
         let log = log.map_err(Error::log(&dir))?;
         let _ = voters.set(log.voters());

@@ -8,7 +8,7 @@ use crate::timings::Timings;
 use crate::wire::{Node, View};
 use base::{Epoch, NodeId, Time};
 use bytes::Bytes;
-use replog::{Envelope, Member, Order, Recovered, SnapshotMeta, Ticket};
+use replog::{DiskOp, Envelope, Member, RecoveredState, SnapshotMeta, WriteId};
 use std::time::Duration;
 
 /// The settings of a membership core.
@@ -32,7 +32,7 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq)]
 pub struct OnDisk {
     /// The recovered Raft state.
-    pub log: Recovered,
+    pub log: RecoveredState,
     /// The last saved table.
     pub table: Table,
 }
@@ -86,7 +86,7 @@ pub enum Event {
     /// A Raft message from an authenticated sender.
     Log(Envelope),
     /// This write and all earlier ones are durable.
-    Stored(Ticket),
+    Stored(WriteId),
     /// The store has failed permanently, for the given reason.
     StoreFailed(String),
     /// The result of `DiskOp::ReadSnapshot`.
@@ -103,7 +103,7 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Queue this disk operation. Later effects need not wait for it.
-    Store(Order),
+    Store(DiskOp),
     /// Send this Raft message.
     Log(Envelope),
     /// Publish these committed transitions.

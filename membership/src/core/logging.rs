@@ -12,7 +12,7 @@ use crate::machine::Machine;
 use base::Time;
 use bytes::Bytes;
 use prost::Message;
-use replog::{Committed, Order, Origin, Payload, Proposal};
+use replog::{ClientRequestId, CommittedEntry, DiskOp, Payload, Proposal};
 
 impl Core {
     /// Passes an event to the Raft core and handles its effects.
@@ -32,12 +32,12 @@ impl Core {
             Log::MakeSnapshot(_) if self.restoring.is_some() || self.outdated => {
                 return self.drive(now, replog::Event::SnapshotFailed);
             }
-            Log::MakeSnapshot(meta) => Order::SaveSnapshot { meta, bytes: self.machine.encode() },
+            Log::MakeSnapshot(meta) => DiskOp::SaveSnapshot { meta, bytes: self.machine.encode() },
             Log::Restore(meta) => {
                 // This snapshot covers any entries that waited for an older one.
                 self.restoring = Some(Vec::new());
                 self.machine.index = meta.stamp.index;
-                Order::ReadSnapshot
+                DiskOp::ReadSnapshot
             }
             Log::Send(envelope) => return self.out.push(Effect::Log(envelope)),
             Log::Commit(entries) => return self.agreed(entries),
@@ -49,14 +49,14 @@ impl Core {
         self.out.push(Effect::Store(order));
     }
 
-    fn agreed(&mut self, entries: Vec<Committed>) {
+    fn agreed(&mut self, entries: Vec<CommittedEntry>) {
         if let Some(waiting) = &mut self.restoring {
             return waiting.extend(entries);
         }
         if self.outdated {
             return;
         }
-        for Committed { entry, request } in entries {
+        for CommittedEntry { entry, request } in entries {
             let index = entry.stamp.index;
             let outcome = match entry.payload {
                 Payload::Command { bytes, .. } if self.canary.is_older_than(&bytes) => None,
@@ -93,7 +93,7 @@ impl Core {
         let at_ms = wall_ms.saturating_add(u64::try_from(now.since(at).as_millis()).unwrap_or(0));
         let bytes = Bytes::from(Command { at_ms, act: Some(act) }.encode_to_vec());
         let request = self.expect(purpose);
-        let origin = session.map(|session| Origin { session, slot: 0, sequence: 1 });
+        let origin = session.map(|session| ClientRequestId { session, slot: 0, sequence: 1 });
         self.drive(now, replog::Event::Propose(vec![Proposal { request, origin, bytes }]));
     }
 

@@ -16,7 +16,7 @@ use crate::keeping::{Keeper, Save, Work};
 use crate::table::Table;
 use crate::{Error, Heartbeat, links};
 use fabric::{Endpoint, service};
-use replog::{Disk, Order, Store};
+use replog::{Disk, DiskOp, Store};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
@@ -144,7 +144,7 @@ impl<D: Disk> Driven<D> {
         self.orders.extend(self.ordered.try_iter());
         for work in self.orders.drain(..).take(begun) {
             match work {
-                Work::Log(Order::Write(write)) => self.keeper.store.write(&write),
+                Work::Log(DiskOp::Write(write)) => self.keeper.store.write(&write),
                 Work::Log(_) | Work::Table(_) => break,
             }
         }

@@ -7,7 +7,7 @@ use crate::talk::{Answer, DataDaemon};
 use crate::watch::{Aim, Beats, Pace};
 use crate::{Core, Heartbeat, Node, RequestId, Table, Timings};
 use base::{Incarnation, NodeId, Prng, Time};
-use replog::{DiskId, Member, Order, Recovered, Store, Voters};
+use replog::{DiskId, DiskOp, Member, RecoveredState, Store, Voters};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Small, so that snapshots occur.
@@ -17,7 +17,7 @@ const SNAPSHOT_AFTER_BYTES: usize = 3_000;
 pub struct Daemon {
     pub core: Core,
     pub store: Store<SimDisk>,
-    pub orders: VecDeque<Order>,
+    pub orders: VecDeque<DiskOp>,
     /// The pending content of the file `table`.
     pub saving: Option<Table>,
     pub table: Table,
@@ -113,7 +113,7 @@ impl Machine {
     /// Starts `ssid`.
     pub fn start(&mut self, id: u32, now: Time, fencing: bool, prng: &mut Prng) {
         let Some(disk) = self.disk.take() else { return };
-        let (store, log): (_, Recovered) = Store::open(disk).unwrap();
+        let (store, log): (_, RecoveredState) = Store::open(disk).unwrap();
         let config = Config {
             row: Node { incarnation: self.life, ..row(id) },
             daemon: prng.next_u64(),
@@ -136,7 +136,7 @@ impl Machine {
         // A prefix of the queued writes may be written but not synced.
         let begun = if orders.is_empty() { 0 } else { prng.below(orders.len() as u64 + 1) as usize };
         for order in orders.drain(..begun) {
-            if let Order::Write(write) = order {
+            if let DiskOp::Write(write) = order {
                 store.write(&write);
             } else {
                 break;

@@ -13,19 +13,19 @@ pub enum Canary {
     CountsOldTerms,
     /// Votes and acknowledgements are sent before they are durable.
     #[cfg(test)]
-    SpeaksTooSoon,
+    RepliesBeforeSync,
     /// A voter grants a vote while the leader's lease depends on it.
     #[cfg(test)]
-    ForgetsTheLeader,
+    VotesDuringLease,
     /// A leader serves reads without a quorum round.
     #[cfg(test)]
-    TrustsItself,
+    ReadsWithoutQuorum,
     /// A reconfiguration skips the joint configuration.
     #[cfg(test)]
-    SkipsTheJointSetting,
+    SkipsJointConsensus,
     /// A leader that was elected early takes a lease at once, although a closed connection proves nothing.
     #[cfg(test)]
-    TrustsTheClose,
+    LeaseAfterEarlyElection,
     /// A leader with a lease answers reads without a quorum round.
     #[cfg(test)]
     ReadsByLease,
@@ -39,30 +39,30 @@ impl Canary {
         false
     }
 
-    pub(super) fn speaks_too_soon(self) -> bool {
+    pub(super) fn replies_before_sync(self) -> bool {
         #[cfg(test)]
-        return self == Canary::SpeaksTooSoon;
+        return self == Canary::RepliesBeforeSync;
         #[cfg(not(test))]
         false
     }
 
-    pub(super) fn forgets_the_leader(self) -> bool {
+    pub(super) fn votes_during_lease(self) -> bool {
         #[cfg(test)]
-        return self == Canary::ForgetsTheLeader;
+        return self == Canary::VotesDuringLease;
         #[cfg(not(test))]
         false
     }
 
-    pub(super) fn trusts_itself(self) -> bool {
+    pub(super) fn reads_without_quorum(self) -> bool {
         #[cfg(test)]
-        return self == Canary::TrustsItself;
+        return self == Canary::ReadsWithoutQuorum;
         #[cfg(not(test))]
         false
     }
 
-    pub(super) fn trusts_the_close(self) -> bool {
+    pub(super) fn lease_after_early_election(self) -> bool {
         #[cfg(test)]
-        return self == Canary::TrustsTheClose;
+        return self == Canary::LeaseAfterEarlyElection;
         #[cfg(not(test))]
         false
     }
@@ -74,9 +74,9 @@ impl Canary {
         false
     }
 
-    pub(super) fn skips_the_joint_setting(self) -> bool {
+    pub(super) fn skips_joint_consensus(self) -> bool {
         #[cfg(test)]
-        return self == Canary::SkipsTheJointSetting;
+        return self == Canary::SkipsJointConsensus;
         #[cfg(not(test))]
         false
     }
@@ -85,7 +85,7 @@ impl Canary {
 #[cfg(test)]
 impl super::Core {
     /// Injects a bug into this core.
-    pub(crate) fn infect(&mut self, canary: Canary) {
+    pub(crate) fn inject_bug(&mut self, canary: Canary) {
         self.canary = canary;
     }
 }

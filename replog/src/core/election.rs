@@ -4,7 +4,7 @@
 //! within `election_min` of a leader's message, unless that leader transfers leadership, or both voter and candidate lost their
 //! connections to it. A leader elected under either exception is *elected early*: it has no lease until that time has passed.
 
-use super::{Ballot, Core, Part};
+use super::{Core, RoleState, VoteRequest};
 use crate::config::Config;
 use crate::ids::{Member, Term};
 use crate::message::Message;
@@ -15,30 +15,34 @@ use std::time::Duration;
 /// A candidate's state.
 #[derive(Clone, Debug)]
 pub(super) struct Campaign {
-    trial: bool,
+    pre_vote: bool,
     early: bool,
     granted: BTreeSet<Member>,
 }
 
 impl Core {
     /// Starts the PreVote or the real round of an election.
-    pub(super) fn canvass(&mut self, now: Time, trial: bool, handover: bool) {
+    pub(super) fn campaign(&mut self, now: Time, pre_vote: bool, transfer: bool) {
         let me = self.config.me;
         let term = self.hard.term.next();
         self.leader = None;
-        self.part = Part::Candidate(Campaign {
-            trial,
-            early: self.abandoned.is_some() || handover,
+        self.role = RoleState::Candidate(Campaign {
+            pre_vote,
+            early: self.leader_disconnected.is_some() || transfer,
             granted: BTreeSet::new(),
         });
-        self.wait_for_votes(now, trial);
-        if !trial {
+        self.wait_for_votes(now, pre_vote);
+        if !pre_vote {
             self.begin_term(term, Some(me));
         }
-        let body =
-            Message::Canvass { trial, last: self.log.last(), handover, early: self.abandoned.is_some() };
-        for to in self.electorate() {
-            if trial {
+        let body = Message::Canvass {
+            trial: pre_vote,
+            last: self.log.last(),
+            handover: transfer,
+            early: self.leader_disconnected.is_some(),
+        };
+        for to in self.other_voters() {
+            if pre_vote {
                 let mut envelope = self.envelope(to, body.clone());
                 envelope.term = term;
                 self.out.push(crate::Effect::Send(envelope));
@@ -46,25 +50,26 @@ impl Core {
                 self.hold(to, body.clone());
             }
         }
-        if trial {
-            self.voted(now, me, term, true, true);
+        if pre_vote {
+            self.on_vote(now, me, term, true, true);
         } else {
             self.hold(me, Message::Vote { trial: false, granted: true });
         }
     }
 
-    fn electorate(&self) -> Vec<Member> {
+    fn other_voters(&self) -> Vec<Member> {
         let voters = self.log.voters();
         let me = self.config.me;
         voters.voters.union(&voters.outgoing).copied().filter(|&member| member != me).collect()
     }
 
     /// Handles a RequestVote.
-    pub(super) fn canvassed(&mut self, now: Time, from: Member, term: Term, ballot: Ballot) {
-        let early = ballot.early && self.abandoned.is_some();
-        let bound = self.is_bound(now) && !ballot.handover && !early && !self.canary.forgets_the_leader();
-        let current = ballot.last >= self.log.last();
-        if ballot.trial {
+    pub(super) fn on_request_vote(&mut self, now: Time, from: Member, term: Term, request: VoteRequest) {
+        let early = request.early && self.leader_disconnected.is_some();
+        let bound =
+            self.is_bound_to_leader(now) && !request.transfer && !early && !self.canary.votes_during_lease();
+        let current = request.last >= self.log.last();
+        if request.pre_vote {
             let granted = current && !bound && term > self.hard.term;
             let mut envelope = self.envelope(from, Message::Vote { trial: true, granted });
             if granted {
@@ -77,25 +82,25 @@ impl Core {
             return;
         }
         if term > self.hard.term {
-            self.enter(term);
+            self.become_follower(term);
         }
         let free = self.hard.vote.is_none_or(|vote| vote == from);
         // A leader, or a candidate past PreVote, has voted for itself.
         let granted = current && free && term == self.hard.term;
         if granted {
-            self.part = Part::Follower;
+            self.role = RoleState::Follower;
             self.unsaved.hard |= self.hard.vote != Some(from);
             self.hard.vote = Some(from);
-            self.wait_for_leader_from(now);
+            self.reset_election_timer(now);
         }
         self.hold(from, Message::Vote { trial: false, granted });
     }
 
     /// Handles the reply to a RequestVote.
-    pub(super) fn voted(&mut self, now: Time, from: Member, term: Term, trial: bool, granted: bool) {
-        let expected = if trial { self.hard.term.next() } else { self.hard.term };
-        let Part::Candidate(campaign) = &mut self.part else { return };
-        if !granted || term != expected || campaign.trial != trial {
+    pub(super) fn on_vote(&mut self, now: Time, from: Member, term: Term, pre_vote: bool, granted: bool) {
+        let expected = if pre_vote { self.hard.term.next() } else { self.hard.term };
+        let RoleState::Candidate(campaign) = &mut self.role else { return };
+        if !granted || term != expected || campaign.pre_vote != pre_vote {
             return;
         }
         campaign.granted.insert(from);
@@ -103,70 +108,72 @@ impl Core {
             return;
         }
         let early = campaign.early;
-        if trial {
-            self.canvass(now, false, false);
+        if pre_vote {
+            self.campaign(now, false, false);
         } else {
-            self.reign(now, early);
+            self.become_leader(now, early);
         }
     }
 
     /// Handles TimeoutNow from the leader of this term.
-    pub(super) fn take_over(&mut self, now: Time, from: Member, term: Term) {
-        let follows = matches!(self.part, Part::Follower) && self.leader == Some(from);
+    pub(super) fn on_timeout_now(&mut self, now: Time, from: Member, term: Term) {
+        let follows = matches!(self.role, RoleState::Follower) && self.leader == Some(from);
         if term == self.hard.term && follows && self.is_voter() {
-            self.canvass(now, false, true);
+            self.campaign(now, false, true);
         }
     }
 
     /// Schedules an early election after the connection to the leader closed. Members are staggered by rank, to avoid split
     /// votes.
-    pub(super) fn abandon(&mut self, now: Time) {
-        let Some(leader) = self.leader.filter(|_| matches!(self.part, Part::Follower)) else { return };
-        self.abandoned = Some((now, self.hard.term));
+    pub(super) fn on_leader_disconnected(&mut self, now: Time) {
+        let Some(leader) = self.leader.filter(|_| matches!(self.role, RoleState::Follower)) else { return };
+        self.leader_disconnected = Some((now, self.hard.term));
         let me = self.config.me;
-        let before = self.electorate().into_iter().filter(|&member| member < me && member != leader).count();
+        let before =
+            self.other_voters().into_iter().filter(|&member| member < me && member != leader).count();
         let turn = self.config.heartbeat / 2;
-        let random = Duration::from_nanos(self.prng.below(span(turn / 5)));
+        let random = Duration::from_nanos(self.prng.below(nanos_bound(turn / 5)));
         let wait = turn / 5 + turn * u32::try_from(before).unwrap_or(u32::MAX) + random;
         self.election_at = self.election_at.min(now + wait);
     }
 
     /// True while this member must grant no vote, because a leader's lease may depend on it, also across a restart.
-    pub(super) fn is_bound(&self, now: Time) -> bool {
-        let alone = self.decides_alone();
-        matches!(self.part, Part::Leader(_)) || (!alone && now < self.heard + self.config.election_min)
+    pub(super) fn is_bound_to_leader(&self, now: Time) -> bool {
+        let alone = self.is_sole_voter();
+        matches!(self.role, RoleState::Leader(_))
+            || (!alone && now < self.last_leader_contact + self.config.election_min)
     }
 
     /// Records a leader's message, which restarts the period in which no vote is granted.
-    pub(super) fn wait_for_leader(&mut self, now: Time) {
-        self.heard = now;
+    pub(super) fn note_leader_contact(&mut self, now: Time) {
+        self.last_leader_contact = now;
         // A message that was in flight when the connection closed does not prove that the leader is alive.
         if self
-            .abandoned
+            .leader_disconnected
             .is_none_or(|(since, term)| now >= since + self.config.heartbeat / 2 || term < self.hard.term)
         {
-            self.abandoned = None;
-            self.wait_for_leader_from(now);
+            self.leader_disconnected = None;
+            self.reset_election_timer(now);
         }
     }
 
     /// Restarts the election timer with a new random timeout.
-    pub(super) fn wait_for_leader_from(&mut self, now: Time) {
-        let random = self.prng.below(span(self.config.election_spread));
+    pub(super) fn reset_election_timer(&mut self, now: Time) {
+        let random = self.prng.below(nanos_bound(self.config.election_spread));
         self.election_at = now + self.config.election_min + Duration::from_nanos(random);
     }
 
-    fn wait_for_votes(&mut self, now: Time, trial: bool) {
+    fn wait_for_votes(&mut self, now: Time, pre_vote: bool) {
         let Config { heartbeat, election_spread, .. } = self.config;
         // The other members may notice their closed connections slightly later.
-        let soon = trial && self.abandoned.is_some() && self.is_bound(now);
+        let soon = pre_vote && self.leader_disconnected.is_some() && self.is_bound_to_leader(now);
         let (wait, spread) =
             if soon { (heartbeat / 2, heartbeat / 2) } else { (heartbeat * 2, election_spread) };
-        self.election_at = now + wait + Duration::from_nanos(self.prng.below(span(spread)));
+        self.election_at = now + wait + Duration::from_nanos(self.prng.below(nanos_bound(spread)));
     }
 }
 
 /// A duration in nanoseconds, as the bound of a random number.
-fn span(length: Duration) -> u64 {
+fn nanos_bound(length: Duration) -> u64 {
     u64::try_from(length.as_nanos()).unwrap_or(u64::MAX).max(1)
 }

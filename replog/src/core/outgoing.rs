@@ -2,17 +2,17 @@
 //!
 //! Invariant: a held message is released once every write issued before it is durable.
 
-use super::{Core, Part};
+use super::{Core, RoleState};
+use crate::disk_op::DiskOp;
 use crate::entry::{Entry, Write};
 use crate::event::Effect;
-use crate::ids::{Index, Member, Ticket};
+use crate::ids::{Index, Member, WriteId};
 use crate::message::{Envelope, Message};
-use crate::order::Order;
 use base::Time;
 
 /// Changes that are not yet part of a write.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unsaved {
+pub(super) struct UnsavedChanges {
     pub(super) hard: bool,
     pub(super) truncate: Option<Index>,
     pub(super) from: Option<Index>,
@@ -36,15 +36,15 @@ impl Core {
     }
 
     /// Issues one write for all unsaved changes.
-    pub(super) fn seal(&mut self) {
-        let Unsaved { hard, truncate, from } = std::mem::take(&mut self.unsaved);
+    pub(super) fn issue_write(&mut self) {
+        let UnsavedChanges { hard, truncate, from } = std::mem::take(&mut self.unsaved);
         if hard || truncate.is_some() || from.is_some() {
             let last = self.log.last().index;
             let entries: Vec<Entry> = from.map_or(Vec::new(), |from| self.log.slice(from, last, usize::MAX));
-            let ticket = self.writes.order(last);
+            let ticket = self.writes.issue(last);
             // A crash may keep this hard state but lose the entries, so the stored commit index must not cover them.
             self.hard.commit = from.map_or(self.commit, |from| self.commit.min(from.before()));
-            self.out.push(Effect::Disk(Order::Write(Write {
+            self.out.push(Effect::Disk(DiskOp::Write(Write {
                 ticket,
                 truncate,
                 entries,
@@ -56,7 +56,7 @@ impl Core {
     }
 
     /// Handles the completion of a write.
-    pub(super) fn persisted(&mut self, now: Time, ticket: Ticket) {
+    pub(super) fn persisted(&mut self, now: Time, ticket: WriteId) {
         self.writes.finished(ticket);
         let installed = self.restoring.take_if(|(waited, _)| *waited <= ticket);
         if let Some((_, meta)) = installed {
@@ -64,19 +64,21 @@ impl Core {
             self.out.push(Effect::Restore(meta));
         }
         self.release(now);
-        self.report_safe();
+        self.acknowledge_durable();
     }
 
     /// Sends the held messages whose writes are now durable.
     pub(super) fn release(&mut self, now: Time) {
-        let done = if self.canary.speaks_too_soon() { self.writes.last() } else { self.writes.done() };
+        let done = if self.canary.replies_before_sync() { self.writes.last() } else { self.writes.done() };
         // A released vote may cause more messages to be held; those wait for a later write.
         let ready: Vec<Envelope> =
             self.held.extract_if(.., |(ticket, _)| *ticket <= done).map(|(_, envelope)| envelope).collect();
         for envelope in ready {
             match envelope {
-                Envelope { to, term, body: Message::Vote { trial, granted }, .. } if to == self.config.me => {
-                    self.voted(now, to, term, trial, granted);
+                Envelope { to, term, body: Message::Vote { trial: pre_vote, granted }, .. }
+                    if to == self.config.me =>
+                {
+                    self.on_vote(now, to, term, pre_vote, granted);
                 }
                 envelope => self.out.push(Effect::Send(envelope)),
             }
@@ -84,19 +86,19 @@ impl Core {
     }
 
     /// Reports a change of leader, term or voters.
-    pub(super) fn tell(&mut self) {
-        let leader = match &self.part {
-            Part::Leader(_) => Some(self.config.me),
+    pub(super) fn report_changes(&mut self) {
+        let leader = match &self.role {
+            RoleState::Leader(_) => Some(self.config.me),
             _ => self.leader,
         };
-        let news = (leader, self.hard.term);
-        if self.told_leader != news {
-            self.told_leader = news;
+        let watches = (leader, self.hard.term);
+        if self.reported_leader != watches {
+            self.reported_leader = watches;
             self.out.push(Effect::Leadership { leader, term: self.hard.term });
         }
-        if self.told_voters.as_ref() != Some(self.log.voters()) {
+        if self.reported_voters.as_ref() != Some(self.log.voters()) {
             let voters = self.log.voters().clone();
-            self.told_voters = Some(voters.clone());
+            self.reported_voters = Some(voters.clone());
             self.out.push(Effect::Voters(voters));
         }
     }

@@ -1,8 +1,8 @@
 //! A member's state, for display and checks.
 
-use super::{Core, Part};
+use super::{Core, RoleState};
 use crate::entry::SnapshotMeta;
-use crate::ids::{Index, Member, Stamp, Term};
+use crate::ids::{Index, LogId, Member, Term};
 use crate::voters::Voters;
 
 /// A member's current Raft role.
@@ -34,7 +34,7 @@ pub struct Status {
     /// The commit index.
     pub commit: Index,
     /// The id of the last log entry.
-    pub last: Stamp,
+    pub last: LogId,
     /// The last index that is durable on the local disk.
     pub safe: Index,
     /// The newest snapshot.
@@ -48,12 +48,12 @@ pub struct Status {
 impl Core {
     /// Returns a copy of this member's Raft state.
     pub fn status(&self) -> Status {
-        let role = match &self.part {
+        let role = match &self.role {
             _ if self.halted.is_some() => Role::Halted,
-            Part::Leader(_) => Role::Leader,
-            Part::Candidate(_) => Role::Candidate,
-            Part::Follower if self.is_voter() => Role::Follower,
-            Part::Follower => Role::Learner,
+            RoleState::Leader(_) => Role::Leader,
+            RoleState::Candidate(_) => Role::Candidate,
+            RoleState::Follower if self.is_voter() => Role::Follower,
+            RoleState::Follower => Role::Learner,
         };
         Status {
             me: self.config.me,
@@ -62,7 +62,7 @@ impl Core {
             leader: self.leader,
             commit: self.commit,
             last: self.log.last(),
-            safe: self.writes.safe(),
+            safe: self.writes.durable(),
             snapshot: self.snapshot.clone(),
             voters: self.log.voters().clone(),
             halted: self.halted.clone(),
@@ -76,7 +76,7 @@ impl Core {
 
     /// True if this member leads.
     pub fn is_leader(&self) -> bool {
-        matches!(self.part, Part::Leader(_))
+        matches!(self.role, RoleState::Leader(_))
     }
 
     /// The leader, if known.
@@ -100,7 +100,7 @@ impl Core {
     }
 
     /// The id of the entry at `index`, unless it is absent or compacted.
-    pub fn stamp(&self, index: Index) -> Option<Stamp> {
+    pub fn stamp(&self, index: Index) -> Option<LogId> {
         self.log.stamp(index)
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::entry::{Entry, HardState};
 use crate::error::Error;
-use crate::ids::{DiskId, Index, Stamp, Term};
+use crate::ids::{DiskId, Index, LogId, Term};
 use crate::wire;
 use bytes::{Buf, Bytes};
 
@@ -24,7 +24,7 @@ pub enum Record {
     /// The next entry.
     Entry(Entry),
     /// Empties the log, which continues after this id.
-    Reset(Stamp),
+    Reset(LogId),
 }
 
 impl Record {
@@ -83,7 +83,7 @@ fn record(kind: u8, mut bytes: Bytes) -> Result<Record, Error> {
         (3, _) => Ok(Record::Entry(wire::decode_entry(bytes)?)),
         (4, 16) => {
             let term = Term(bytes.get_u64_le());
-            Ok(Record::Reset(Stamp { term, index: Index(bytes.get_u64_le()) }))
+            Ok(Record::Reset(LogId { term, index: Index(bytes.get_u64_le()) }))
         }
         (kind, length) => Err(Error::Malformed(format!("a record of kind {kind} with {length} bytes"))),
     }

@@ -7,9 +7,9 @@ use super::disk::Disk;
 use super::frame::{Record, frame_at, later_frame, records};
 use super::snapshot::{self, SnapshotFile};
 use super::{IDENTITY, Segment, Store, failed};
-use crate::entry::{Entry, HardState, Recovered, SnapshotMeta};
+use crate::entry::{Entry, HardState, RecoveredState, SnapshotMeta};
 use crate::error::Error;
-use crate::ids::{DiskId, Index, Stamp};
+use crate::ids::{DiskId, Index, LogId};
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -89,7 +89,7 @@ impl<D: Disk> Store<D> {
     ///
     /// # Errors
     /// [`Error::NoStore`]; [`Error::Damaged`] if durable data is missing or corrupt; [`Error::Disk`].
-    pub fn open(mut disk: D) -> Result<(Store<D>, Recovered), Error> {
+    pub fn open(mut disk: D) -> Result<(Store<D>, RecoveredState), Error> {
         let mut names = disk.list().map_err(|source| failed("list", "the directory", source))?;
         names.sort_unstable();
         if !names.iter().any(|name| name == IDENTITY) {
@@ -103,12 +103,12 @@ impl<D: Disk> Store<D> {
         let mut replay = Replay::default();
         let (segments, length) = read_segments(&mut disk, &names, id, &mut replay)?;
         let (frame, was_empty) = (replay.frame.map_or(1, |last| last + 1), replay.entries.is_empty());
-        let (entries, fits) = behind(&snapshot.meta, replay.entries, segments.front())?;
+        let (entries, fits) = entries_after_snapshot(&snapshot.meta, replay.entries, segments.front())?;
         // An empty log that ends at the snapshot needs no reset, so it opens on a full disk too.
         let fits =
             fits || was_empty && replay.next.is_none_or(|next| next == snapshot.meta.stamp.index.next());
         let hard = replay.hard;
-        let recovered = Recovered { hard, snapshot: snapshot.meta.clone(), entries };
+        let recovered = RecoveredState { hard, snapshot: snapshot.meta.clone(), entries };
         let mut store = Store {
             disk,
             id,
@@ -161,12 +161,12 @@ fn read_segments<D: Disk>(
     let numbers: Vec<u64> = names.iter().filter_map(|name| Segment::number_of(name)).collect();
     let mut segments = VecDeque::new();
     let mut length = 0;
-    for (place, &number) in numbers.iter().enumerate() {
+    for (position, &number) in numbers.iter().enumerate() {
         let name = Segment::name_of(number);
-        if place > 0 && numbers[place - 1] + 1 != number {
+        if position > 0 && numbers[position - 1] + 1 != number {
             return Err(damaged(&name, 0, "the segment before it is missing"));
         }
-        let is_last = place + 1 == numbers.len();
+        let is_last = position + 1 == numbers.len();
         let bytes = disk.read(&name).map_err(|source| failed("read", &name, source))?;
         let segment = Segment { number, last: Index(0) };
         if bytes.get(..SEGMENT_HEADER_BYTES) != Some(&segment_header(id, number)[..]) {
@@ -235,12 +235,12 @@ fn read_frames(
 }
 
 /// Returns the entries that follow the snapshot, and whether the log on disk can continue from them.
-fn behind(
+fn entries_after_snapshot(
     meta: &SnapshotMeta,
     mut entries: Vec<Entry>,
     first: Option<&Segment>,
 ) -> Result<(Vec<Entry>, bool), Error> {
-    let Stamp { index, .. } = meta.stamp;
+    let LogId { index, .. } = meta.stamp;
     let (Some(begin), Some(end)) = (entries.first(), entries.last()) else {
         return Ok((entries, false));
     };

@@ -4,7 +4,7 @@
 
 use super::disk::Disk;
 use crate::entry::SnapshotMeta;
-use crate::ids::{Index, Stamp};
+use crate::ids::{Index, LogId};
 use crate::wire;
 use bytes::{Buf, Bytes};
 
@@ -95,7 +95,7 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn piece<D: Disk>(&self, disk: &D, offset: u64, length: usize) -> std::io::Result<Bytes> {
+    pub fn read_chunk<D: Disk>(&self, disk: &D, offset: u64, length: usize) -> std::io::Result<Bytes> {
         let rest = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         disk.read_at(&self.name(), self.data_at.saturating_add(offset), length.min(rest))
     }
@@ -103,9 +103,9 @@ impl SnapshotFile {
 
 /// A snapshot being received.
 #[derive(Clone, Debug)]
-pub struct Incoming {
+pub struct PartialSnapshot {
     /// The last entry of the snapshot.
-    pub stamp: Stamp,
+    pub stamp: LogId,
     /// The total size in bytes.
     pub size: u64,
     /// The bytes received so far.

@@ -1,8 +1,8 @@
 //! Durable writes survive a crash at any point, and corruption is distinguished from a torn write.
 
 use super::*;
-use crate::entry::{Entry, Payload, Recovered};
-use crate::ids::{Member, Term, Ticket};
+use crate::entry::{Entry, Payload, RecoveredState};
+use crate::ids::{Member, Term, WriteId};
 use crate::sim::disk::SimDisk;
 use base::{NodeId, Prng};
 use proptest::prelude::*;
@@ -14,14 +14,14 @@ fn voters() -> Voters {
 }
 
 fn entry(index: u64, term: u64) -> Entry {
-    let stamp = Stamp { term: Term(term), index: Index(index) };
+    let stamp = LogId { term: Term(term), index: Index(index) };
     Entry { stamp, payload: Payload::Command { origin: None, bytes: vec![index as u8; 20].into() } }
 }
 
 fn write(from: u64, to: u64, term: u64) -> Write {
     let hard = Some(HardState { term: Term(term), vote: None, commit: Index(from - 1) });
     Write {
-        ticket: Ticket(0),
+        ticket: WriteId(0),
         hard,
         truncate: None,
         entries: (from..=to).map(|index| entry(index, term)).collect(),
@@ -34,11 +34,11 @@ fn fresh() -> Store<SimDisk> {
     Store::open(disk).unwrap().0
 }
 
-fn again(store: Store<SimDisk>) -> (Store<SimDisk>, Recovered) {
+fn reopen(store: Store<SimDisk>) -> (Store<SimDisk>, RecoveredState) {
     Store::open(store.into_disk()).unwrap()
 }
 
-fn indices(recovered: &Recovered) -> Vec<u64> {
+fn indices(recovered: &RecoveredState) -> Vec<u64> {
     recovered.entries.iter().map(|entry| entry.stamp.index.0).collect()
 }
 
@@ -48,7 +48,7 @@ fn what_was_committed_is_read_again() {
     store.write(&write(1, 3, 1));
     store.write(&Write { truncate: Some(Index(3)), ..write(3, 5, 2) });
     store.commit().unwrap();
-    let (store, recovered) = again(store);
+    let (store, recovered) = reopen(store);
     assert_eq!(store.id(), ID);
     assert_eq!(recovered.hard, HardState { term: Term(2), vote: None, commit: Index(2) });
     assert_eq!(recovered.snapshot.voters, voters());
@@ -87,7 +87,7 @@ fn after_a_full_disk_nothing_more_is_written_and_nothing_is_lost() {
     );
     store.disk.full.set(false);
     assert!(store.commit().is_err(), "what is in the file nobody knows");
-    assert_eq!(indices(&again(store).1), [1, 2, 3]);
+    assert_eq!(indices(&reopen(store).1), [1, 2, 3]);
 }
 
 #[test]
@@ -103,10 +103,10 @@ fn what_opening_returns_is_durable_after_a_failed_or_missing_sync() {
             assert!(Store::open(store.disk.clone()).is_err(), "the disk still fails");
             store.disk.failing.set(false);
         }
-        let (mut store, recovered) = again(store);
+        let (mut store, recovered) = reopen(store);
         assert_eq!(indices(&recovered), [1, 2, 3]);
         store.disk.crash(&mut Prng::new(seed));
-        assert_eq!(again(store).1, recovered, "seed {seed}");
+        assert_eq!(reopen(store).1, recovered, "seed {seed}");
     }
 }
 
@@ -114,7 +114,7 @@ fn what_opening_returns_is_durable_after_a_failed_or_missing_sync() {
 fn an_empty_log_opens_on_a_full_disk() {
     let store = fresh();
     store.disk.full.set(true);
-    assert_eq!(again(store).1.entries, []);
+    assert_eq!(reopen(store).1.entries, []);
 }
 
 #[test]
@@ -128,15 +128,15 @@ fn a_broken_end_is_cut_off_and_a_broken_middle_is_told() {
     let end = store.disk.length("log-0000000000000001") - 1;
     let disk = store.into_disk();
     let mut torn = disk.clone();
-    torn.rot("log-0000000000000001", end, 1);
+    torn.corrupt("log-0000000000000001", end, 1);
     let (mut store, recovered) = Store::open(torn).unwrap();
     assert_eq!(indices(&recovered), [1, 2, 3]);
     // The torn frame is truncated permanently, so a new write is recovered.
     store.write(&write(4, 4, 2));
     store.commit().unwrap();
-    assert_eq!(indices(&again(store).1), [1, 2, 3, 4]);
+    assert_eq!(indices(&reopen(store).1), [1, 2, 3, 4]);
     let mut rotten = disk;
-    rotten.rot("log-0000000000000001", middle, 1);
+    rotten.corrupt("log-0000000000000001", middle, 1);
     let error = Store::open(rotten).unwrap_err();
     assert!(matches!(&error, Error::Damaged { why, .. } if why.contains("a whole frame follows")), "{error}");
 }
@@ -154,7 +154,7 @@ fn every_rotten_byte_before_the_last_frame_is_noticed() {
     for (name, length) in others.into_iter().chain([("log-0000000000000001", last)]) {
         for at in 0..length {
             let mut rotten = disk.clone();
-            rotten.rot(name, at, 0x10);
+            rotten.corrupt(name, at, 0x10);
             assert!(Store::open(rotten).is_err(), "byte {at} of {name}");
         }
     }
@@ -181,7 +181,7 @@ fn segments_behind_a_snapshot_go_and_the_promises_stay() {
     store.save_snapshot(&meta, b"the state").unwrap();
     store.trim(Index(28)).unwrap();
     assert_eq!(logs(&store), 1);
-    let (store, recovered) = again(store);
+    let (store, recovered) = reopen(store);
     assert_eq!((indices(&recovered), recovered.hard), (vec![29, 30], hard));
     assert_eq!(recovered.snapshot, meta);
     assert_eq!(&store.read_snapshot().unwrap()[..], b"the state");
@@ -201,10 +201,10 @@ fn a_snapshot_comes_in_by_pieces_and_takes_the_place_of_the_log() {
     store.install(&meta).unwrap();
     store.write(&write(101, 102, 4));
     store.commit().unwrap();
-    let (store, recovered) = again(store);
+    let (store, recovered) = reopen(store);
     assert_eq!((indices(&recovered), recovered.snapshot), (vec![101, 102], meta.clone()));
     assert_eq!(store.read_chunk(meta.stamp, 4, 3).unwrap(), Some(("sta".into(), 9)));
-    assert_eq!(store.read_chunk(Stamp::default(), 0, 3).unwrap(), None);
+    assert_eq!(store.read_chunk(LogId::default(), 0, 3).unwrap(), None);
 }
 
 #[test]
@@ -215,28 +215,28 @@ fn a_log_that_the_snapshot_does_not_fit_to_is_left_behind() {
     store.commit().unwrap();
     let meta = SnapshotMeta { stamp: entry(5, 3).stamp, voters: voters() };
     store.save_snapshot(&meta, b"").unwrap();
-    let (mut store, recovered) = again(store);
+    let (mut store, recovered) = reopen(store);
     assert_eq!(indices(&recovered), [0; 0]);
     store.write(&write(6, 7, 3));
     store.commit().unwrap();
-    assert_eq!(indices(&again(store).1), [6, 7]);
+    assert_eq!(indices(&reopen(store).1), [6, 7]);
 }
 
 /// Runs random operations on a store. Returns the last index that was reported durable.
-fn live(
+fn run_random_ops(
     store: &mut Store<SimDisk>,
     prng: &mut Prng,
     last: &mut u64,
     snapshot: &mut u64,
 ) -> Result<u64, Error> {
-    let mut safe = *last;
+    let mut durable = *last;
     for _ in 0..prng.below(12) {
         match prng.below(8) {
-            0 => store.commit().map(|()| safe = *last)?,
-            1 if safe > *snapshot => {
-                *snapshot = safe;
-                let meta = SnapshotMeta { stamp: entry(safe, 1).stamp, voters: voters() };
-                store.save_snapshot(&meta, &[safe as u8; 30])?;
+            0 => store.commit().map(|()| durable = *last)?,
+            1 if durable > *snapshot => {
+                *snapshot = durable;
+                let meta = SnapshotMeta { stamp: entry(durable, 1).stamp, voters: voters() };
+                store.save_snapshot(&meta, &[durable as u8; 30])?;
             }
             2 => store.trim(Index(*snapshot))?,
             3 => store.flush()?,
@@ -247,7 +247,7 @@ fn live(
             }
         }
     }
-    Ok(safe)
+    Ok(durable)
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn a_crash_at_any_time_keeps_what_was_safe() {
         let mut prng = Prng::new(seed);
         let (mut store, mut last, mut snapshot) = (fresh(), 0, 0);
         for _ in 0..6 {
-            let safe = live(&mut store, &mut prng, &mut last, &mut snapshot).unwrap();
+            let durable = run_random_ops(&mut store, &mut prng, &mut last, &mut snapshot).unwrap();
             let mut disk = store.into_disk();
             disk.crash(&mut prng);
             let (opened, recovered) =
@@ -266,7 +266,7 @@ fn a_crash_at_any_time_keeps_what_was_safe() {
                 .entries
                 .last()
                 .map_or(recovered.snapshot.stamp.index.0, |entry| entry.stamp.index.0);
-            assert!(kept >= safe, "seed {seed}: {safe} was safe, {kept} is there");
+            assert!(kept >= durable, "seed {seed}: {durable} was safe, {kept} is there");
             assert!(
                 recovered.entries.iter().all(|found| *found == entry(found.stamp.index.0, 1)),
                 "seed {seed}"
@@ -281,12 +281,12 @@ fn a_disk_that_lies_is_noticed() {
     let lost = (0..50).any(|seed| {
         let mut prng = Prng::new(seed);
         let (mut store, mut last, mut snapshot) = (fresh(), 0, 0);
-        store.disk.lies = true;
-        let safe = live(&mut store, &mut prng, &mut last, &mut snapshot).unwrap();
+        store.disk.ignores_sync = true;
+        let durable = run_random_ops(&mut store, &mut prng, &mut last, &mut snapshot).unwrap();
         let mut disk = store.into_disk();
         disk.crash(&mut prng);
         let kept = Store::open(disk).map(|(_, recovered)| recovered.entries.len() as u64);
-        kept.map_or(true, |kept| kept + snapshot < safe)
+        kept.map_or(true, |kept| kept + snapshot < durable)
     });
     assert!(lost, "the crashes of these tests take something from those who do not sync");
 }

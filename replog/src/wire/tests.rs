@@ -1,8 +1,8 @@
 //! Encoding round-trips, and invalid input never panics.
 
-use super::rows::{MemberRow, VotersRow};
+use super::proto::{MemberProto, VotersProto};
 use super::*;
-use crate::{DiskId, HardState, Member, Origin, Payload, SnapshotMeta, Voters};
+use crate::{ClientRequestId, DiskId, HardState, Member, Payload, SnapshotMeta, Voters};
 use base::NodeId;
 use proptest::prelude::*;
 
@@ -10,7 +10,7 @@ fn arb_member() -> impl Strategy<Value = Member> {
     (any::<u32>(), any::<u128>()).prop_map(|(node, disk)| Member { node: NodeId(node), disk: DiskId(disk) })
 }
 
-fn arb_stamp() -> impl Strategy<Value = Stamp> {
+fn arb_stamp() -> impl Strategy<Value = LogId> {
     (any::<u64>(), 1..u64::MAX).prop_map(|(term, index)| stamp(term, index))
 }
 
@@ -28,8 +28,9 @@ fn arb_bytes() -> impl Strategy<Value = Bytes> {
 }
 
 fn arb_entry() -> impl Strategy<Value = Entry> {
-    let origin = prop::option::of(any::<(u64, u32, u64)>())
-        .prop_map(|origin| origin.map(|(session, slot, sequence)| Origin { session, slot, sequence }));
+    let origin = prop::option::of(any::<(u64, u32, u64)>()).prop_map(|origin| {
+        origin.map(|(session, slot, sequence)| ClientRequestId { session, slot, sequence })
+    });
     let payload = prop_oneof![
         Just(Payload::Blank),
         (origin, arb_bytes()).prop_map(|(origin, bytes)| Payload::Command { origin, bytes }),
@@ -39,13 +40,19 @@ fn arb_entry() -> impl Strategy<Value = Entry> {
 }
 
 fn arb_message() -> impl Strategy<Value = Message> {
-    let mark = || any::<(u64, u64)>().prop_map(|(sent, round)| Mark { sent: Time(sent), round });
+    let mark = || any::<(u64, u64)>().prop_map(|(sent, round)| AckContext { sent: Time(sent), round });
     let meta = (arb_stamp(), arb_voters()).prop_map(|(stamp, voters)| SnapshotMeta { stamp, voters });
     let index = || any::<u64>().prop_map(Index);
     prop_oneof![
-        (any::<bool>(), arb_stamp(), any::<bool>(), any::<bool>())
-            .prop_map(|(trial, last, handover, early)| Message::Canvass { trial, last, handover, early }),
-        any::<(bool, bool)>().prop_map(|(trial, granted)| Message::Vote { trial, granted }),
+        (any::<bool>(), arb_stamp(), any::<bool>(), any::<bool>()).prop_map(
+            |(pre_vote, last, transfer, early)| Message::Canvass {
+                trial: pre_vote,
+                last,
+                handover: transfer,
+                early
+            }
+        ),
+        any::<(bool, bool)>().prop_map(|(pre_vote, granted)| Message::Vote { trial: pre_vote, granted }),
         (arb_stamp(), prop::collection::vec(arb_entry(), 0..4), index(), mark())
             .prop_map(|(prev, entries, commit, mark)| Message::Append { prev, entries, commit, mark }),
         (index(), mark()).prop_map(|(matched, mark)| Message::Appended { matched, mark }),
@@ -105,12 +112,13 @@ proptest! {
 
 #[test]
 fn more_voters_than_may_be_are_an_error() {
-    let voters: Vec<MemberRow> = (0..8).map(|node| MemberRow { node, disk_low: 1, disk_high: 0 }).collect();
-    let row = EntryRow {
+    let voters: Vec<MemberProto> =
+        (0..8).map(|node| MemberProto { node, disk_low: 1, disk_high: 0 }).collect();
+    let proto = EntryProto {
         index: 1,
-        voters: Some(VotersRow { voters, ..VotersRow::default() }),
-        ..EntryRow::default()
+        voters: Some(VotersProto { voters, ..VotersProto::default() }),
+        ..EntryProto::default()
     };
-    let error = decode_entry(row.encode_to_vec().into()).unwrap_err();
+    let error = decode_entry(proto.encode_to_vec().into()).unwrap_err();
     assert!(error.to_string().contains("8 members in a configuration; the maximum is 7"), "{error}");
 }

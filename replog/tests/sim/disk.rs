@@ -22,7 +22,7 @@ struct File {
 }
 
 #[derive(Clone, Debug)]
-enum Naming {
+enum DirChange {
     Name(String, u64),
     Remove(String),
 }
@@ -31,8 +31,8 @@ enum Naming {
 pub struct SimDisk {
     files: BTreeMap<u64, File>,
     names: BTreeMap<String, u64>,
-    safe_names: BTreeMap<String, u64>,
-    namings: Vec<Naming>,
+    durable_names: BTreeMap<String, u64>,
+    dir_changes: Vec<DirChange>,
     next: u64,
     /// While set, the disk is full.
     pub full: Rc<Cell<bool>>,
@@ -40,7 +40,7 @@ pub struct SimDisk {
     pub failing: Rc<Cell<bool>>,
     pub syncs: u64,
     /// Syncs report success but do nothing.
-    pub lies: bool,
+    pub ignores_sync: bool,
 }
 
 fn missing() -> io::Error {
@@ -61,17 +61,17 @@ impl SimDisk {
         }
     }
 
-    fn name(&mut self, naming: Naming) {
+    fn name(&mut self, naming: DirChange) {
         apply(&mut self.names, &naming);
-        self.namings.push(naming);
+        self.dir_changes.push(naming);
     }
 
     /// Simulates a power failure.
     pub fn crash(&mut self, prng: &mut Prng) {
-        let kept = prng.below(self.namings.len() as u64 + 1) as usize;
-        self.namings[..kept].iter().for_each(|naming| apply(&mut self.safe_names, naming));
-        self.namings.clear();
-        self.names = self.safe_names.clone();
+        let kept = prng.below(self.dir_changes.len() as u64 + 1) as usize;
+        self.dir_changes[..kept].iter().for_each(|naming| apply(&mut self.durable_names, naming));
+        self.dir_changes.clear();
+        self.names = self.durable_names.clone();
         for file in self.files.values_mut() {
             for lost in file.dropped.drain(..).chain(file.dirty_again.drain(..)) {
                 file.bytes[lost].fill(0);
@@ -90,7 +90,7 @@ impl SimDisk {
     }
 
     /// Flips bits of one byte, as a bad disk does.
-    pub fn rot(&mut self, name: &str, at: usize, mask: u8) {
+    pub fn corrupt(&mut self, name: &str, at: usize, mask: u8) {
         if let Ok(file) = self.file(name) {
             file.bytes[at] ^= mask;
         }
@@ -101,13 +101,13 @@ impl SimDisk {
     }
 }
 
-fn apply(names: &mut BTreeMap<String, u64>, naming: &Naming) {
+fn apply(names: &mut BTreeMap<String, u64>, naming: &DirChange) {
     match naming {
-        Naming::Name(name, id) => {
+        DirChange::Name(name, id) => {
             names.retain(|_, known| known != id);
             names.insert(name.clone(), *id);
         }
-        Naming::Remove(name) => {
+        DirChange::Remove(name) => {
             names.remove(name);
         }
     }
@@ -133,7 +133,7 @@ impl Disk for SimDisk {
         self.room()?;
         self.next += 1;
         self.files.insert(self.next, File::default());
-        self.name(Naming::Name(name.to_owned(), self.next));
+        self.name(DirChange::Name(name.to_owned(), self.next));
         Ok(())
     }
 
@@ -166,7 +166,7 @@ impl Disk for SimDisk {
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
         self.syncs += 1;
-        if self.lies {
+        if self.ignores_sync {
             return Ok(());
         }
         let (fails, file) = (self.failing.get(), self.file(name)?);
@@ -182,19 +182,19 @@ impl Disk for SimDisk {
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let id = *self.names.get(from).ok_or_else(missing)?;
-        self.name(Naming::Name(to.to_owned(), id));
+        self.name(DirChange::Name(to.to_owned(), id));
         Ok(())
     }
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
         self.file(name)?;
-        self.name(Naming::Remove(name.to_owned()));
+        self.name(DirChange::Remove(name.to_owned()));
         Ok(())
     }
 
     fn sync_dir(&mut self) -> io::Result<()> {
-        self.namings.clear();
-        self.safe_names = self.names.clone();
+        self.dir_changes.clear();
+        self.durable_names = self.names.clone();
         Ok(())
     }
 }

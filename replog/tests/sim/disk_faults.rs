@@ -1,6 +1,6 @@
 //! Disks that fail a sync or hang.
 
-use super::storm::calm;
+use super::fault_test::heal_and_converge;
 use super::world::{World, millis};
 
 fn running(seed: u64, voters: u32) -> (World, u32) {
@@ -20,7 +20,11 @@ fn a_frame_whose_sync_failed_leaves_no_hole_after_a_power_cut() {
         world.restart(leader);
         world.run(millis(300));
         world.crash(leader);
-        assert_eq!((calm(&mut world), &world.oracle.faults), (Ok(()), &Vec::new()), "seed {seed}");
+        assert_eq!(
+            (heal_and_converge(&mut world), &world.oracle.faults),
+            (Ok(()), &Vec::new()),
+            "seed {seed}"
+        );
     }
 }
 
@@ -41,6 +45,10 @@ fn a_leader_whose_disk_hangs_is_replaced_unless_all_disks_do() {
         world.run(millis(1_900));
         assert!(successor.is_some_and(|node| node != leader), "seed {seed}: {}", world.describe());
         assert!(world.leader() == successor && world.oracle.acknowledged > before, "seed {seed}");
-        assert_eq!((calm(&mut world), &world.oracle.faults), (Ok(()), &Vec::new()), "seed {seed}");
+        assert_eq!(
+            (heal_and_converge(&mut world), &world.oracle.faults),
+            (Ok(()), &Vec::new()),
+            "seed {seed}"
+        );
     }
 }

@@ -16,7 +16,7 @@ pub struct Machine {
     /// The machine is paused until this time.
     pub paused: Time,
     /// The time of the next scheduled tick.
-    pub alarm: Option<Time>,
+    pub next_tick: Option<Time>,
     pub commit: Index,
     pub disk_us_max: u64,
     pub disk_hangs_until: Time,
@@ -32,7 +32,7 @@ impl Machine {
             run: 0,
             drift_ppm: 0,
             paused: Time(0),
-            alarm: None,
+            next_tick: None,
             commit: Index(0),
             disk_us_max: 500,
             disk_hangs_until: Time(0),

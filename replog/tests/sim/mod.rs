@@ -7,19 +7,19 @@
 
 pub mod disk;
 mod disk_faults;
+mod fault_test;
 mod machine;
 mod network;
 mod oracle;
 mod reads;
-mod scenes;
+mod scenarios;
 mod seeds;
 mod state;
 mod store;
-mod storm;
 mod world;
 
 use crate::core::Canary;
-use storm::{Weather, calm, judge, storm};
+use fault_test::{FaultMix, check_seed, heal_and_converge, run_with_faults};
 use world::{World, millis};
 
 fn seeds(count: u64) -> seeds::Sweep {
@@ -27,7 +27,7 @@ fn seeds(count: u64) -> seeds::Sweep {
 }
 
 #[derive(Default, Debug)]
-struct Sum {
+struct Totals {
     acknowledged: u64,
     reads: u64,
     elections: u64,
@@ -36,12 +36,12 @@ struct Sum {
     steps: u64,
 }
 
-fn judge_all(few: u64, weather: Weather, voters: &[u32]) {
-    let mut sum = Sum::default();
+fn check_seeds(few: u64, faults: FaultMix, voters: &[u32]) {
+    let mut sum = Totals::default();
     let mut count = 0;
     for seed in seeds(few) {
         let voters = voters[(seed % voters.len() as u64) as usize];
-        let world = judge(seed, voters, weather);
+        let world = check_seed(seed, voters, faults);
         count += 1;
         let oracle = &world.oracle;
         sum.acknowledged += oracle.acknowledgements;
@@ -51,7 +51,7 @@ fn judge_all(few: u64, weather: Weather, voters: &[u32]) {
         sum.restores += oracle.restores;
         sum.steps += world.steps;
     }
-    println!("{count} seeds, {weather:?}: {sum:?}");
+    println!("{count} seeds, {faults:?}: {sum:?}");
     assert!(
         seeds::skips_coverage("REPLOG", count) || sum.acknowledged > count * 10 && sum.reads > count,
         "the storms leave nothing to check: {sum:?}"
@@ -60,25 +60,25 @@ fn judge_all(few: u64, weather: Weather, voters: &[u32]) {
 
 #[test]
 fn storms_over_1_and_3_voters_lose_nothing_and_end_in_peace() {
-    judge_all(70, Weather::Faults, &[3, 1, 3]);
+    check_seeds(70, FaultMix::Faults, &[3, 1, 3]);
 }
 
 #[test]
 fn storms_over_5_and_7_voters_lose_nothing_and_end_in_peace() {
-    judge_all(40, Weather::Faults, &[5, 5, 7]);
+    check_seeds(40, FaultMix::Faults, &[5, 5, 7]);
 }
 
 #[test]
 fn storms_with_changing_voters_lose_nothing_and_end_in_peace() {
-    judge_all(90, Weather::Changes, &[3, 1, 3, 5]);
+    check_seeds(90, FaultMix::Changes, &[3, 1, 3, 5]);
 }
 
 #[test]
 fn a_seed_is_a_run() {
     for seed in [3, 14] {
         let run = || {
-            let mut world = storm(seed, 3, Weather::Changes, Canary::None, true);
-            let rest = calm(&mut world);
+            let mut world = run_with_faults(seed, 3, FaultMix::Changes, Canary::None, true);
+            let rest = heal_and_converge(&mut world);
             (world.trace, rest, world.steps, world.now)
         };
         let (one, other) = (run(), run());
@@ -88,9 +88,9 @@ fn a_seed_is_a_run() {
 }
 
 /// The first seed for which the oracle detects the injected bug.
-fn caught(canary: Canary, voters: u32, weather: Weather) -> (u64, String) {
+fn caught(canary: Canary, voters: u32, faults: FaultMix) -> (u64, String) {
     for seed in 0..6_000 {
-        let world = storm(seed, voters, weather, canary, false);
+        let world = run_with_faults(seed, voters, faults, canary, false);
         if let Some(fault) = world.oracle.faults.first() {
             return (seed, fault.clone());
         }
@@ -100,14 +100,14 @@ fn caught(canary: Canary, voters: u32, weather: Weather) -> (u64, String) {
 
 #[test]
 fn canaries_are_heard() {
-    for (canary, voters, weather) in [
-        (Canary::SpeaksTooSoon, 3, Weather::Faults),
-        (Canary::ForgetsTheLeader, 3, Weather::Faults),
-        (Canary::TrustsItself, 3, Weather::Faults),
-        (Canary::SkipsTheJointSetting, 3, Weather::Changes),
-        (Canary::TrustsTheClose, 3, Weather::Faults),
+    for (canary, voters, faults) in [
+        (Canary::RepliesBeforeSync, 3, FaultMix::Faults),
+        (Canary::VotesDuringLease, 3, FaultMix::Faults),
+        (Canary::ReadsWithoutQuorum, 3, FaultMix::Faults),
+        (Canary::SkipsJointConsensus, 3, FaultMix::Changes),
+        (Canary::LeaseAfterEarlyElection, 3, FaultMix::Faults),
     ] {
-        let (seed, fault) = caught(canary, voters, weather);
+        let (seed, fault) = caught(canary, voters, faults);
         println!("{canary:?}: seed {seed}: {fault}");
     }
 }

@@ -9,24 +9,24 @@ pub struct Network {
     /// The maximum delay in microseconds. Messages may be reordered.
     pub delay_us_max: u64,
     pub lost_per_mille: u64,
-    pub doubled_per_mille: u64,
+    pub duplicated_per_mille: u64,
     /// Directed links that silently drop all messages.
     pub cut: BTreeSet<(u32, u32)>,
 }
 
 impl Default for Network {
     fn default() -> Network {
-        Network { delay_us_max: 1_000, lost_per_mille: 0, doubled_per_mille: 0, cut: BTreeSet::new() }
+        Network { delay_us_max: 1_000, lost_per_mille: 0, duplicated_per_mille: 0, cut: BTreeSet::new() }
     }
 }
 
 impl Network {
     /// The delay, in nanoseconds, of each delivered copy of a message: none, one or two.
-    pub fn fate(&self, prng: &mut Prng, from: u32, to: u32) -> Vec<u64> {
+    pub fn delivery_delays(&self, prng: &mut Prng, from: u32, to: u32) -> Vec<u64> {
         if self.cut.contains(&(from, to)) || prng.below(1_000) < self.lost_per_mille {
             return Vec::new();
         }
-        let copies = 1 + usize::from(prng.below(1_000) < self.doubled_per_mille);
+        let copies = 1 + usize::from(prng.below(1_000) < self.duplicated_per_mille);
         (0..copies).map(|_| 20_000 + prng.below(self.delay_us_max * 1_000)).collect()
     }
 

@@ -3,7 +3,7 @@
 //! It trusts no member, and keeps its own record of their outputs.
 
 use super::state::{State, hash};
-use crate::{Committed, Core, Entry, Index, Member, Origin, Payload, Stamp, Term};
+use crate::{ClientRequestId, CommittedEntry, Core, Entry, Index, LogId, Member, Payload, Term};
 use base::Time;
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 pub struct Oracle {
     leaders: BTreeMap<Term, Member>,
     /// Every entry that was ever logged, with its predecessor and the hash of its payload.
-    entries: BTreeMap<Stamp, (Stamp, u64)>,
+    entries: BTreeMap<LogId, (LogId, u64)>,
     /// The entry delivered at each index.
-    agreed: BTreeMap<Index, (Stamp, u64)>,
+    delivered: BTreeMap<Index, (LogId, u64)>,
     /// The state hash after each index.
     chains: BTreeMap<Index, u64>,
-    done: BTreeMap<Origin, Index>,
+    done: BTreeMap<ClientRequestId, Index>,
     /// The highest index of an acknowledged request.
     pub acknowledged: Index,
     pub acknowledgements: u64,
@@ -28,7 +28,7 @@ pub struct Oracle {
     pub faults: Vec<String>,
 }
 
-fn meaning(entry: &Entry) -> u64 {
+fn payload_hash(entry: &Entry) -> u64 {
     match &entry.payload {
         Payload::Blank => 1,
         Payload::Command { origin, bytes } => hash(bytes) ^ origin.map_or(0, |origin| origin.sequence),
@@ -57,12 +57,12 @@ impl Oracle {
     }
 
     /// Checks log matching: two logs that share a `LogId` are identical up to it.
-    pub fn logged(&mut self, now: Time, me: Member, before: Option<Stamp>, entries: &[Entry]) {
+    pub fn logged(&mut self, now: Time, me: Member, before: Option<LogId>, entries: &[Entry]) {
         let Some(mut before) = before else { return };
         for entry in entries {
-            let said = (before, meaning(entry));
-            let known = *self.entries.entry(entry.stamp).or_insert(said);
-            if known != said {
+            let observed = (before, payload_hash(entry));
+            let known = *self.entries.entry(entry.stamp).or_insert(observed);
+            if known != observed {
                 let stamp = entry.stamp;
                 self.fault(
                     now,
@@ -74,16 +74,16 @@ impl Oracle {
     }
 
     /// Checks that all members deliver the same entries, in order.
-    pub fn committed(&mut self, now: Time, me: Member, state: &State, committed: &Committed) {
+    pub fn committed(&mut self, now: Time, me: Member, state: &State, committed: &CommittedEntry) {
         let entry = &committed.entry;
         let index = entry.stamp.index;
         if index != state.index.next() {
             self.fault(now, format!("{me} is given entry {index} after entry {}", state.index));
         }
-        let said = (entry.stamp, meaning(entry));
-        let fresh = !self.agreed.contains_key(&index);
-        let known = *self.agreed.entry(index).or_insert(said);
-        if known != said {
+        let observed = (entry.stamp, payload_hash(entry));
+        let fresh = !self.delivered.contains_key(&index);
+        let known = *self.delivered.entry(index).or_insert(observed);
+        if known != observed {
             self.fault(now, format!("{me} is given {:?} where others were given {:?}", entry.stamp, known.0));
         }
         if fresh && matches!(entry.payload, Payload::Voters(_)) {
@@ -100,7 +100,7 @@ impl Oracle {
     }
 
     /// Checks that a request is executed once, at the same index on all members.
-    pub fn carried_out(&mut self, now: Time, done: Option<Origin>, index: Index) {
+    pub fn executed(&mut self, now: Time, done: Option<ClientRequestId>, index: Index) {
         let Some(origin) = done else { return };
         let known = *self.done.entry(origin).or_insert(index);
         if known != index {

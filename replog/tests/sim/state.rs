@@ -2,7 +2,7 @@
 //!
 //! Invariant: two machines that applied the same entries have the same chain.
 
-use crate::{Committed, Index, Origin, Payload, Sessions, Turn};
+use crate::{ClientRequestId, CommittedEntry, Index, Payload, SessionLookup, Sessions};
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// A member's applied state.
@@ -26,10 +26,10 @@ pub fn hash(bytes: &[u8]) -> u64 {
 
 impl State {
     /// Applies an entry. Returns the request's id if it was executed, and not a duplicate.
-    pub fn apply(&mut self, committed: &Committed) -> Option<Origin> {
+    pub fn apply(&mut self, committed: &CommittedEntry) -> Option<ClientRequestId> {
         self.index = committed.entry.stamp.index;
         let Payload::Command { origin, bytes } = &committed.entry.payload else { return None };
-        if origin.is_some_and(|origin| self.sessions.turn(origin) != Turn::New) {
+        if origin.is_some_and(|origin| self.sessions.turn(origin) != SessionLookup::New) {
             return None;
         }
         self.chain = mix(self.chain, hash(bytes));

@@ -3,7 +3,9 @@
 //! Invariant: operations reach the store in order. At a crash, a prefix of the queued ones is written but not synced.
 
 use super::disk::SimDisk;
-use crate::{DiskId, Done, Error, Member, Order, Recovered, SnapshotMeta, Store, Ticket, Voters};
+use crate::{
+    DiskId, DiskOp, DiskOutcome, Error, Member, RecoveredState, SnapshotMeta, Store, Voters, WriteId,
+};
 use base::Prng;
 use bytes::Bytes;
 use std::cell::Cell;
@@ -15,7 +17,7 @@ pub struct SimStore {
     store: Option<Store<SimDisk>>,
     disk: SimDisk,
     /// Queued operations, with their write ids.
-    ordered: VecDeque<(Ticket, Order)>,
+    queued: VecDeque<(WriteId, DiskOp)>,
     pub full: Rc<Cell<bool>>,
     pub failing: Rc<Cell<bool>>,
 }
@@ -29,11 +31,11 @@ impl SimStore {
             full: disk.full.clone(),
             failing: disk.failing.clone(),
             disk,
-            ordered: VecDeque::new(),
+            queued: VecDeque::new(),
         }
     }
 
-    pub fn open(&mut self) -> Result<Recovered, Error> {
+    pub fn open(&mut self) -> Result<RecoveredState, Error> {
         self.full.set(false);
         self.failing.set(false);
         let (store, recovered) = Store::open(std::mem::take(&mut self.disk))?;
@@ -50,19 +52,19 @@ impl SimStore {
     }
 
     /// Queues an operation for the next sync.
-    pub fn order(&mut self, ticket: Ticket, order: Order) {
-        self.ordered.push_back((ticket, order));
+    pub fn queue(&mut self, ticket: WriteId, op: DiskOp) {
+        self.queued.push_back((ticket, op));
     }
 
     /// Executes an operation at once.
-    pub fn obey(&mut self, order: Order, me: Member, chunk_bytes: usize) -> Result<Done, Error> {
-        self.opened().obey(order, me, chunk_bytes)
+    pub fn execute(&mut self, op: DiskOp, me: Member, chunk_bytes: usize) -> Result<DiskOutcome, Error> {
+        self.opened().obey(op, me, chunk_bytes)
     }
 
     /// Makes all writes up to `ticket` durable.
-    pub fn sync(&mut self, ticket: Ticket, me: Member) -> Result<(), Error> {
-        while let Some((_, order)) = self.ordered.pop_front_if(|(of, _)| *of <= ticket) {
-            self.obey(order, me, 0)?;
+    pub fn sync(&mut self, ticket: WriteId, me: Member) -> Result<(), Error> {
+        while let Some((_, op)) = self.queued.pop_front_if(|(of, _)| *of <= ticket) {
+            self.execute(op, me, 0)?;
         }
         self.opened().commit()
     }
@@ -85,15 +87,15 @@ impl SimStore {
     /// Kills the process; the page cache survives.
     pub fn kill(&mut self, prng: &mut Prng) {
         let Some(mut store) = self.store.take() else { return };
-        let begun = prng.below(self.ordered.len() as u64 + 1) as usize;
-        for (_, order) in self.ordered.drain(..begun) {
-            if let Order::Write(write) = order {
+        let begun = prng.below(self.queued.len() as u64 + 1) as usize;
+        for (_, op) in self.queued.drain(..begun) {
+            if let DiskOp::Write(write) = op {
                 store.write(&write);
             } else {
                 break;
             }
         }
-        self.ordered.clear();
+        self.queued.clear();
         // On a full disk this fails and leaves a partial frame.
         let _ = store.flush();
         self.disk = store.into_disk();

@@ -9,7 +9,7 @@ use super::machine::Machine;
 use super::network::Network;
 use super::oracle::Oracle;
 use crate::core::Canary;
-use crate::{Config, Core, Envelope, Event, Index, Member, SnapshotMeta, Ticket, Voters};
+use crate::{Config, Core, Envelope, Event, Index, Member, SnapshotMeta, Voters, WriteId};
 use base::{NodeId, Prng, Time};
 use bytes::Bytes;
 use clients::Client;
@@ -20,13 +20,13 @@ use std::time::Duration;
 const CHUNK_BYTES: usize = 100;
 
 /// A scheduled simulation event.
-pub enum What {
+pub enum SimEvent {
     Tick { node: u32, run: u64 },
     Arrive(Envelope),
-    Synced { node: u32, run: u64, ticket: Ticket },
-    Made { node: u32, run: u64, meta: SnapshotMeta, bytes: Bytes },
+    Synced { node: u32, run: u64, ticket: WriteId },
+    SnapshotMade { node: u32, run: u64, meta: SnapshotMeta, bytes: Bytes },
     Start { node: u32 },
-    Act { client: usize },
+    ClientStep { client: usize },
     Unlinked { node: u32 },
     Wake { node: u32 },
 }
@@ -43,7 +43,7 @@ pub struct World {
     /// The event trace, if tracing is enabled.
     pub trace: Option<Vec<String>>,
     pub steps: u64,
-    agenda: BTreeMap<(Time, u64), What>,
+    queue: BTreeMap<(Time, u64), SimEvent>,
     order: u64,
     disks: u128,
     size: u32,
@@ -78,7 +78,7 @@ impl World {
             append_bytes_max: 1_000,
             trace: None,
             steps: 0,
-            agenda: BTreeMap::new(),
+            queue: BTreeMap::new(),
             order: 0,
             disks: 1_000,
             size: voters,
@@ -89,7 +89,8 @@ impl World {
     pub fn started(seed: u64, voters: u32) -> World {
         let mut world = World::new(seed, voters);
         world.start_all();
-        (0..world.clients.len()).for_each(|client| world.plan(millis(1), What::Act { client }));
+        (0..world.clients.len())
+            .for_each(|client| world.schedule(millis(1), SimEvent::ClientStep { client }));
         world
     }
 
@@ -106,13 +107,13 @@ impl World {
         self.size + 2
     }
 
-    pub fn plan(&mut self, after: Duration, what: What) {
-        self.plan_at(self.now + after, what);
+    pub fn schedule(&mut self, after: Duration, what: SimEvent) {
+        self.schedule_at(self.now + after, what);
     }
 
-    fn plan_at(&mut self, at: Time, what: What) {
+    fn schedule_at(&mut self, at: Time, what: SimEvent) {
         self.order += 1;
-        self.agenda.insert((at.max(self.now), self.order), what);
+        self.queue.insert((at.max(self.now), self.order), what);
     }
 
     pub fn note(&mut self, what: impl FnOnce() -> String) {
@@ -147,16 +148,16 @@ impl World {
         machine.run += 1;
         machine.state = super::state::State::default();
         machine.commit = Index(0);
-        machine.alarm = None;
+        machine.next_tick = None;
         let recovered = match machine.store.open() {
             Ok(recovered) => recovered,
             Err(error) => return self.oracle.fault(self.now, format!("node {node}: {error}")),
         };
         let mut core = Core::new(machine.clock(self.now), config, recovered);
-        core.infect(self.canary);
+        core.inject_bug(self.canary);
         machine.core = Some(core);
         self.note(|| format!("start {node}"));
-        self.give(node, Event::Tick);
+        self.deliver(node, Event::Tick);
     }
 
     /// Cuts a machine's power.
@@ -194,7 +195,7 @@ impl World {
         for node in (1..=self.nodes()).filter(|&node| node != to) {
             if spared == 0 || !self.prng.one_in(spared) {
                 let after = std::time::Duration::from_micros(self.prng.below(self.network.delay_us_max));
-                self.plan(after, What::Unlinked { node });
+                self.schedule(after, SimEvent::Unlinked { node });
             }
         }
         self.note(|| format!("close links to {to}"));
@@ -207,12 +208,12 @@ impl World {
             machine.paused = machine.paused.max(until);
         }
         // Clients send requests at the moment it resumes, before its next tick.
-        self.plan(length, What::Wake { node });
+        self.schedule(length, SimEvent::Wake { node });
         self.note(|| format!("pause {node}"));
     }
 
     /// Delivers an event to a running core.
-    pub fn give(&mut self, node: u32, event: Event) {
+    pub fn deliver(&mut self, node: u32, event: Event) {
         let Some(machine) = self.machines.get_mut(&node) else { return };
         let own = machine.clock(self.now);
         let Some(core) = machine.core.as_mut() else { return };
@@ -220,19 +221,19 @@ impl World {
         core.handle(own, event, &mut effects);
         self.check(node);
         for effect in effects {
-            self.carry_out(node, effect);
+            self.execute(node, effect);
         }
-        self.set_alarm(node);
+        self.schedule_tick(node);
     }
 
-    fn set_alarm(&mut self, node: u32) {
+    fn schedule_tick(&mut self, node: u32) {
         let Some(machine) = self.machines.get_mut(&node) else { return };
         let Some(deadline) = machine.core.as_ref().and_then(Core::next_deadline) else { return };
         let at = machine.when(deadline).max(self.now);
-        if machine.alarm.is_none_or(|alarm| at < alarm || alarm <= self.now) {
-            machine.alarm = Some(at);
+        if machine.next_tick.is_none_or(|alarm| at < alarm || alarm <= self.now) {
+            machine.next_tick = Some(at);
             let run = machine.run;
-            self.plan_at(at, What::Tick { node, run });
+            self.schedule_at(at, SimEvent::Tick { node, run });
         }
     }
 
@@ -267,20 +268,25 @@ impl World {
 
     /// Runs the next event. Returns false if there is none.
     pub fn step(&mut self) -> bool {
-        let Some(((at, _), what)) = self.agenda.pop_first() else { return false };
+        let Some(((at, _), what)) = self.queue.pop_first() else { return false };
         self.now = self.now.max(at);
         self.steps += 1;
         let node = match &what {
-            What::Tick { node, .. } | What::Synced { node, .. } | What::Made { node, .. } => Some(*node),
-            What::Arrive(envelope) => Some(envelope.to.node.0),
-            What::Start { .. } | What::Act { .. } | What::Unlinked { .. } | What::Wake { .. } => None,
+            SimEvent::Tick { node, .. }
+            | SimEvent::Synced { node, .. }
+            | SimEvent::SnapshotMade { node, .. } => Some(*node),
+            SimEvent::Arrive(envelope) => Some(envelope.to.node.0),
+            SimEvent::Start { .. }
+            | SimEvent::ClientStep { .. }
+            | SimEvent::Unlinked { .. }
+            | SimEvent::Wake { .. } => None,
         };
         let paused = node.and_then(|node| self.machines.get(&node)).map_or(Time(0), |machine| machine.paused);
         if paused > self.now {
-            self.plan_at(paused, what);
+            self.schedule_at(paused, what);
             return true;
         }
-        self.happen(what);
+        self.dispatch(what);
         true
     }
 
@@ -288,35 +294,35 @@ impl World {
         self.machines.get(&node).is_some_and(|machine| machine.run == run && machine.core.is_some())
     }
 
-    fn happen(&mut self, what: What) {
+    fn dispatch(&mut self, what: SimEvent) {
         match what {
-            What::Tick { node, run } if self.is_run(node, run) => self.give(node, Event::Tick),
-            What::Arrive(envelope) => {
+            SimEvent::Tick { node, run } if self.is_run(node, run) => self.deliver(node, Event::Tick),
+            SimEvent::Arrive(envelope) => {
                 self.note(|| format!("{} hears {:?}", envelope.to, envelope.body));
-                self.give(envelope.to.node.0, Event::Message(envelope));
+                self.deliver(envelope.to.node.0, Event::Message(envelope));
             }
-            What::Synced { node, run, ticket } if self.is_run(node, run) => self.synced(node, ticket),
-            What::Made { node, run, meta, bytes } if self.is_run(node, run) => {
+            SimEvent::Synced { node, run, ticket } if self.is_run(node, run) => self.synced(node, ticket),
+            SimEvent::SnapshotMade { node, run, meta, bytes } if self.is_run(node, run) => {
                 let saved =
                     self.machines.get_mut(&node).map(|machine| machine.store.save_snapshot(&meta, &bytes));
                 let event =
                     if let Some(Ok(())) = saved { Event::SnapshotMade(meta) } else { Event::SnapshotFailed };
-                self.give(node, event);
+                self.deliver(node, event);
             }
-            What::Start { node } => self.start(node),
-            What::Unlinked { node } => self.give(node, Event::LeaderUnlinked),
-            What::Act { client } => self.act(client),
-            What::Wake { node } => {
-                (0..self.clients.len()).for_each(|client| self.ask_at(client, node));
+            SimEvent::Start { node } => self.start(node),
+            SimEvent::Unlinked { node } => self.deliver(node, Event::LeaderUnlinked),
+            SimEvent::ClientStep { client } => self.step_client(client),
+            SimEvent::Wake { node } => {
+                (0..self.clients.len()).for_each(|client| self.send_request_to(client, node));
             }
-            What::Tick { .. } | What::Synced { .. } | What::Made { .. } => {}
+            SimEvent::Tick { .. } | SimEvent::Synced { .. } | SimEvent::SnapshotMade { .. } => {}
         }
     }
 
     /// Runs for `length` of virtual time.
     pub fn run(&mut self, length: Duration) {
         let end = self.now + length;
-        while self.agenda.first_key_value().is_some_and(|((at, _), _)| *at <= end) && self.is_sound() {
+        while self.queue.first_key_value().is_some_and(|((at, _), _)| *at <= end) && self.is_sound() {
             self.step();
         }
         self.now = self.now.max(end);
@@ -326,7 +332,7 @@ impl World {
     pub fn run_until(&mut self, limit: Duration, done: impl Fn(&World) -> bool) -> bool {
         let end = self.now + limit;
         while !done(self) {
-            let next = self.agenda.first_key_value().is_some_and(|((at, _), _)| *at <= end);
+            let next = self.queue.first_key_value().is_some_and(|((at, _), _)| *at <= end);
             if !next || !self.is_sound() || !self.step() {
                 return false;
             }

@@ -69,7 +69,7 @@ fn strike(world: &mut World) {
         6 if one != other => world.set_way(one, other, true),
         7 => {
             let (delay_us_max, often) = (1 + world.prng.below(60_000), world.prng.below(200));
-            world.air = Air { delay_us_max, lost_per_mille: often, doubled_per_mille: often };
+            world.air = Air { delay_us_max, lost_per_mille: often, duplicated_per_mille: often };
             let latency_max = Duration::from_micros(delay_us_max);
             let cut_one_in = 50 + world.prng.below(1_000);
             world.set_faults(Faults { latency_max, cut_one_in, ..World::calm() });

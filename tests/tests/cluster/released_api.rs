@@ -583,13 +583,13 @@ const _: () = {
 };
 const _: () = {
     use node::sys::{
-        Fork, Signals, become_command, begin, die_with_parent, end_on_closed_pipe, fork, group_name,
-        in_new_network, in_new_session, kill_namespace, new_session, set_name, set_watchdog_timeout,
-        try_unshare, unshare, user_id, user_name, watchdog_has_magic_close, watchdog_timeout,
+        Fork, Signals, become_command, begin, end_on_closed_pipe, fork, group_name, in_new_network,
+        in_new_session, kill_namespace, new_session, set_name, set_watchdog_timeout, try_unshare, unshare,
+        user_id, user_name, watchdog_has_magic_close, watchdog_timeout,
     };
 };
 const _: () = {
-    use node::verb::{
+    use ::node::verb::{
         Outcome, addnode, allowance, api, bash_ll, cap, change, cluster, command_or_shell, config, daemon,
         dlm_tool, doctor, drain, fabric, find_node, fs, human, job, limit, loadlevel, loads, lock, locks,
         manual, membership, migrate, monitor, mount, node, node_or, nodes, onall, onnode, pbs, print_json,

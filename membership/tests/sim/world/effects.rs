@@ -8,7 +8,7 @@ use crate::sim::what::What;
 use crate::talk::{Answer, Request};
 use base::NodeId;
 use prost::Message;
-use replog::{Done, Envelope};
+use replog::{DiskOutcome, Envelope};
 use std::time::Duration;
 
 /// The size of a snapshot chunk.
@@ -110,12 +110,12 @@ impl World {
         let (mut ticket, mut events, mut chunks) = (None, Vec::new(), Vec::new());
         while let Some(order) = daemon.orders.pop_front() {
             match daemon.store.obey(order, daemon.core.log().config().me, CHUNK_BYTES).unwrap() {
-                Done::Written(given) => ticket = Some(given),
-                Done::Chunk(envelope) => chunks.push(envelope),
-                Done::SnapshotMade(meta) => events.push(Event::SnapshotMade(meta)),
-                Done::SnapshotFailed(error) => panic!("a simulated disk fails: {error}"),
-                Done::SnapshotRead(bytes) => events.push(Event::SnapshotRead(bytes)),
-                Done::Quietly => {}
+                DiskOutcome::Written(given) => ticket = Some(given),
+                DiskOutcome::Chunk(envelope) => chunks.push(envelope),
+                DiskOutcome::SnapshotMade(meta) => events.push(Event::SnapshotMade(meta)),
+                DiskOutcome::SnapshotFailed(error) => panic!("a simulated disk fails: {error}"),
+                DiskOutcome::SnapshotRead(bytes) => events.push(Event::SnapshotRead(bytes)),
+                DiskOutcome::Quietly => {}
             }
         }
         daemon.store.commit().unwrap();

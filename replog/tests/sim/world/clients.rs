@@ -2,8 +2,8 @@
 //!
 //! Invariant: a request is executed once however often it is sent; a read sees every write acknowledged before it.
 
-use super::{What, World, millis};
-use crate::{Event, Index, Origin, Proposal, Refusal, RequestId};
+use super::{SimEvent, World, millis};
+use crate::{ClientRequestId, Event, Index, Proposal, Refusal, RequestId};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -15,13 +15,13 @@ pub struct Client {
     reading: Option<(RequestId, Index)>,
     attempt: u64,
     /// The node that got the last request.
-    pub asked: Option<u32>,
+    pub last_node: Option<u32>,
     pub busy: bool,
 }
 
 impl Client {
     pub fn new(session: u64) -> Client {
-        Client { session, sequence: 0, waiting: None, reading: None, attempt: 0, asked: None, busy: true }
+        Client { session, sequence: 0, waiting: None, reading: None, attempt: 0, last_node: None, busy: true }
     }
 
     fn request(&mut self) -> RequestId {
@@ -35,40 +35,40 @@ fn client_of(request: RequestId) -> usize {
 }
 
 impl World {
-    pub(super) fn act(&mut self, client: usize) {
+    pub(super) fn step_client(&mut self, client: usize) {
         let pace = 2 + self.prng.below(20);
-        self.plan(millis(pace), What::Act { client });
-        self.ask(client);
+        self.schedule(millis(pace), SimEvent::ClientStep { client });
+        self.send_request(client);
     }
 
     /// Sends a client's request to the leader, the previous node or a random node.
-    fn ask(&mut self, client: usize) {
+    fn send_request(&mut self, client: usize) {
         let nodes = u64::from(self.nodes());
         let any = 1 + self.prng.below(nodes) as u32;
         let node = match self.prng.below(4) {
             0 => any,
-            1 => self.clients[client].asked.unwrap_or(any),
+            1 => self.clients[client].last_node.unwrap_or(any),
             _ => self.leader().unwrap_or(any),
         };
-        self.ask_at(client, node);
+        self.send_request_to(client, node);
     }
 
     /// Sends a client's read or write to `node`.
-    pub(super) fn ask_at(&mut self, client: usize, node: u32) {
+    pub(super) fn send_request_to(&mut self, client: usize, node: u32) {
         if !self.clients[client].busy
             || self.machines[&node].core.is_none()
             || self.machines[&node].paused > self.now
         {
             return;
         }
-        self.clients[client].asked = Some(node);
+        self.clients[client].last_node = Some(node);
         match self.prng.below(3) {
-            0 => self.ask_read(client, node),
-            _ => self.ask_write(client, node),
+            0 => self.send_read(client, node),
+            _ => self.send_write(client, node),
         }
     }
 
-    fn ask_write(&mut self, client: usize, node: u32) {
+    fn send_write(&mut self, client: usize, node: u32) {
         // Sometimes the client times out and retries while the first attempt is pending.
         if self.clients[client].waiting.is_some() && !self.prng.one_in(8) {
             return;
@@ -80,19 +80,19 @@ impl World {
         let request = one.request();
         one.waiting = Some((request, node));
         let (session, sequence) = (one.session, one.sequence);
-        let origin = Some(Origin { session, slot: 0, sequence });
+        let origin = Some(ClientRequestId { session, slot: 0, sequence });
         // The payload is derived from the request's id, so a retry is identical.
         let filler = vec![7; (sequence % 60) as usize];
         let bytes = Bytes::from([&sequence.to_le_bytes()[..], &session.to_le_bytes(), &filler].concat());
-        self.give(node, Event::Propose(vec![Proposal { request, origin, bytes }]));
+        self.deliver(node, Event::Propose(vec![Proposal { request, origin, bytes }]));
     }
 
-    pub fn ask_read(&mut self, client: usize, node: u32) {
+    pub fn send_read(&mut self, client: usize, node: u32) {
         let floor = self.oracle.acknowledged;
         let one = &mut self.clients[client];
         let request = one.request();
         one.reading = Some((request, floor));
-        self.give(node, Event::Read(request));
+        self.deliver(node, Event::Read(request));
     }
 
     pub(super) fn acknowledged(&mut self, request: RequestId, index: Index) {

@@ -1,16 +1,16 @@
 //! Executes a core's effects in the simulated world.
 
-use super::{CHUNK_BYTES, Machine, What, World};
+use super::{CHUNK_BYTES, Machine, SimEvent, World};
 use crate::sim::state::State;
 use crate::sim::store::SimStore;
-use crate::{Committed, Done, Effect, Envelope, Error, Event, Order, SnapshotMeta, Ticket};
+use crate::{CommittedEntry, DiskOp, DiskOutcome, Effect, Envelope, Error, Event, SnapshotMeta, WriteId};
 use std::time::Duration;
 
 impl World {
-    pub(super) fn carry_out(&mut self, node: u32, effect: Effect) {
+    pub(super) fn execute(&mut self, node: u32, effect: Effect) {
         self.note(|| format!("{node} wants {effect:?}"));
         match effect {
-            Effect::Disk(order) => self.order(node, order),
+            Effect::Disk(op) => self.order(node, op),
             Effect::Send(envelope) => self.send(envelope),
             Effect::Restore(_) => self.restore(node),
             Effect::Commit(committed) => self.apply(node, &committed),
@@ -28,23 +28,23 @@ impl World {
     }
 
     /// Durable writes are queued, and a power failure may lose them. Other operations run at once.
-    fn order(&mut self, node: u32, order: Order) {
-        let ticket = match &order {
-            Order::Write(write) => write.ticket,
-            Order::Install { ticket, .. } => *ticket,
+    fn order(&mut self, node: u32, op: DiskOp) {
+        let ticket = match &op {
+            DiskOp::Write(write) => write.ticket,
+            DiskOp::Install { ticket, .. } => *ticket,
             _ => {
                 let me = self.machines[&node].me;
-                return match self.store(node).obey(order, me, CHUNK_BYTES) {
-                    Ok(Done::Chunk(envelope)) => self.send(envelope),
+                return match self.store(node).execute(op, me, CHUNK_BYTES) {
+                    Ok(DiskOutcome::Chunk(envelope)) => self.send(envelope),
                     done => drop(self.unless_full(node, done.map(drop))),
                 };
             }
         };
-        if let Order::Write(write) = &order {
+        if let DiskOp::Write(write) = &op {
             self.check_entries(node, &write.entries);
         }
-        self.with(node, |machine| machine.store.order(ticket, order));
-        self.plan_sync(node, ticket);
+        self.with(node, |machine| machine.store.queue(ticket, op));
+        self.schedule_sync(node, ticket);
     }
 
     fn with(&mut self, node: u32, change: impl FnOnce(&mut Machine)) {
@@ -60,12 +60,12 @@ impl World {
         self.oracle.logged(self.now, machine.me, before, entries);
     }
 
-    fn plan_sync(&mut self, node: u32, ticket: Ticket) {
+    fn schedule_sync(&mut self, node: u32, ticket: WriteId) {
         let machine = &self.machines[&node];
         let (run, slowest) = (machine.run, machine.disk_us_max);
         let hang = machine.disk_hangs_until.since(self.now);
         let after = hang + Duration::from_micros(20 + self.prng.below(slowest));
-        self.plan(after, What::Synced { node, run, ticket });
+        self.schedule(after, SimEvent::Synced { node, run, ticket });
     }
 
     fn store(&mut self, node: u32) -> &mut SimStore {
@@ -78,15 +78,15 @@ impl World {
         if !self.machines[&node].store.is_faulty() {
             self.oracle.fault(self.now, format!("node {node}: {error}"));
         }
-        self.give(node, Event::StoreFailed(error.to_string()));
+        self.deliver(node, Event::StoreFailed(error.to_string()));
         false
     }
 
-    pub(super) fn synced(&mut self, node: u32, ticket: Ticket) {
+    pub(super) fn synced(&mut self, node: u32, ticket: WriteId) {
         let me = self.machines[&node].me;
         let synced = self.store(node).sync(ticket, me);
         if self.unless_full(node, synced) {
-            self.give(node, Event::Persisted(ticket));
+            self.deliver(node, Event::Persisted(ticket));
         }
     }
 
@@ -96,9 +96,9 @@ impl World {
             0 => crate::wire::decode(crate::wire::encode(1, &envelope).into()).expect("our own message").1,
             _ => envelope,
         };
-        let fate = self.network.fate(&mut self.prng, envelope.from.node.0, envelope.to.node.0);
+        let fate = self.network.delivery_delays(&mut self.prng, envelope.from.node.0, envelope.to.node.0);
         for after in fate {
-            self.plan(Duration::from_nanos(after), What::Arrive(envelope.clone()));
+            self.schedule(Duration::from_nanos(after), SimEvent::Arrive(envelope.clone()));
         }
     }
 
@@ -114,13 +114,13 @@ impl World {
         self.with(node, |machine| machine.state = state);
     }
 
-    fn apply(&mut self, node: u32, committed: &[Committed]) {
+    fn apply(&mut self, node: u32, committed: &[CommittedEntry]) {
         let now = self.now;
         for one in committed {
             let Some(machine) = self.machines.get_mut(&node) else { return };
             self.oracle.committed(now, machine.me, &machine.state, one);
             let done = machine.state.apply(one);
-            self.oracle.carried_out(now, done, one.entry.stamp.index);
+            self.oracle.executed(now, done, one.entry.stamp.index);
             let Some(machine) = self.machines.get(&node) else { return };
             self.oracle.applied(now, machine.me, &machine.state);
             if let Some(request) = one.request {
@@ -138,7 +138,7 @@ impl World {
             self.oracle.fault(self.now, what);
         }
         let after = Duration::from_micros(self.prng.below(5_000));
-        self.plan(after, What::Made { node, run, meta, bytes });
+        self.schedule(after, SimEvent::SnapshotMade { node, run, meta, bytes });
     }
 
     /// True if the node has applied every acknowledged entry.

@@ -9,31 +9,31 @@
 //! Invariant: effects are executed in the core's order, each kind by one thread, and the core's thread blocks only on its inbox.
 //! The core's flow control bounds the queues to the other two threads.
 
-mod applying;
+mod applier;
 mod clock;
-mod exchange;
+mod event_loop;
 mod handle;
-mod keeping;
-mod running;
+mod log_writer;
+mod transport;
 
-pub use exchange::Exchange;
-pub use handle::{Handle, Leadership, Outcome};
+pub use handle::{ApplyResult, Handle, Leadership};
+pub use transport::Transport;
 
 use crate::config::Config;
 use crate::core::{Core, Status};
-use crate::entry::Origin;
+use crate::entry::ClientRequestId;
 use crate::error::Error;
 use crate::event::Event;
 use crate::ids::{DiskId, Index, Member};
 use crate::session::Sessions;
 use crate::store::{Directory, Store};
 use crate::voters::Voters;
-use applying::{Applier, Busy, Query, Waiter};
+use applier::{Applier, BusySince, Query, Waiter};
 use base::NodeId;
 use bytes::Bytes;
-use handle::News;
-use keeping::Keeper;
-use running::{Runner, Threads};
+use event_loop::{EventLoop, Threads};
+use handle::Watches;
+use log_writer::LogWriter;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -81,7 +81,7 @@ pub trait StateMachine: Send + 'static {
 
 /// The options for starting a member.
 #[derive(Clone)]
-pub struct Start {
+pub struct StartOptions {
     /// The log's id, unique on its endpoint.
     pub log: u64,
     /// This node.
@@ -97,16 +97,16 @@ pub struct Start {
 /// An input to the core's thread.
 pub(crate) enum Input {
     Event(Event),
-    Ask(Ask),
+    Request(Request),
     Wake,
 }
 
 /// A request from a handle.
-pub(crate) enum Ask {
-    Propose { origin: Option<Origin>, bytes: Bytes, waiter: Waiter },
+pub(crate) enum Request {
+    Propose { origin: Option<ClientRequestId>, bytes: Bytes, waiter: Waiter },
     ChangeVoters { voters: BTreeSet<Member>, learners: BTreeSet<Member>, waiter: Waiter },
     Read(Query),
-    Look(Query),
+    LocalRead(Query),
     Status(oneshot::Sender<Status>),
 }
 
@@ -139,8 +139,12 @@ pub fn create(
 ///
 /// # Errors
 /// The store cannot be opened ([`Error::NoStore`], [`Error::Damaged`], [`Error::Disk`]), or a thread cannot be started.
-pub fn start<S: StateMachine>(start: Start, exchange: Arc<Exchange>, machine: S) -> Result<Handle<S>, Error> {
-    let Start { log, node, dir, tune, on_thread_start } = start;
+pub fn start<S: StateMachine>(
+    start: StartOptions,
+    transport: Arc<Transport>,
+    machine: S,
+) -> Result<Handle<S>, Error> {
+    let StartOptions { log, node, dir, tune, on_thread_start } = start;
     let disk = Directory::at(&dir).map_err(disk_error("open", &dir))?;
     let (store, recovered) = Store::open(disk)?;
     let me = Member { node, disk: store.id() };
@@ -156,22 +160,28 @@ pub fn start<S: StateMachine>(start: Start, exchange: Arc<Exchange>, machine: S)
     let (leadership_out, leadership) = watch::channel(Leadership::default());
     let (voters_out, voters) = watch::channel(Voters::default());
     let (ended_out, ended) = watch::channel(None);
-    let keeper = Keeper { store, me, log, exchange: exchange.clone(), inbox: inbox.clone() };
-    let (sessions, busy) = (Sessions::default(), Busy::default());
-    let applier =
-        Applier { machine, sessions, log, orders: orders.clone(), inbox: inbox.clone(), busy: busy.clone() };
+    let writer = LogWriter { store, me, log, transport: transport.clone(), inbox: inbox.clone() };
+    let (sessions, busy) = (Sessions::default(), BusySince::default());
+    let applier = Applier {
+        machine,
+        sessions,
+        log,
+        disk_jobs: orders.clone(),
+        inbox: inbox.clone(),
+        busy: busy.clone(),
+    };
     let mut threads = Threads::default();
-    threads.spawn("replog-disk", on_thread_start, move || keeper.run(&ordered))?;
+    threads.spawn("replog-disk", on_thread_start, move || writer.run(&ordered))?;
     threads.spawn("replog-apply", on_thread_start, move || applier.run(&tasked))?;
-    exchange.attach(log, inbox.clone());
-    let news = News { leadership, voters, ended };
+    transport.attach(log, inbox.clone());
+    let watches = Watches { leadership, voters, ended };
     let stopping = Arc::new(AtomicBool::new(false));
-    let handle = Handle::new(me, inbox, news, stopping.clone());
-    let runner = Runner {
+    let handle = Handle::new(me, inbox, watches, stopping.clone());
+    let event_loop = EventLoop {
         core,
         log,
-        exchange,
-        orders: Some(orders),
+        transport,
+        disk_jobs: Some(orders),
         tasks: Some(tasks),
         threads,
         busy,
@@ -187,6 +197,6 @@ pub fn start<S: StateMachine>(start: Start, exchange: Arc<Exchange>, machine: S)
         ended: ended_out,
     };
     // If this fails, the other two threads exit when their channels close.
-    running::launch(runner, on_thread_start, inputs)?;
+    event_loop::launch(event_loop, on_thread_start, inputs)?;
     Ok(handle)
 }

@@ -18,17 +18,17 @@ use std::time::Duration;
 const SEND_DEADLINE: Duration = Duration::from_millis(500);
 
 /// The transport shared by all logs of one endpoint.
-pub struct Exchange {
+pub struct Transport {
     endpoint: Endpoint,
     logs: Mutex<BTreeMap<u64, SyncSender<Input>>>,
 }
 
-impl Exchange {
+impl Transport {
     /// Registers the Raft service on `endpoint`. Create only one transport per endpoint.
-    pub fn new(endpoint: Endpoint) -> Arc<Exchange> {
-        let exchange = Arc::new(Exchange { endpoint, logs: Mutex::default() });
-        exchange.endpoint.serve(service::REPLOG, Arc::new(Desk(exchange.clone())));
-        exchange
+    pub fn new(endpoint: Endpoint) -> Arc<Transport> {
+        let transport = Arc::new(Transport { endpoint, logs: Mutex::default() });
+        transport.endpoint.serve(service::REPLOG, Arc::new(MessageHandler(transport.clone())));
+        transport
     }
 
     /// The local endpoint's identity.
@@ -71,9 +71,9 @@ impl Exchange {
     }
 }
 
-struct Desk(Arc<Exchange>);
+struct MessageHandler(Arc<Transport>);
 
-impl Service for Desk {
+impl Service for MessageHandler {
     fn handle(self: Arc<Self>, from: Peer, request: fabric::Message) -> Reply {
         self.0.deliver(from.node, from.role, request.head);
         Reply::Now(fabric::Message::default())

@@ -1,9 +1,9 @@
 //! The API of a running member.
 
-use super::applying::{Query, Waiter};
-use super::{Ask, Input};
+use super::applier::{Query, Waiter};
+use super::{Input, Request};
 use crate::core::Status;
-use crate::entry::Origin;
+use crate::entry::ClientRequestId;
 use crate::error::Error;
 use crate::event::{Event, Refusal};
 use crate::ids::{Index, Member, Term};
@@ -18,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 
 /// The result of an applied proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ApplyResult {
     /// The entry's log index; for a retry, the index of the retry.
     pub index: Index,
     /// The state machine's result.
@@ -36,7 +36,7 @@ pub struct Leadership {
 
 /// Watch channels for the state that a running member publishes.
 #[derive(Clone)]
-pub(super) struct News {
+pub(super) struct Watches {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) voters: watch::Receiver<Voters>,
     pub(super) ended: watch::Receiver<Option<String>>,
@@ -46,7 +46,7 @@ pub(super) struct News {
 pub struct Handle<S> {
     me: Member,
     inbox: SyncSender<Input>,
-    news: News,
+    watches: Watches,
     stopping: Arc<AtomicBool>,
     machine: PhantomData<fn() -> S>,
 }
@@ -56,7 +56,7 @@ impl<S> Clone for Handle<S> {
         Handle {
             me: self.me,
             inbox: self.inbox.clone(),
-            news: self.news.clone(),
+            watches: self.watches.clone(),
             stopping: self.stopping.clone(),
             machine: PhantomData,
         }
@@ -67,10 +67,10 @@ impl<S: 'static> Handle<S> {
     pub(super) fn new(
         me: Member,
         inbox: SyncSender<Input>,
-        news: News,
+        watches: Watches,
         stopping: Arc<AtomicBool>,
     ) -> Handle<S> {
-        Handle { me, inbox, news, stopping, machine: PhantomData }
+        Handle { me, inbox, watches, stopping, machine: PhantomData }
     }
 
     /// This member's identity: its node and its store.
@@ -83,8 +83,12 @@ impl<S: 'static> Handle<S> {
     /// # Errors
     /// [`Error::Refused`], [`Error::Ended`]. After [`Refusal::Unknown`] the command may still be executed: retry at the next
     /// leader with the same `origin`, to get the result of whichever copy came first.
-    pub async fn propose(&self, origin: Option<Origin>, command: Bytes) -> Result<Outcome, Error> {
-        self.ask(|waiter| Ask::Propose { origin, bytes: command, waiter }).await
+    pub async fn propose(
+        &self,
+        origin: Option<ClientRequestId>,
+        command: Bytes,
+    ) -> Result<ApplyResult, Error> {
+        self.request(|waiter| Request::Propose { origin, bytes: command, waiter }).await
     }
 
     /// A linearizable read: runs `look` once the state machine holds everything acknowledged to any client before this call.
@@ -96,7 +100,7 @@ impl<S: 'static> Handle<S> {
         &self,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        self.query(look, Ask::Read).await
+        self.query(look, Request::Read).await
     }
 
     /// Reads the local state machine, which may be stale.
@@ -107,7 +111,7 @@ impl<S: 'static> Handle<S> {
         &self,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        self.query(look, Ask::Look).await
+        self.query(look, Request::LocalRead).await
     }
 
     /// Changes the configuration. New voters first catch up as learners; a voter whose disk was wiped must be named by its new
@@ -120,7 +124,7 @@ impl<S: 'static> Handle<S> {
         voters: BTreeSet<Member>,
         learners: BTreeSet<Member>,
     ) -> Result<(), Error> {
-        self.ask(|waiter| Ask::ChangeVoters { voters, learners, waiter }).await.map(|_| ())
+        self.request(|waiter| Request::ChangeVoters { voters, learners, waiter }).await.map(|_| ())
     }
 
     /// Transfers leadership to `to`, or to the most up-to-date voter. Does nothing unless this member leads.
@@ -135,23 +139,23 @@ impl<S: 'static> Handle<S> {
     /// [`Error::Ended`].
     pub async fn status(&self) -> Result<Status, Error> {
         let (reply, status) = oneshot::channel();
-        self.put(Input::Ask(Ask::Status(reply)))?;
-        status.await.map_err(|_| self.over())
+        self.put(Input::Request(Request::Status(reply)))?;
+        status.await.map_err(|_| self.stopped_error())
     }
 
     /// Watches the leader and term.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.news.leadership.clone()
+        self.watches.leadership.clone()
     }
 
     /// Watches the latest configuration in this member's log, committed or not.
     pub fn voters(&self) -> watch::Receiver<Voters> {
-        self.news.voters.clone()
+        self.watches.voters.clone()
     }
 
     /// Becomes the reason once this member has exited, after a stop or a disk failure. Its directory is then unlocked.
     pub fn ended(&self) -> watch::Receiver<Option<String>> {
-        self.news.ended.clone()
+        self.watches.ended.clone()
     }
 
     /// Stops this member abruptly, as a crash would.
@@ -161,16 +165,16 @@ impl<S: 'static> Handle<S> {
         let _ = self.inbox.try_send(Input::Wake);
     }
 
-    async fn ask(&self, ask: impl FnOnce(Waiter) -> Ask) -> Result<Outcome, Error> {
+    async fn request(&self, request: impl FnOnce(Waiter) -> Request) -> Result<ApplyResult, Error> {
         let (waiter, outcome) = oneshot::channel();
-        self.put(Input::Ask(ask(waiter)))?;
-        outcome.await.unwrap_or_else(|_| Err(self.over()))
+        self.put(Input::Request(request(waiter)))?;
+        outcome.await.unwrap_or_else(|_| Err(self.stopped_error()))
     }
 
     async fn query<R: Send + 'static>(
         &self,
         look: impl FnOnce(&S) -> R + Send + 'static,
-        ask: fn(Query) -> Ask,
+        request: fn(Query) -> Request,
     ) -> Result<R, Error> {
         let (reply, seen) = oneshot::channel();
         let query: Query = Box::new(move |state| {
@@ -183,18 +187,18 @@ impl<S: 'static> Handle<S> {
             // The caller may have stopped waiting.
             let _ = reply.send(seen);
         });
-        self.put(Input::Ask(ask(query)))?;
-        seen.await.unwrap_or_else(|_| Err(self.over()))
+        self.put(Input::Request(request(query)))?;
+        seen.await.unwrap_or_else(|_| Err(self.stopped_error()))
     }
 
     fn put(&self, input: Input) -> Result<(), Error> {
         self.inbox.try_send(input).map_err(|error| match error {
             TrySendError::Full(_) => Error::Refused(Refusal::Busy),
-            TrySendError::Disconnected(_) => self.over(),
+            TrySendError::Disconnected(_) => self.stopped_error(),
         })
     }
 
-    fn over(&self) -> Error {
-        Error::Ended(self.news.ended.borrow().clone().unwrap_or_else(|| "it was stopped".into()))
+    fn stopped_error(&self) -> Error {
+        Error::Ended(self.watches.ended.borrow().clone().unwrap_or_else(|| "it was stopped".into()))
     }
 }

@@ -3,14 +3,14 @@
 //! Invariant: a request with a `ClientRequestId` is executed once; a snapshot holds the state and the sessions at exactly its
 //! index.
 
-use super::handle::Outcome;
-use super::keeping::Work;
+use super::handle::ApplyResult;
+use super::log_writer::DiskJob;
 use super::{Input, StateMachine, clock};
-use crate::entry::{Committed, Payload, SnapshotMeta};
+use crate::disk_op::DiskOp;
+use crate::entry::{CommittedEntry, Payload, SnapshotMeta};
 use crate::error::Error;
 use crate::event::Event;
-use crate::order::Order;
-use crate::session::{Sessions, Turn};
+use crate::session::{SessionLookup, Sessions};
 use base::Time;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::any::Any;
@@ -23,14 +23,14 @@ use tokio::sync::oneshot;
 pub(super) type Query = Box<dyn FnOnce(Result<&dyn Any, Error>) + Send>;
 
 /// The reply channel of a proposal.
-pub(super) type Waiter = oneshot::Sender<Result<Outcome, Error>>;
+pub(super) type Waiter = oneshot::Sender<Result<ApplyResult, Error>>;
 
 /// A unit of work for the apply thread.
-pub(super) enum Task {
+pub(super) enum ApplyTask {
     Restore(Receiver<Result<Bytes, Error>>),
-    Apply(Vec<(Committed, Option<Waiter>)>),
+    Apply(Vec<(CommittedEntry, Option<Waiter>)>),
     Snapshot(SnapshotMeta),
-    Look(Query),
+    Read(Query),
 }
 
 /// The state of the apply thread.
@@ -38,16 +38,16 @@ pub(super) struct Applier<S> {
     pub(super) machine: S,
     pub(super) sessions: Sessions,
     pub(super) log: u64,
-    pub(super) orders: Sender<Work>,
+    pub(super) disk_jobs: Sender<DiskJob>,
     pub(super) inbox: SyncSender<Input>,
-    pub(super) busy: Busy,
+    pub(super) busy: BusySince,
 }
 
 /// When the state machine started its current step, unless it is idle.
 #[derive(Clone, Default)]
-pub(super) struct Busy(Arc<AtomicU64>);
+pub(super) struct BusySince(Arc<AtomicU64>);
 
-impl Busy {
+impl BusySince {
     fn set(&self, since: Option<Time>) {
         self.0.store(since.unwrap_or_default().0, Ordering::Relaxed);
     }
@@ -59,7 +59,7 @@ impl Busy {
 
 impl<S: StateMachine> Applier<S> {
     /// Runs until the task channel closes or a task fails.
-    pub(super) fn run(mut self, tasks: &Receiver<Task>) {
+    pub(super) fn run(mut self, tasks: &Receiver<ApplyTask>) {
         if let Err(why) = tasks.iter().try_for_each(|task| self.execute(task)) {
             tracing::error!("log {}: {why}", self.log);
             // The core's thread may have exited already.
@@ -67,19 +67,19 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    fn execute(&mut self, task: Task) -> Result<(), String> {
+    fn execute(&mut self, task: ApplyTask) -> Result<(), String> {
         self.busy.set(Some(clock::now()));
         match task {
-            Task::Apply(entries) => {
+            ApplyTask::Apply(entries) => {
                 entries.into_iter().try_for_each(|(committed, waiter)| self.apply(&committed, waiter))?;
             }
-            Task::Look(query) => query(Ok(&self.machine)),
-            Task::Snapshot(meta) => {
+            ApplyTask::Read(query) => query(Ok(&self.machine)),
+            ApplyTask::Snapshot(meta) => {
                 let bytes = self.snapshot()?;
                 // If the disk thread has exited, the core stops too.
-                let _ = self.orders.send(Work::Order(Order::SaveSnapshot { meta, bytes }));
+                let _ = self.disk_jobs.send(DiskJob::Op(DiskOp::SaveSnapshot { meta, bytes }));
             }
-            Task::Restore(bytes) => {
+            ApplyTask::Restore(bytes) => {
                 let read = bytes.recv().unwrap_or_else(|_| Err(Error::Ended("its disk fails".into())));
                 let restored = read.and_then(|bytes| self.restore(bytes));
                 restored.map_err(|error| format!("cannot restore the snapshot: {error}"))?;
@@ -89,7 +89,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    fn apply(&mut self, committed: &Committed, waiter: Option<Waiter>) -> Result<(), String> {
+    fn apply(&mut self, committed: &CommittedEntry, waiter: Option<Waiter>) -> Result<(), String> {
         self.busy.set(Some(clock::now()));
         let index = committed.entry.stamp.index;
         let bytes = match &committed.entry.payload {
@@ -100,18 +100,18 @@ impl<S: StateMachine> Applier<S> {
             }
             Payload::Command { origin: None, bytes } => self.machine.try_apply(index, bytes)?,
             Payload::Command { origin: Some(origin), bytes } => match self.sessions.turn(*origin) {
-                Turn::New => {
+                SessionLookup::New => {
                     let outcome = self.machine.try_apply(index, bytes)?;
                     self.sessions.done(*origin, index, outcome.clone());
                     outcome
                 }
-                Turn::Repeat(outcome) => outcome,
-                Turn::Stale => Bytes::new(),
+                SessionLookup::Repeat(outcome) => outcome,
+                SessionLookup::Stale => Bytes::new(),
             },
         };
         if let Some(waiter) = waiter {
             // The caller may have stopped waiting.
-            let _ = waiter.send(Ok(Outcome { index, bytes }));
+            let _ = waiter.send(Ok(ApplyResult { index, bytes }));
         }
         Ok(())
     }

@@ -1,19 +1,19 @@
 //! Operations on a log's store.
 
 use crate::entry::{SnapshotMeta, Write};
-use crate::ids::{Index, Member, Term, Ticket};
-use crate::message::Mark;
+use crate::ids::{Index, Member, Term, WriteId};
+use crate::message::AckContext;
 use bytes::Bytes;
 
 /// A disk operation. Operations must be executed in order.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Order {
+pub enum DiskOp {
     /// Make this durable, then report [`Event::Persisted`](crate::Event::Persisted). Later effects need not wait for it.
     Write(Write),
     /// Make the fully received snapshot the newest and empty the log, then report [`Event::Persisted`](crate::Event::Persisted).
     Install {
         /// The id to report on completion.
-        ticket: Ticket,
+        ticket: WriteId,
         /// The snapshot to install.
         meta: SnapshotMeta,
     },
@@ -40,7 +40,7 @@ pub enum Order {
         /// The chunk's byte offset.
         offset: u64,
         /// Copied into the message.
-        mark: Mark,
+        mark: AckContext,
     },
     /// Store the snapshot for [`Effect::MakeSnapshot`](crate::Effect::MakeSnapshot). Issued by the runtime, not the core.
     SaveSnapshot {

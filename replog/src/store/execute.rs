@@ -8,11 +8,11 @@
 //! Invariant: operations run in the core's order, and none runs after the first error.
 
 use super::{Disk, Store};
+use crate::disk_op::DiskOp;
 use crate::entry::SnapshotMeta;
 use crate::error::Error;
-use crate::ids::{Member, Ticket};
+use crate::ids::{Member, WriteId};
 use crate::message::{Envelope, Message};
-use crate::order::Order;
 use bytes::Bytes;
 
 /// The default size of a snapshot chunk, in bytes.
@@ -20,11 +20,11 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// The outcome of a disk operation.
 #[derive(Debug)]
-pub enum Done {
+pub enum DiskOutcome {
     /// Nothing to report.
     Quietly,
     /// The write is durable after the next [`Store::commit`].
-    Written(Ticket),
+    Written(WriteId),
     /// A snapshot chunk to send.
     Chunk(Envelope),
     /// The snapshot was stored.
@@ -40,37 +40,37 @@ impl<D: Disk> Store<D> {
     ///
     /// # Errors
     /// The disk has failed, and the store must not be used again.
-    pub fn obey(&mut self, order: Order, me: Member, chunk_bytes: usize) -> Result<Done, Error> {
-        Ok(match order {
-            Order::Write(write) => {
+    pub fn obey(&mut self, op: DiskOp, me: Member, chunk_bytes: usize) -> Result<DiskOutcome, Error> {
+        Ok(match op {
+            DiskOp::Write(write) => {
                 self.write(&write);
-                Done::Written(write.ticket)
+                DiskOutcome::Written(write.ticket)
             }
-            Order::Install { ticket, meta } => {
+            DiskOp::Install { ticket, meta } => {
                 self.install(&meta)?;
-                Done::Written(ticket)
+                DiskOutcome::Written(ticket)
             }
-            Order::TakeChunk { meta, offset, bytes, size } => {
+            DiskOp::TakeChunk { meta, offset, bytes, size } => {
                 self.take_chunk(&meta, offset, &bytes, size)?;
-                Done::Quietly
+                DiskOutcome::Quietly
             }
-            Order::SendChunk { to, term, meta, offset, mark } => {
+            DiskOp::SendChunk { to, term, meta, offset, mark } => {
                 match self.read_chunk(meta.stamp, offset, chunk_bytes)? {
                     Some((bytes, size)) => {
                         let body = Message::Chunk { meta, offset, bytes, size, mark };
-                        Done::Chunk(Envelope { from: me, to, term, body })
+                        DiskOutcome::Chunk(Envelope { from: me, to, term, body })
                     }
-                    None => Done::Quietly,
+                    None => DiskOutcome::Quietly,
                 }
             }
-            Order::SaveSnapshot { meta, bytes } => match self.save_snapshot(&meta, &bytes) {
-                Ok(()) => Done::SnapshotMade(meta),
-                Err(error) => Done::SnapshotFailed(error),
+            DiskOp::SaveSnapshot { meta, bytes } => match self.save_snapshot(&meta, &bytes) {
+                Ok(()) => DiskOutcome::SnapshotMade(meta),
+                Err(error) => DiskOutcome::SnapshotFailed(error),
             },
-            Order::ReadSnapshot => Done::SnapshotRead(self.read_snapshot()?),
-            Order::Trim(upto) => {
+            DiskOp::ReadSnapshot => DiskOutcome::SnapshotRead(self.read_snapshot()?),
+            DiskOp::Trim(upto) => {
                 self.trim(upto)?;
-                Done::Quietly
+                DiskOutcome::Quietly
             }
         })
     }

@@ -2,16 +2,16 @@
 //!
 //! Invariant: every request gets exactly one reply, also at shutdown.
 
-use super::applying::{Busy, Query, Task, Waiter};
-use super::exchange::Exchange;
+use super::applier::{ApplyTask, BusySince, Query, Waiter};
 use super::handle::Leadership;
-use super::keeping::{self, Work};
-use super::{Ask, Input, clock};
+use super::log_writer::{self, DiskJob};
+use super::transport::Transport;
+use super::{Input, Request, clock};
 use crate::core::Core;
+use crate::disk_op::DiskOp;
 use crate::error::Error;
 use crate::event::{Effect, Event, Proposal, Refusal};
 use crate::ids::RequestId;
-use crate::order::Order;
 use crate::voters::Voters;
 use base::Time;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 /// The maximum number of inputs taken before the proposals among them go to the core.
 const BATCH_MAX: usize = 1_024;
 /// How long the thread blocks when the core has no deadline.
-const REST: Duration = Duration::from_secs(1);
+const IDLE_WAIT: Duration = Duration::from_secs(1);
 
 /// The threads to join at shutdown.
 #[derive(Default)]
@@ -52,19 +52,19 @@ fn spawn(name: &str, on_start: fn(), work: impl FnOnce() + Send + 'static) -> Re
 }
 
 /// Starts the core's thread.
-pub(super) fn launch(runner: Runner, on_start: fn(), inputs: Receiver<Input>) -> Result<(), Error> {
-    spawn("replog", on_start, move || runner.run(inputs)).map(|_| ())
+pub(super) fn launch(event_loop: EventLoop, on_start: fn(), inputs: Receiver<Input>) -> Result<(), Error> {
+    spawn("replog", on_start, move || event_loop.run(inputs)).map(|_| ())
 }
 
 /// The state of the core's thread.
-pub(super) struct Runner {
+pub(super) struct EventLoop {
     pub(super) core: Core,
     pub(super) log: u64,
-    pub(super) exchange: Arc<Exchange>,
-    pub(super) orders: Option<Sender<Work>>,
-    pub(super) tasks: Option<Sender<Task>>,
+    pub(super) transport: Arc<Transport>,
+    pub(super) disk_jobs: Option<Sender<DiskJob>>,
+    pub(super) tasks: Option<Sender<ApplyTask>>,
     pub(super) threads: Threads,
-    pub(super) busy: Busy,
+    pub(super) busy: BusySince,
     pub(super) leads_since: Option<Time>,
     pub(super) waiters: BTreeMap<RequestId, Waiter>,
     pub(super) queries: BTreeMap<RequestId, Query>,
@@ -77,10 +77,10 @@ pub(super) struct Runner {
     pub(super) ended: watch::Sender<Option<String>>,
 }
 
-impl Runner {
+impl EventLoop {
     fn run(mut self, inputs: Receiver<Input>) {
         let why = self.serve(&inputs);
-        self.exchange.detach(self.log);
+        self.transport.detach(self.log);
         // A thread that blocked on the full inbox would deadlock with the joins below.
         drop(inputs);
         let over = || Error::Ended(why.clone());
@@ -89,7 +89,7 @@ impl Runner {
         std::mem::take(&mut self.queries).into_values().for_each(|query| query(Err(over())));
         // The other threads exit when their channels close. The apply thread holds a sender to the disk thread.
         self.tasks = None;
-        self.orders = None;
+        self.disk_jobs = None;
         for thread in std::mem::take(&mut self.threads.0) {
             if thread.join().is_err() {
                 tracing::error!("log {}: a thread panicked", self.log);
@@ -102,7 +102,7 @@ impl Runner {
     fn serve(&mut self, inputs: &Receiver<Input>) -> String {
         self.handle(Event::Tick);
         while !self.stopping.load(Ordering::Relaxed) {
-            let rest = self.core.next_deadline().map_or(REST, |deadline| deadline.since(clock::now()));
+            let rest = self.core.next_deadline().map_or(IDLE_WAIT, |deadline| deadline.since(clock::now()));
             let mut taken = 0;
             let mut next = match inputs.recv_timeout(rest) {
                 Ok(input) => Some(input),
@@ -144,23 +144,23 @@ impl Runner {
                 self.propose();
                 self.handle(event);
             }
-            Input::Ask(Ask::Propose { origin, bytes, waiter }) => {
+            Input::Request(Request::Propose { origin, bytes, waiter }) => {
                 let request = self.request();
                 self.waiters.insert(request, waiter);
                 self.proposals.push(Proposal { request, origin, bytes });
             }
-            Input::Ask(Ask::ChangeVoters { voters, learners, waiter }) => {
+            Input::Request(Request::ChangeVoters { voters, learners, waiter }) => {
                 let request = self.request();
                 self.waiters.insert(request, waiter);
                 self.handle(Event::ChangeVoters { request, voters, learners });
             }
-            Input::Ask(Ask::Read(query)) => {
+            Input::Request(Request::Read(query)) => {
                 let request = self.request();
                 self.queries.insert(request, query);
                 self.handle(Event::Read(request));
             }
-            Input::Ask(Ask::Look(query)) => self.task(Task::Look(query)),
-            Input::Ask(Ask::Status(reply)) => {
+            Input::Request(Request::LocalRead(query)) => self.task(ApplyTask::Read(query)),
+            Input::Request(Request::Status(reply)) => {
                 // The caller may have stopped waiting.
                 let _ = reply.send(self.core.status());
             }
@@ -184,16 +184,16 @@ impl Runner {
     fn handle(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
         self.core.handle(clock::now(), event, &mut effects);
-        effects.drain(..).for_each(|effect| self.carry_out(effect));
+        effects.drain(..).for_each(|effect| self.execute(effect));
         self.effects = effects;
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect) {
         match effect {
-            Effect::Disk(order) => self.order(order),
-            Effect::Send(envelope) => self.exchange.send(self.log, &envelope),
+            Effect::Disk(op) => self.queue_disk_op(op),
+            Effect::Send(envelope) => self.transport.send(self.log, &envelope),
             Effect::Restore(_) => {
-                if let Some(task) = self.orders.as_ref().map(keeping::restore) {
+                if let Some(task) = self.disk_jobs.as_ref().map(log_writer::restore) {
                     self.task(task);
                 }
             }
@@ -203,14 +203,14 @@ impl Runner {
                     (committed, waiter)
                 });
                 let entries = entries.collect();
-                self.task(Task::Apply(entries));
+                self.task(ApplyTask::Apply(entries));
             }
-            Effect::MakeSnapshot(meta) => self.task(Task::Snapshot(meta)),
+            Effect::MakeSnapshot(meta) => self.task(ApplyTask::Snapshot(meta)),
             Effect::Accepted { .. } => {}
             Effect::Rejected { request, refusal } => self.reject(request, refusal),
             Effect::ReadReady { request, .. } => {
                 if let Some(query) = self.queries.remove(&request) {
-                    self.task(Task::Look(query));
+                    self.task(ApplyTask::Read(query));
                 }
             }
             Effect::Leadership { leader, term } => {
@@ -234,14 +234,14 @@ impl Runner {
         }
     }
 
-    fn order(&self, order: Order) {
-        if let Some(orders) = &self.orders {
+    fn queue_disk_op(&self, op: DiskOp) {
+        if let Some(orders) = &self.disk_jobs {
             // If the disk thread has exited, its reason is in the inbox.
-            drop(orders.send(Work::Order(order)));
+            drop(orders.send(DiskJob::Op(op)));
         }
     }
 
-    fn task(&self, task: Task) {
+    fn task(&self, task: ApplyTask) {
         if let Some(tasks) = &self.tasks {
             // If the apply thread has exited, its reason is in the inbox.
             drop(tasks.send(task));

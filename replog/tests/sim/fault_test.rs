@@ -2,14 +2,14 @@
 //!
 //! Invariant: a run wipes no more disks than the voters can spare, because data that a majority loses is unrecoverable.
 
-use super::world::{What, World, millis};
+use super::world::{SimEvent, World, millis};
 use crate::core::Canary;
 use crate::{Event, Member, RequestId};
 use std::collections::BTreeSet;
 
 /// The kinds of fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Weather {
+pub enum FaultMix {
     /// Crashes, partitions, pauses and message loss.
     Faults,
     /// The same, with continual reconfiguration.
@@ -17,12 +17,12 @@ pub enum Weather {
 }
 
 /// Runs a group of `voters` voters under random faults.
-pub fn storm(seed: u64, voters: u32, weather: Weather, canary: Canary, traced: bool) -> World {
+pub fn run_with_faults(seed: u64, voters: u32, faults: FaultMix, canary: Canary, traced: bool) -> World {
     let mut world = World::started(seed, voters);
     world.canary = canary;
     for machine in world.machines.values_mut() {
         if let Some(core) = &mut machine.core {
-            core.infect(canary);
+            core.inject_bug(canary);
         }
     }
     world.trace = traced.then(Vec::new);
@@ -33,7 +33,7 @@ pub fn storm(seed: u64, voters: u32, weather: Weather, canary: Canary, traced: b
     }
     let mut wiped = 0;
     for _ in 0..12 {
-        blow(&mut world, weather, &mut wiped);
+        inject_fault(&mut world, faults, &mut wiped);
         // Sometimes no client writes. A member cut off from the leader then stays up to date, and could be elected.
         let busy = !world.prng.one_in(3);
         world.clients.iter_mut().for_each(|client| client.busy = busy);
@@ -46,7 +46,7 @@ pub fn storm(seed: u64, voters: u32, weather: Weather, canary: Canary, traced: b
     world
 }
 
-fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
+fn inject_fault(world: &mut World, faults: FaultMix, wiped: &mut u32) {
     let nodes = u64::from(world.nodes());
     let all: Vec<u32> = (1..=world.nodes()).collect();
     let one = 1 + world.prng.below(nodes) as u32;
@@ -56,13 +56,13 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
     match world.prng.below(22) {
         0 | 1 => {
             world.crash(one);
-            world.plan(after, What::Start { node: one });
+            world.schedule(after, SimEvent::Start { node: one });
         }
         2 => {
             world.crash(leader);
             // Peers may notice the closed connections late, or never.
             world.close_links(leader, 2);
-            world.plan(after, What::Start { node: leader });
+            world.schedule(after, SimEvent::Start { node: leader });
         }
         3 => world.network.isolate(leader, &all),
         4 => world.network.isolate(one, &all),
@@ -87,7 +87,7 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
         9 => world.pause(one, after),
         10 => {
             world.network.lost_per_mille = world.prng.below(150);
-            world.network.doubled_per_mille = world.prng.below(100);
+            world.network.duplicated_per_mille = world.prng.below(100);
             world.network.delay_us_max = 200 + world.prng.below(30_000);
         }
         11 => {
@@ -97,9 +97,9 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
         12 => all.iter().for_each(|&node| {
             world.crash(node);
             let after = millis(world.prng.below(100));
-            world.plan(after, What::Start { node });
+            world.schedule(after, SimEvent::Start { node });
         }),
-        13 => world.give(leader, Event::Transfer(None)),
+        13 => world.deliver(leader, Event::Transfer(None)),
         15 => {
             // One-way partition: a single member receives nothing from the leader.
             world.network.cut.insert((leader, one));
@@ -117,10 +117,10 @@ fn blow(world: &mut World, weather: Weather, wiped: &mut u32) {
             let until = world.now + after * 2;
             world.machines.entry(leader).and_modify(|machine| machine.disk_hangs_until = until);
         }
-        14 if weather == Weather::Changes => disturb_disk(world, one, after, wiped),
+        14 if faults == FaultMix::Changes => disturb_disk(world, one, after, wiped),
         _ => world.network.cut.clear(),
     }
-    if weather == Weather::Changes {
+    if faults == FaultMix::Changes {
         change(world);
     }
 }
@@ -131,22 +131,22 @@ fn disturb_disk(world: &mut World, node: u32, after: std::time::Duration, wiped:
         if let Some(machine) = world.machines.get_mut(&node) {
             machine.store.full.set(true);
         }
-        world.plan(after, What::Start { node });
+        world.schedule(after, SimEvent::Start { node });
     } else if *wiped == 0 && world.size() >= 3 && may_lose(world, node) {
         *wiped += 1;
         world.wipe(node);
-        world.plan(after, What::Start { node });
+        world.schedule(after, SimEvent::Start { node });
     }
 }
 
 /// True if no configuration known to any member needs this disk for a majority.
 fn may_lose(world: &World, node: u32) -> bool {
-    let settings =
+    let configurations =
         world.machines.values().filter_map(|machine| machine.core.as_ref()).map(|core| core.status().voters);
     let lost = world.machines[&node].me;
     let running = world.machines.values().all(|machine| machine.core.is_some());
     // A pending change may bring a removed member back. A set of three or more can spare one.
-    let mut spare = settings.map(|voters| {
+    let mut spare = configurations.map(|voters| {
         let spares = |set: &BTreeSet<Member>| set.is_empty() || set.len() >= 3 || !set.contains(&lost);
         spares(&voters.voters) && spares(&voters.outgoing)
     });
@@ -164,11 +164,11 @@ fn change(world: &mut World) {
     }
     let voters: BTreeSet<Member> = all.into_iter().collect();
     let learners = BTreeSet::new();
-    world.give(leader, Event::ChangeVoters { request: RequestId(1), voters, learners });
+    world.deliver(leader, Event::ChangeVoters { request: RequestId(1), voters, learners });
 }
 
 /// Stops all faults. The group must converge, and a new request must reach every voter.
-pub fn calm(world: &mut World) -> Result<(), String> {
+pub fn heal_and_converge(world: &mut World) -> Result<(), String> {
     world.network = super::network::Network::default();
     let now = world.now;
     for machine in world.machines.values_mut() {
@@ -193,7 +193,7 @@ pub fn calm(world: &mut World) -> Result<(), String> {
     for _ in 0..50 {
         world.clients.iter_mut().for_each(|client| client.busy = true);
         // Repeated, because a change that started before a disk was wiped may bring that member back.
-        replace_the_lost(world)?;
+        replace_wiped_voters(world)?;
         if world.run_until(millis(200), fresh) {
             return Ok(());
         }
@@ -216,7 +216,7 @@ fn settled(world: &World) -> Option<BTreeSet<Member>> {
 }
 
 /// Replaces the voters whose disks were wiped.
-fn replace_the_lost(world: &mut World) -> Result<(), String> {
+fn replace_wiped_voters(world: &mut World) -> Result<(), String> {
     let is_there = |world: &World, voter: &Member| world.machines[&voter.node.0].me == *voter;
     for _ in 0..100 {
         let Some(voters) = settled(world) else {
@@ -230,16 +230,16 @@ fn replace_the_lost(world: &mut World) -> Result<(), String> {
         let voters: BTreeSet<Member> = voters.iter().map(present).collect();
         let Some(leader) = world.leader() else { continue };
         let learners = BTreeSet::new();
-        world.give(leader, Event::ChangeVoters { request: RequestId(1), voters, learners });
+        world.deliver(leader, Event::ChangeVoters { request: RequestId(1), voters, learners });
         world.run(millis(100));
     }
     Err("voters whose disk was wiped are not replaced after 10 s of peace".into())
 }
 
 /// Runs one seed through faults and recovery, and asserts the invariants.
-pub fn judge(seed: u64, voters: u32, weather: Weather) -> World {
-    let mut world = storm(seed, voters, weather, Canary::None, false);
-    let rest = calm(&mut world);
+pub fn check_seed(seed: u64, voters: u32, weather: FaultMix) -> World {
+    let mut world = run_with_faults(seed, voters, weather, Canary::None, false);
+    let rest = heal_and_converge(&mut world);
     let faults = &world.oracle.faults;
     assert!(
         faults.is_empty() && rest.is_ok(),

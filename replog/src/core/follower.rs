@@ -2,69 +2,76 @@
 //!
 //! Invariant: committed entries are never truncated, and acknowledged entries are durable.
 
-use super::{Core, Part};
+use super::{Core, RoleState};
+use crate::disk_op::DiskOp;
 use crate::entry::{Entry, SnapshotMeta};
 use crate::event::Effect;
-use crate::ids::{Index, Member, Stamp, Term};
+use crate::ids::{Index, LogId, Member, Term};
 use crate::log::Log;
-use crate::message::{Mark, Message};
-use crate::order::Order;
+use crate::message::{AckContext, Message};
 use base::Time;
 use bytes::Bytes;
 
 /// A snapshot being received.
 #[derive(Clone, Debug)]
-pub(super) struct Incoming {
-    stamp: Stamp,
+pub(super) struct IncomingSnapshot {
+    stamp: LogId,
     size: u64,
     offset: u64,
 }
 
 impl Core {
     /// Accepts `from` as the leader. Returns false if its message must be ignored.
-    pub(super) fn follow(&mut self, now: Time, from: Member, term: Term, mark: Mark) -> bool {
+    pub(super) fn follow(&mut self, now: Time, from: Member, term: Term, mark: AckContext) -> bool {
         if term < self.hard.term {
             // The reply carries the later term to the stale leader.
-            self.send(from, Message::Mismatch { prev: Index(0), hint: Stamp::default(), mark });
+            self.send(from, Message::Mismatch { prev: Index(0), hint: LogId::default(), mark });
             return false;
         }
-        if matches!(self.part, Part::Leader(_)) || self.leader.is_some_and(|leader| leader != from) {
+        if matches!(self.role, RoleState::Leader(_)) || self.leader.is_some_and(|leader| leader != from) {
             self.halt(&format!("{from} leads in term {term}, which has another leader already"));
             return false;
         }
-        self.part = Part::Follower;
+        self.role = RoleState::Follower;
         self.leader = Some(from);
-        self.wait_for_leader(now);
-        self.mark = Mark { sent: self.mark.sent.max(mark.sent), round: self.mark.round.max(mark.round) };
+        self.note_leader_contact(now);
+        self.mark =
+            AckContext { sent: self.mark.sent.max(mark.sent), round: self.mark.round.max(mark.round) };
         true
     }
 
     /// Handles AppendEntries.
-    pub(super) fn append(&mut self, prev: Stamp, entries: Vec<Entry>, commit: Index, mark: Mark) {
+    pub(super) fn on_append_entries(
+        &mut self,
+        prev: LogId,
+        entries: Vec<Entry>,
+        commit: Index,
+        mark: AckContext,
+    ) {
         let Some(leader) = self.leader else { return };
-        if !is_chain(prev, &entries, self.hard.term) {
+        if !is_contiguous(prev, &entries, self.hard.term) {
             return;
         }
         let (known, last) = (self.commit, self.log.last().index);
         if prev.index > known && self.log.stamp(prev.index) != Some(prev) {
-            let hint = self.log.agreement_before(prev.index.before().min(last), prev.term);
+            let hint = self.log.last_possible_match(prev.index.before().min(last), prev.term);
             return self.send(leader, Message::Mismatch { prev: prev.index, hint, mark });
         }
         let upto = entries.last().map_or(prev, |entry| entry.stamp).index;
-        let new = match self.graft(entries) {
+        let new = match self.merge_entries(entries) {
             Ok(new) => new,
             Err(why) => return self.halt(&why),
         };
-        self.agreed = self.agreed.max(upto).max(known);
-        self.commit = known.max(commit.min(self.agreed));
+        self.matched = self.matched.max(upto).max(known);
+        self.commit = known.max(commit.min(self.matched));
         // New entries are acknowledged once they are durable.
-        if !new || self.canary.speaks_too_soon() {
-            self.report_safe_now(leader);
+        if !new || self.canary.replies_before_sync() {
+            self.acknowledge_to(leader);
         }
     }
 
     /// Appends entries, truncating any that conflict. Returns true if any entry was new.
-    fn graft(&mut self, entries: Vec<Entry>) -> Result<bool, String> {
+    fn merge_entries(&mut self, entries: Vec<Entry>) -> Result<bool, String> {
         let mut new = false;
         for entry in entries {
             let index = entry.stamp.index;
@@ -81,7 +88,7 @@ impl Core {
                 self.log.truncate(index);
                 self.writes.truncated(index);
                 self.unsaved.truncate = Some(index);
-                self.agreed = self.agreed.min(index.before());
+                self.matched = self.matched.min(index.before());
             }
             self.log.append(entry);
             self.unsaved.from.get_or_insert(index);
@@ -91,38 +98,45 @@ impl Core {
     }
 
     /// Acknowledges the durable entries to the leader, if there is one.
-    pub(super) fn report_safe(&mut self) {
-        if let (Part::Follower, Some(leader)) = (&self.part, self.leader) {
-            self.report_safe_now(leader);
+    pub(super) fn acknowledge_durable(&mut self) {
+        if let (RoleState::Follower, Some(leader)) = (&self.role, self.leader) {
+            self.acknowledge_to(leader);
         }
     }
 
-    fn report_safe_now(&mut self, leader: Member) {
-        let safe = if self.canary.speaks_too_soon() { self.agreed } else { self.writes.safe() };
-        let matched = self.agreed.min(safe);
+    fn acknowledge_to(&mut self, leader: Member) {
+        let durable = if self.canary.replies_before_sync() { self.matched } else { self.writes.durable() };
+        let matched = self.matched.min(durable);
         self.send(leader, Message::Appended { matched, mark: self.mark });
     }
 
     /// Handles one InstallSnapshot chunk.
-    pub(super) fn chunk(&mut self, meta: SnapshotMeta, offset: u64, bytes: Bytes, size: u64, mark: Mark) {
+    pub(super) fn on_install_snapshot(
+        &mut self,
+        meta: SnapshotMeta,
+        offset: u64,
+        bytes: Bytes,
+        size: u64,
+        mark: AckContext,
+    ) {
         let Some(leader) = self.leader else { return };
         let stamp = meta.stamp;
         if stamp.index <= self.commit || self.log.stamp(stamp.index) == Some(stamp) {
             self.commit = self.commit.max(stamp.index);
-            self.agreed = self.agreed.max(self.commit);
-            return self.report_safe_now(leader);
+            self.matched = self.matched.max(self.commit);
+            return self.acknowledge_to(leader);
         }
         if self.restoring.is_some() {
             return;
         }
-        let same = |incoming: &&Incoming| incoming.stamp == stamp && incoming.size == size;
+        let same = |incoming: &&IncomingSnapshot| incoming.stamp == stamp && incoming.size == size;
         let known = self.incoming.as_ref().filter(same).map_or(0, |incoming| incoming.offset);
         let end = offset.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
         if (offset != known && offset != 0) || end > size {
             return self.send(leader, Message::ChunkTaken { stamp, offset: known, mark });
         }
-        self.incoming = Some(Incoming { stamp, size, offset: end });
-        self.out.push(Effect::Disk(Order::TakeChunk { meta: meta.clone(), offset, bytes, size }));
+        self.incoming = Some(IncomingSnapshot { stamp, size, offset: end });
+        self.out.push(Effect::Disk(DiskOp::TakeChunk { meta: meta.clone(), offset, bytes, size }));
         if end == size {
             self.install(meta);
         } else {
@@ -132,23 +146,23 @@ impl Core {
 
     /// Replaces the log by the fully received snapshot.
     fn install(&mut self, meta: SnapshotMeta) {
-        self.seal();
+        self.issue_write();
         let index = meta.stamp.index;
         self.writes.truncated(self.commit.next());
         self.log = Log::new(&meta, Vec::new());
-        let ticket = self.writes.order(index);
+        let ticket = self.writes.issue(index);
         self.commit = index;
-        self.agreed = index;
+        self.matched = index;
         self.incoming = None;
         self.making_snapshot = false;
         self.snapshot = meta.clone();
         self.restoring = Some((ticket, meta.clone()));
-        self.out.push(Effect::Disk(Order::Install { ticket, meta }));
+        self.out.push(Effect::Disk(DiskOp::Install { ticket, meta }));
     }
 }
 
 /// True if the entries follow `prev` without a gap, and their terms never decrease.
-fn is_chain(prev: Stamp, entries: &[Entry], term: Term) -> bool {
+fn is_contiguous(prev: LogId, entries: &[Entry], term: Term) -> bool {
     let mut before = prev;
     for entry in entries {
         if entry.stamp.index != before.index.next() || entry.stamp.term < before.term {

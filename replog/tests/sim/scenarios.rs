@@ -1,9 +1,11 @@
 //! Scripted scenarios for known Raft failure modes. Each also checks the oracle.
 
-use super::storm::{Weather, calm};
+use super::fault_test::{FaultMix, heal_and_converge};
 use super::world::{World, member, millis};
 use crate::core::Canary;
-use crate::{Entry, Event, HardState, Index, Member, Order, Payload, RequestId, Stamp, Term, Ticket, Write};
+use crate::{
+    DiskOp, Entry, Event, HardState, Index, LogId, Member, Payload, RequestId, Term, Write, WriteId,
+};
 use std::collections::BTreeSet;
 
 /// Figure 8 of Ongaro's paper: an entry of an old term is on a majority, and may still be overwritten. Node 1 or 2 leads again
@@ -13,7 +15,7 @@ fn figure_8(seed: u64, canary: Canary) -> World {
     world.canary = canary;
     world.append_bytes_max = 1;
     let entry = |index, term| Entry {
-        stamp: Stamp { term: Term(term), index: Index(index) },
+        stamp: LogId { term: Term(term), index: Index(index) },
         payload: Payload::Command { origin: None, bytes: vec![term as u8].into() },
     };
     for (node, term, entries) in [
@@ -27,9 +29,9 @@ fn figure_8(seed: u64, canary: Canary) -> World {
         let machine = world.machines.get_mut(&node).unwrap();
         let store = &mut machine.store;
         store.open().unwrap();
-        let write = Write { ticket: Ticket(1), hard, truncate: None, entries };
-        store.order(Ticket(1), Order::Write(write));
-        store.sync(Ticket(1), machine.me).unwrap();
+        let write = Write { ticket: WriteId(1), hard, truncate: None, entries };
+        store.queue(WriteId(1), DiskOp::Write(write));
+        store.sync(WriteId(1), machine.me).unwrap();
         store.crash(&mut world.prng);
     }
     [1, 2, 3].into_iter().for_each(|node| world.start(node));
@@ -63,7 +65,7 @@ fn an_entry_of_an_old_term_is_not_agreed_because_many_have_it() {
     );
 }
 
-pub fn led(seed: u64, voters: u32) -> (World, u32) {
+pub fn with_leader(seed: u64, voters: u32) -> (World, u32) {
     let mut world = World::started(seed, voters);
     assert!(
         world.run_until(millis(2_000), |world| world.oracle.acknowledgements > 5),
@@ -85,7 +87,7 @@ fn check(world: &World, seed: u64) {
 #[test]
 fn a_lost_leader_is_replaced_within_two_patiences() {
     for seed in 0..40 {
-        let (mut world, leader) = led(seed, 3);
+        let (mut world, leader) = with_leader(seed, 3);
         world.crash(leader);
         let done = world.run_until(millis(500), |world| world.leader().is_some_and(|new| new != leader));
         assert!(done, "seed {seed}: {}", world.describe());
@@ -96,7 +98,7 @@ fn a_lost_leader_is_replaced_within_two_patiences() {
 #[test]
 fn a_leader_whose_connections_are_closed_is_replaced_at_once() {
     for seed in 0..100 {
-        let (mut world, leader) = led(seed, 3 + 2 * (seed % 2) as u32);
+        let (mut world, leader) = with_leader(seed, 3 + 2 * (seed % 2) as u32);
         world.crash(leader);
         world.close_links(leader, 0);
         let done = world.run_until(millis(60), |world| world.leader().is_some_and(|new| new != leader));
@@ -114,11 +116,11 @@ fn a_leader_whose_connections_are_closed_is_replaced_at_once() {
 #[test]
 fn a_leader_that_one_of_two_still_hears_stays() {
     for seed in 0..40 {
-        let (mut world, leader) = led(seed, 3);
+        let (mut world, leader) = with_leader(seed, 3);
         let one = 1 + leader % 3;
         let elections = world.oracle.elections;
         for _ in 0..10 {
-            world.give(one, Event::LeaderUnlinked);
+            world.deliver(one, Event::LeaderUnlinked);
             world.run(millis(30));
         }
         assert_eq!((world.leader(), world.oracle.elections), (Some(leader), elections), "seed {seed}");
@@ -129,7 +131,7 @@ fn a_leader_that_one_of_two_still_hears_stays() {
 #[test]
 fn a_leader_that_nobody_answers_resigns_before_another_is_elected() {
     for seed in 0..40 {
-        let (mut world, leader) = led(seed, 3);
+        let (mut world, leader) = with_leader(seed, 3);
         // Isolate the leader in both directions. The random fault tests cover the harder one-way case.
         let nodes = all(&world);
         world.network.isolate(leader, &nodes);
@@ -150,7 +152,7 @@ fn a_leader_that_nobody_answers_resigns_before_another_is_elected() {
 #[test]
 fn a_follower_that_was_cut_off_comes_back_without_ending_the_reign() {
     for seed in 0..20 {
-        let (mut world, leader) = led(seed, 3);
+        let (mut world, leader) = with_leader(seed, 3);
         let nodes = all(&world);
         world.network.isolate(1 + leader % 3, &nodes);
         world.run(millis(3_000));
@@ -169,10 +171,10 @@ fn a_follower_that_was_cut_off_comes_back_without_ending_the_reign() {
 #[test]
 fn leadership_is_handed_over_without_waiting() {
     for seed in 0..20 {
-        let (mut world, leader) = led(seed, 3);
+        let (mut world, leader) = with_leader(seed, 3);
         let to = 1 + leader % 3;
         let member = world.machines[&to].me;
-        world.give(leader, Event::Transfer(Some(member)));
+        world.deliver(leader, Event::Transfer(Some(member)));
         assert!(
             world.run_until(millis(50), |world| world.leader() == Some(to)),
             "seed {seed}: {}",
@@ -185,7 +187,7 @@ fn leadership_is_handed_over_without_waiting() {
 #[test]
 fn a_voter_with_a_wiped_disk_is_nobody_until_it_is_replaced() {
     for seed in 0..20 {
-        let (mut world, leader) = led(seed, 3);
+        let (mut world, leader) = with_leader(seed, 3);
         let (wiped, other) = (1 + leader % 3, 1 + (leader + 1) % 3);
         let old = world.machines[&wiped].me;
         world.wipe(wiped);
@@ -207,7 +209,7 @@ fn a_voter_with_a_wiped_disk_is_nobody_until_it_is_replaced() {
         for _ in 0..10 {
             let leader = world.leader().unwrap();
             let voters = voters.clone();
-            world.give(
+            world.deliver(
                 leader,
                 Event::ChangeVoters { request: RequestId(1), voters, learners: BTreeSet::new() },
             );
@@ -226,7 +228,7 @@ fn a_voter_with_a_wiped_disk_is_nobody_until_it_is_replaced() {
 #[test]
 fn a_member_that_was_away_long_gets_a_snapshot() {
     for seed in 0..20 {
-        let (mut world, leader) = led(seed, 3);
+        let (mut world, leader) = with_leader(seed, 3);
         let away = 1 + leader % 3;
         world.crash(away);
         world.run(millis(6_000));
@@ -245,14 +247,14 @@ fn a_member_that_was_away_long_gets_a_snapshot() {
 #[test]
 fn a_full_disk_stops_a_voter_and_loses_nothing() {
     for seed in 0..20 {
-        let (mut world, leader) = led(seed, 3);
+        let (mut world, leader) = with_leader(seed, 3);
         world.machines[&leader].store.full.set(true);
         let acknowledged = world.oracle.acknowledgements;
         world.run(millis(1_500));
         let halted = world.machines[&leader].core.as_ref().unwrap().status().halted;
         assert!(halted.is_some_and(|why| why.contains("no space")), "seed {seed}");
         assert!(world.oracle.acknowledgements > acknowledged, "the others go on: {}", world.describe());
-        assert_eq!(calm(&mut world), Ok(()), "seed {seed}: {}", world.describe());
+        assert_eq!(heal_and_converge(&mut world), Ok(()), "seed {seed}: {}", world.describe());
         check(&world, seed);
     }
 }
@@ -260,12 +262,12 @@ fn a_full_disk_stops_a_voter_and_loses_nothing() {
 #[test]
 fn one_voter_grows_to_three_and_all_three_are_replaced() {
     for seed in 0..20 {
-        let (mut world, _) = led(seed, 1);
+        let (mut world, _) = with_leader(seed, 1);
         let to = |world: &mut World, nodes: &[u32]| {
             let voters: BTreeSet<Member> = nodes.iter().map(|&node| member(node, u128::from(node))).collect();
             let want = voters.clone();
             let leader = world.leader().unwrap();
-            world.give(
+            world.deliver(
                 leader,
                 Event::ChangeVoters { request: RequestId(1), voters, learners: BTreeSet::new() },
             );
@@ -277,8 +279,8 @@ fn one_voter_grows_to_three_and_all_three_are_replaced() {
         to(&mut world, &[2, 3]);
         to(&mut world, &[3]);
         to(&mut world, &[1, 2]);
-        let weather = Weather::Changes;
+        let faults = FaultMix::Changes;
         check(&world, seed);
-        assert!(world.oracle.acknowledgements > 50, "{weather:?} {}", world.oracle.acknowledgements);
+        assert!(world.oracle.acknowledgements > 50, "{faults:?} {}", world.oracle.acknowledgements);
     }
 }

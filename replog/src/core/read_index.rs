@@ -4,7 +4,7 @@
 //! lease is no substitute. Followers whose connections to the leader were closed elect a successor at once, which commits entries
 //! while the old lease still runs.
 
-use super::{Core, Part};
+use super::{Core, RoleState};
 use crate::event::{Effect, Refusal};
 use crate::ids::{Index, RequestId};
 use base::Time;
@@ -13,7 +13,7 @@ use base::Time;
 const READS_MAX: usize = 65_536;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Read {
+pub(super) struct PendingRead {
     pub(super) request: RequestId,
     /// The read index, and the heartbeat round that a quorum must acknowledge. `None` until this leader knows the commit index.
     since: Option<(Index, u64)>,
@@ -22,43 +22,43 @@ pub(super) struct Read {
 impl Core {
     /// Queues a read, or rejects it.
     pub(super) fn read(&mut self, now: Time, request: RequestId) {
-        let refusal = match &mut self.part {
-            Part::Leader(reign) if reign.reads.len() < READS_MAX => {
-                reign.reads.push(Read { request, since: None });
-                return self.answer_reads(now);
+        let refusal = match &mut self.role {
+            RoleState::Leader(leader_state) if leader_state.reads.len() < READS_MAX => {
+                leader_state.reads.push(PendingRead { request, since: None });
+                return self.complete_reads(now);
             }
-            Part::Leader(_) => Refusal::Busy,
+            RoleState::Leader(_) => Refusal::Busy,
             _ => Refusal::NotLeader(self.leader),
         };
         self.out.push(Effect::Rejected { request, refusal });
     }
 
     /// Starts a heartbeat round for new reads, and completes those that a quorum has confirmed.
-    pub(super) fn answer_reads(&mut self, now: Time) {
-        let sure = self.canary.trusts_itself()
+    pub(super) fn complete_reads(&mut self, now: Time) {
+        let sure = self.canary.reads_without_quorum()
             || self.canary.reads_by_lease() && self.lease_until().is_some_and(|until| now < until);
-        let Part::Leader(reign) = &mut self.part else { return };
-        if reign.reads.is_empty() || self.commit < reign.first {
+        let RoleState::Leader(leader_state) = &mut self.role else { return };
+        if leader_state.reads.is_empty() || self.commit < leader_state.first {
             return;
         }
-        if reign.reads.iter().any(|read| read.since.is_none()) {
-            reign.round += 1;
-            reign.beat_now |= !sure;
+        if leader_state.reads.iter().any(|read| read.since.is_none()) {
+            leader_state.round += 1;
+            leader_state.heartbeat_now |= !sure;
         }
-        let since = (self.commit, reign.round);
-        reign.reads.iter_mut().for_each(|read| {
+        let since = (self.commit, leader_state.round);
+        leader_state.reads.iter_mut().for_each(|read| {
             read.since.get_or_insert(since);
         });
-        let answered = self.log.voters().quorum_value(|member| match reign.peers.get(&member) {
+        let answered = self.log.voters().quorum_value(|member| match leader_state.peers.get(&member) {
             _ if member == self.config.me => u64::MAX,
             Some(progress) => progress.acked.map_or(0, |mark| mark.round),
             None => 0,
         });
         let delivered = self.delivered;
-        let ready = |read: &mut Read| {
+        let ready = |read: &mut PendingRead| {
             read.since.is_some_and(|(index, round)| index <= delivered && (sure || round <= answered))
         };
-        for Read { request, since } in reign.reads.extract_if(.., ready) {
+        for PendingRead { request, since } in leader_state.reads.extract_if(.., ready) {
             let index = since.map_or(Index(0), |(index, _)| index);
             self.out.push(Effect::ReadReady { request, index });
         }
